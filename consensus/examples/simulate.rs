@@ -7,11 +7,11 @@ use std::process::ExitCode;
 
 use network::{hunt, lasting, simulate_for};
 use quipu_consensus::raft::RaftRules;
-use quipu_consensus::simulator::run::Options;
+use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
     hunt::hunt("engine", &|wish| {
-        let options = Options {
+        let options = RunOptions {
             frail_disks: wish.frail_disks,
             ailing: wish.ailing,
             parted: wish.parted,

@@ -9,7 +9,7 @@ use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
 use crate::block::{Block, Configuration};
 use crate::input::{Entropy, Input, Tick};
-use crate::message::{Promise, Report};
+use crate::message::{ExecutionReport, Watermark};
 use crate::output::{Output, VoteRecord};
 
 /// A consensus engine that orders blocks without performing any I/O.
@@ -27,7 +27,7 @@ pub trait Engine {
     );
 
     /// The current role, term and log positions. Cheap enough for metrics and for the invariant checkers.
-    fn status(&self) -> Status;
+    fn status(&self) -> EngineStatus;
 
     /// The position of the next block, or `None` if this node cannot propose now: for example, it is not the leader, is
     /// transferring leadership or has reached the limit of uncommitted bytes.
@@ -53,12 +53,12 @@ pub struct Proposal {
     /// The height of the membership block in effect at `parent`.
     pub membership: Height,
     /// The kind of membership block that is allowed at this position.
-    pub change: Change,
+    pub change: AllowedChange,
 }
 
 /// The kind of membership block that the leader may propose now. It may always propose an ordinary block instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum AllowedChange {
     /// No membership block: a change is in progress, or the leader has not yet committed a block of its own term (M-1).
     None,
     /// A joint block, which starts a change. Its `outgoing` must be the current voters, and its `voters` are the new
@@ -71,7 +71,7 @@ pub enum Change {
 
 /// The persistent state from which an engine starts. The host loads it from disk.
 #[derive(Clone, Debug)]
-pub struct Restored<B> {
+pub struct RestoredState<B> {
     /// This node's slot.
     pub slot: Slot,
     /// The identifier of this node's data directory.
@@ -91,10 +91,10 @@ pub struct Restored<B> {
     /// The height of the membership block in effect at `base`, and its configuration.
     pub configuration: (Height, Configuration),
     /// The promises that this node has recorded for its peers.
-    pub promises: BTreeMap<Slot, Promise>,
+    pub promises: BTreeMap<Slot, Watermark>,
     /// This node's own promise from the watermark file, if there is one. It reveals whether the log has lost its tail
     /// (D-4).
-    pub watermark: Option<Promise>,
+    pub watermark: Option<Watermark>,
     /// The block that an unfinished recovery from lost writes still needs ([`crate::output::LogOperation::Recover`]).
     pub recovering: Option<BlockId>,
     /// The term and block of this node's last commit signature ([`crate::output::LogOperation::Signed`]).
@@ -105,7 +105,7 @@ pub struct Restored<B> {
 
 /// The timeouts and size limits of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct EngineSettings {
     /// The minimum election timeout, in ms.
     pub election_min_ms: u64,
     /// The maximum election timeout, in ms.
@@ -132,7 +132,7 @@ pub struct Settings {
 
 /// The state of an engine at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
+pub struct EngineStatus {
     /// This node's slot.
     pub slot: Slot,
     /// The current role.
@@ -191,5 +191,5 @@ pub struct PeerStatus {
     /// Since when the peer has continuously responded and lagged by at most [`EngineSettings::near_blocks`].
     pub near_since: Option<Tick>,
     /// The peer's latest execution report.
-    pub executed: Report,
+    pub executed: ExecutionReport,
 }

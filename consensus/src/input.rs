@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use crate::message::{Message, Report};
+use crate::message::{ExecutionReport, Message};
 
 /// A time on a monotonic clock, in milliseconds from an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +112,7 @@ pub enum Input<B> {
     /// This node has executed more blocks.
     Executed {
         /// The executed height and the digest of its result, to be reported to the leader.
-        report: Report,
+        report: ExecutionReport,
     },
     /// A client requests a linearizable read.
     Read {

@@ -17,17 +17,17 @@ pub enum Message<B> {
     /// Leader to follower: blocks to append, or a heartbeat if there are none.
     Append(Append<B>),
     /// Follower to leader: acknowledges an `Append` whose blocks are now durable.
-    Accepted(Accepted),
+    Accepted(AppendAck),
     /// Follower to leader: rejects an `Append`, with a hint of where to retry.
-    Rejected(Rejected),
+    Rejected(AppendRejection),
     /// Asks whether the receiver would grant a vote. Does not change the receiver's term or vote.
     PreVote(VoteRequest),
     /// The response to [`Message::PreVote`]. It is never signed.
-    PreVoteAnswer(VoteAnswer),
+    PreVoteAnswer(VoteResponse),
     /// A candidate's request for a vote.
     RequestVote(VoteRequest),
     /// The response to [`Message::RequestVote`]. The host signs a granted vote before sending it.
-    VoteAnswer(VoteAnswer),
+    VoteAnswer(VoteResponse),
     /// The startup handshake: asks which promises the receiver has recorded for the sender.
     Hello(Hello),
     /// The response to [`Message::Hello`].
@@ -35,9 +35,9 @@ pub enum Message<B> {
     /// Leader to follower: campaign immediately, to complete a leadership transfer.
     TimeoutNow(TimeoutNow),
     /// Requests a block by hash, to repair a corrupt copy.
-    Want(Want),
+    Want(RepairRequest),
     /// The response to [`Message::Want`].
-    Found(Found<B>),
+    Found(RepairResponse<B>),
 }
 
 impl<B> Message<B> {
@@ -65,7 +65,7 @@ impl<B> Message<B> {
             Self::Welcome(welcome) => Message::Welcome(welcome),
             Self::TimeoutNow(order) => Message::TimeoutNow(order),
             Self::Want(want) => Message::Want(want),
-            Self::Found(found) => Message::Found(Found {
+            Self::Found(found) => Message::Found(RepairResponse {
                 height: found.height,
                 hash: found.hash,
                 block: found.block.map(&mut map).transpose()?,
@@ -94,7 +94,7 @@ pub struct Append<B> {
 
 /// A node's latest execution result, sent in every [`AppendAck`]. The engine does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ExecutionReport {
     /// The last executed height.
     pub height: Height,
     /// The hash of the execution commitment at that height.
@@ -103,13 +103,13 @@ pub struct Report {
 
 /// A successful response to an [`Append`]: the follower's log is durable and matches the leader's up to `upto`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Accepted {
+pub struct AppendAck {
     /// The follower's term.
     pub term: Term,
     /// The last block of the acknowledged *message*, even if the follower's log is longer (CCF#6001).
     pub upto: BlockId,
     /// The follower's latest execution result.
-    pub executed: Report,
+    pub executed: ExecutionReport,
     /// The echo of [`Append::read_token`].
     pub read_token: u64,
 }
@@ -117,7 +117,7 @@ pub struct Accepted {
 /// A negative response to an [`Append`]. The consistency check failed, the leader's term is stale, the follower's disk
 /// is full, or the follower is recovering and may not acknowledge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rejected {
+pub struct AppendRejection {
     /// The follower's term.
     pub term: Term,
     /// The height of `previous` in the rejected message.
@@ -149,7 +149,7 @@ pub struct VoteRequest {
 
 /// The response to a [`VoteRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VoteAnswer {
+pub struct VoteResponse {
     /// The voter's term or, for a granted pre-vote, the requested term.
     pub term: Term,
     /// The echo of [`VoteRequest::round`].
@@ -201,7 +201,7 @@ pub struct Welcome {
     /// Whether the responder is active. If it is still starting or recovering, its own log may be incomplete.
     pub takes_part: bool,
     /// The promise that the responder has recorded for the starting node.
-    pub remembered: Promise,
+    pub remembered: Watermark,
     /// The height and configuration of the responder's current membership. The voters that the starting node knows may
     /// have been removed since.
     pub membership: (Height, Configuration),
@@ -209,7 +209,7 @@ pub struct Welcome {
 
 /// A node's promise: the highest start number, vote and acknowledgement that it is known to have sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promise {
+pub struct Watermark {
     /// The last start number that the node recorded.
     pub start: u64,
     /// The highest term in which the node voted, campaigned or acknowledged a block.
@@ -232,7 +232,7 @@ pub struct TimeoutNow {
 
 /// A request for a block whose local copy is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Want {
+pub struct RepairRequest {
     /// The height of the block.
     pub height: Height,
     /// The hash of the block, which lets the requester verify a copy from any peer.
@@ -241,7 +241,7 @@ pub struct Want {
 
 /// The response to a [`RepairRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found<B> {
+pub struct RepairResponse<B> {
     /// The requested height.
     pub height: Height,
     /// The requested hash.

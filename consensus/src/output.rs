@@ -6,11 +6,11 @@
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use crate::input::{FetchId, PersistSeq, ReadTicket, SessionId};
-use crate::message::{Message, Promise, VoteSignature};
+use crate::message::{Message, VoteSignature, Watermark};
 
 /// The transport stream on which a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
+pub enum StreamClass {
     /// Small, urgent messages: votes, responses and heartbeats.
     Control,
     /// New blocks.
@@ -47,11 +47,11 @@ pub enum LogOperation<B> {
         /// The peer that made the promise.
         peer: Slot,
         /// The highest start number, vote and acknowledgement received from the peer.
-        promise: Promise,
+        promise: Watermark,
     },
     /// This node's own promise once the batch is durable. The host stores it outside the log, after the batch and
     /// without an fsync. At the next start it reveals whether the log has lost its tail (D-4).
-    Watermark(Promise),
+    Watermark(Watermark),
     /// Record the start number, so that the next start uses a higher one (D-10).
     Start(u64),
     /// Record that the node has lost writes, and must obtain this block or one that supersedes it before it is active
@@ -88,7 +88,7 @@ pub enum Output<B> {
         /// The session to send on.
         session: SessionId,
         /// The stream to send on.
-        class: Class,
+        class: StreamClass,
         /// The message to send.
         message: Message<B>,
         /// The write that must be durable first, if any.
@@ -144,7 +144,7 @@ pub enum Output<B> {
     },
     /// A peer presented a block that conflicts with a local block of the same height and term. The host should keep
     /// both.
-    Evidence(Evidence),
+    Evidence(ConflictEvidence),
     /// An invariant is violated or a write has failed. No further outputs follow, and the host must stop the process.
     Halt(Halt),
 }
@@ -177,7 +177,7 @@ pub enum RoleChange {
 
 /// Two different blocks with the same height and term, which means that their leader equivocated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Evidence {
+pub struct ConflictEvidence {
     /// The block in this node's log.
     pub held: BlockId,
     /// The conflicting block.

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 use quipu_crypto::merkle;
 use quipu_crypto::signature::{Signature, SignedHash, verify, verify_batch, verify_each};
 
@@ -88,7 +88,7 @@ fn main() {
             (0..1000).for_each(|_| keep(Hash::of(Context::Transaction, &[black_box(&bytes)])));
         });
     }
-    let mut lattice = LatticeHash::new();
+    let mut lattice = LtHash::new();
     let element = [7; 280];
     cost("lattice: add 280 bytes", 1000, || {
         (0..1000).for_each(|_| lattice.add_element(black_box(&element)));

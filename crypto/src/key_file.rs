@@ -19,7 +19,7 @@ use pkcs8::{
 };
 use zeroize::Zeroizing;
 
-use self::format::Content;
+use self::format::KeyFileContent;
 use crate::key::{PublicKey, SecretKey};
 use crate::random::{self, RandomError};
 
@@ -208,12 +208,12 @@ pub fn read_public(path: &Path) -> Result<Option<PublicKey>, KeyFileError> {
     let (content, _) = read_content(path)?;
     let path = path.to_owned();
     match content {
-        Content::Public(key) => Ok(Some(key)),
-        Content::Private { .. } => Ok(None),
-        Content::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
-        Content::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
-        Content::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
-        Content::Unknown => Err(KeyFileError::NotAPublicKeyFile { path }),
+        KeyFileContent::Public(key) => Ok(Some(key)),
+        KeyFileContent::Private { .. } => Ok(None),
+        KeyFileContent::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
+        KeyFileContent::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
+        KeyFileContent::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        KeyFileContent::Unknown => Err(KeyFileError::NotAPublicKeyFile { path }),
     }
 }
 
@@ -278,17 +278,17 @@ fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError>
     let (content, mode) = read_content(path)?;
     let path = path.to_owned();
     match content {
-        Content::Private { der, encrypted } if is_private_mode(mode) => Ok((der, encrypted)),
-        Content::Private { .. } => Err(KeyFileError::OpenToOthers { path, mode }),
-        Content::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
-        Content::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
-        Content::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
-        Content::Public(_) | Content::Unknown => Err(KeyFileError::NotAKeyFile { path }),
+        KeyFileContent::Private { der, encrypted } if is_private_mode(mode) => Ok((der, encrypted)),
+        KeyFileContent::Private { .. } => Err(KeyFileError::OpenToOthers { path, mode }),
+        KeyFileContent::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
+        KeyFileContent::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
+        KeyFileContent::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        KeyFileContent::Public(_) | KeyFileContent::Unknown => Err(KeyFileError::NotAKeyFile { path }),
     }
 }
 
 /// Returns the parsed content of a file and its permission bits.
-fn read_content(path: &Path) -> Result<(Content, u32), KeyFileError> {
+fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => KeyFileError::Missing { path: path.to_owned() },
         _ => KeyFileError::Io {

@@ -22,9 +22,9 @@ pub const LATTICE_LENGTH: usize = 2048;
 /// digest that matches no set, so the caller must remove only elements that it added. Adding an element takes about 0.6
 /// us.
 #[derive(Clone, PartialEq, Eq)]
-pub struct LatticeHash(Box<[u16; LANES]>);
+pub struct LtHash(Box<[u16; LANES]>);
 
-impl LatticeHash {
+impl LtHash {
     /// Creates the accumulator of the empty set.
     #[must_use]
     pub fn new() -> Self {
@@ -88,13 +88,13 @@ impl LatticeHash {
     }
 }
 
-impl Default for LatticeHash {
+impl Default for LtHash {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl fmt::Debug for LatticeHash {
+impl fmt::Debug for LtHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "LatticeHash({})", self.digest())
     }

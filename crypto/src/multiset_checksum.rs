@@ -11,9 +11,9 @@ use crate::random::{self, RandomError};
 
 /// The secret key of a [`MultisetChecksum`]. Checksums are comparable only if they use the same key.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct TallyKey([u8; 32]);
+pub struct MultisetChecksumKey([u8; 32]);
 
-impl TallyKey {
+impl MultisetChecksumKey {
     /// Generates a key with the operating system's random number generator.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl TallyKey {
     }
 }
 
-impl std::fmt::Debug for TallyKey {
+impl std::fmt::Debug for MultisetChecksumKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("TallyKey(..)")
     }
@@ -31,11 +31,11 @@ impl std::fmt::Debug for TallyKey {
 
 /// An order-independent checksum of a multiset of records. The default value is the checksum of the empty set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally(u128);
+pub struct MultisetChecksum(u128);
 
-impl Tally {
+impl MultisetChecksum {
     /// Adds a record. Its encoding must be unambiguous, so the caller must length-prefix variable-length parts.
-    pub fn add(&mut self, key: &TallyKey, record: &[u8]) {
+    pub fn add(&mut self, key: &MultisetChecksumKey, record: &[u8]) {
         let hash = blake3::keyed_hash(&key.0, record);
         let (term, _) = hash.as_bytes().split_first_chunk().unwrap_or((&[0; 16], &[]));
         self.0 = self.0.wrapping_add(u128::from_le_bytes(*term));
@@ -44,23 +44,23 @@ impl Tally {
 
 #[cfg(test)]
 mod tests {
-    use super::{Tally, TallyKey};
+    use super::{MultisetChecksum, MultisetChecksumKey};
 
-    fn tally(key: &TallyKey, records: &[&[u8]]) -> Tally {
-        let mut tally = Tally::default();
+    fn tally(key: &MultisetChecksumKey, records: &[&[u8]]) -> MultisetChecksum {
+        let mut tally = MultisetChecksum::default();
         records.iter().for_each(|record| tally.add(key, record));
         tally
     }
 
     #[test]
     fn order_does_not_matter_and_every_record_does() {
-        let key = TallyKey::draw().unwrap();
+        let key = MultisetChecksumKey::draw().unwrap();
         let all = tally(&key, &[b"a", b"b", b"c"]);
         assert_eq!(tally(&key, &[b"c", b"a", b"b"]), all);
         let others: [&[&[u8]]; 3] = [&[b"a", b"b"], &[b"a", b"b", b"d"], &[b"a", b"b", b"c", b"c"]];
         for other in others {
             assert_ne!(tally(&key, other), all);
         }
-        assert_ne!(tally(&TallyKey::draw().unwrap(), &[b"a", b"b", b"c"]), all);
+        assert_ne!(tally(&MultisetChecksumKey::draw().unwrap(), &[b"a", b"b", b"c"]), all);
     }
 }

@@ -119,7 +119,7 @@ pub fn verify_batch(claims: &[SignedHash]) -> bool {
 #[must_use]
 pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
     let verdicts = Vec::with_capacity(claims.len());
-    let mut search = Search {
+    let mut search = BatchBisection {
         verdicts,
         budget: claims.len().saturating_mul(3),
     };
@@ -128,14 +128,14 @@ pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
 }
 
 /// The state of a bisection search for invalid signatures.
-struct Search {
+struct BatchBisection {
     verdicts: Vec<bool>,
     /// How many more signatures may be spent on batches that fail. Batches that pass cost no budget. Once it runs out,
     /// many signatures are invalid, and verifying them one by one is cheaper than bisecting.
     budget: usize,
 }
 
-impl Search {
+impl BatchBisection {
     /// Appends a result for each of `claims` and returns whether all are valid. `known_bad` means that at least one is
     /// known to be invalid, so the batch check is skipped.
     fn judge(&mut self, claims: &[SignedHash], known_bad: bool) -> bool {

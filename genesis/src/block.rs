@@ -6,7 +6,7 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::block::{Block, Body, Executed, Header, Items, Kind};
+use quipu_ledger::block::{Block, BlockKind, Body, ExecutionCommitment, Header, Items};
 use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::rules;
 
@@ -25,13 +25,13 @@ pub(crate) fn zero(genesis: &Genesis) -> Block {
         height: Height::ZERO,
         term: Term::ZERO,
         previous: Hash::ZERO,
-        kind: Kind::Membership,
+        kind: BlockKind::Membership,
         body_root: body.root(),
         item_count: body.items.count(),
         membership: Height::ZERO,
         time: genesis.time(),
         proposer: Slot::ZERO,
-        executed: Executed::genesis(),
+        executed: ExecutionCommitment::genesis(),
         certificate: Hash::ZERO,
         chain_root: rules::chain_root(&Frontier::new()),
     };

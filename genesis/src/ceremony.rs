@@ -14,7 +14,7 @@ use quipu_crypto::signature;
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::{Membership, NamespaceRights, Organisation, Parameters};
 
-use crate::diagnostic::{Collector, Finding, Findings, Place, Problem};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
 use crate::document::{Approval, GenesisDocument, ReadError};
 use crate::genesis::Genesis;
 use crate::limits::{DEFAULT_CERTIFICATES, DEFAULT_MAX_LIFETIME_MS, DEFAULT_STATE_PROOFS};
@@ -26,7 +26,7 @@ use crate::party_files::OrganisationFile;
 pub enum SignError {
     /// The genesis fails validation.
     #[error("cannot sign an invalid genesis; fix these problems first:\n{0}")]
-    Unsound(#[from] Findings),
+    Unsound(#[from] GenesisDiagnostics),
     /// The genesis has no organisation with this name.
     #[error("cannot sign: the genesis has no organisation \"{name}\"; its organisations are: {known}")]
     UnknownOrganisation {
@@ -56,7 +56,7 @@ pub enum SignError {
 pub enum MergeError {
     /// One of the copies fails validation, so it has no network id to compare.
     #[error("cannot merge signatures of an invalid genesis; fix these problems first:\n{0}")]
-    Unsound(#[from] Findings),
+    Unsound(#[from] GenesisDiagnostics),
     /// The two copies define different networks.
     #[error("cannot merge: this file defines network {ours}, but the other defines {theirs}; one of them was edited")]
     OtherNetwork {
@@ -208,20 +208,20 @@ fn administrators(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
 /// Returns all problems in the document: those in the definition first, then those in the signatures. An empty result
 /// means that the genesis is ready to use.
 #[must_use]
-pub fn check(document: &GenesisDocument) -> Vec<Finding> {
+pub fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     require_complete(document)
         .err()
-        .map_or_else(Vec::new, Findings::into_vec)
+        .map_or_else(Vec::new, GenesisDiagnostics::into_vec)
 }
 
 /// Returns the genesis if it is valid and every organisation has signed it.
 ///
 /// # Errors
 /// Returns the problems that [`check`] reports.
-pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, Findings> {
+pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, GenesisDiagnostics> {
     let genesis = document.validate();
     let network = genesis.as_ref().ok().map(Genesis::network_id);
-    let approvals = Findings::none_or(check_approvals(document, network.as_ref()), ());
+    let approvals = GenesisDiagnostics::none_or(check_approvals(document, network.as_ref()), ());
     match (genesis, approvals) {
         (Ok(genesis), Ok(())) => Ok(genesis),
         (Err(mut findings), Err(more)) => {
@@ -242,16 +242,16 @@ pub fn read_complete(path: &Path) -> Result<Genesis, ReadError> {
 
 /// Reports missing, duplicate and invalid signatures. Signatures are verified only if `network` is known, which
 /// requires a valid definition.
-fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> Vec<Finding> {
-    let mut findings = Collector::default();
+fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> Vec<GenesisDiagnostic> {
+    let mut findings = DiagnosticCollector::default();
     let organisations = &document.membership.organisations;
     let keys = administrators(organisations);
     let mut signed = BTreeMap::new();
     for (index, approval) in document.approvals.iter().enumerate() {
-        let place = Place::entry("approval", index, &approval.organisation);
+        let place = TomlLocation::entry("approval", index, &approval.organisation);
         let Some(key) = keys.get(approval.organisation.as_str()) else {
             let missing = "there is no [[organisation]] of that name";
-            let problem = Problem::Unresolved {
+            let problem = GenesisProblem::Unresolved {
                 kind: "organisation",
                 name: approval.organisation.clone(),
                 missing,
@@ -262,7 +262,7 @@ fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> V
         if let Some(first) = signed.insert(approval.organisation.as_str(), place.field("organisation")) {
             findings.push(
                 place.field("organisation"),
-                Problem::Repeated { first: Box::new(first) },
+                GenesisProblem::Repeated { first: Box::new(first) },
             );
         }
         if let Some(network) = network
@@ -274,21 +274,21 @@ fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> V
     for (index, organisation) in organisations.iter().enumerate() {
         if !signed.contains_key(organisation.name.as_str()) {
             findings.push(
-                Place::entry("organisation", index, &organisation.name),
-                Problem::Unsigned,
+                TomlLocation::entry("organisation", index, &organisation.name),
+                GenesisProblem::Unsigned,
             );
         }
     }
     findings.into_vec()
 }
 
-fn check_approval(approval: &Approval, key: PublicKey, now: &NetworkId) -> Result<(), Problem> {
+fn check_approval(approval: &Approval, key: PublicKey, now: &NetworkId) -> Result<(), GenesisProblem> {
     let signed = approval.network;
     if !signature::verify(&key, &approval_hash(&signed), &approval.signature) {
-        return Err(Problem::WrongSignature);
+        return Err(GenesisProblem::WrongSignature);
     }
     if signed != *now {
-        return Err(Problem::Stale { signed, now: *now });
+        return Err(GenesisProblem::Stale { signed, now: *now });
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::{Grant, NamespaceRights, NodeRole};
 
 use crate::ceremony::{self, SignError};
-use crate::diagnostic::{Finding, Findings, Place};
+use crate::diagnostic::{GenesisDiagnostic, GenesisDiagnostics, TomlLocation};
 use crate::document::GenesisDocument;
 use crate::party_files::{NodeFile, OrganisationFile};
 use crate::text;
@@ -39,8 +39,8 @@ pub fn genesis(
         organisation = organisation.with_node(node.clone(), NodeRole::Voter);
     }
     let namespace = text::read_namespace(NAMESPACE).map_err(|problem| {
-        Findings::from(Finding {
-            place: Place::table("namespace"),
+        GenesisDiagnostics::from(GenesisDiagnostic {
+            place: TomlLocation::table("namespace"),
             problem,
         })
     })?;

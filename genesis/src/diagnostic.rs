@@ -17,13 +17,13 @@ const MAX_FINDINGS: usize = 1000;
 
 /// The location of a problem in a TOML file, displayed as, for example, `[[node]] 2 "beta", key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct TomlLocation {
     table: &'static str,
     entry: Option<(usize, String)>,
     field: Option<String>,
 }
 
-impl Place {
+impl TomlLocation {
     /// Returns the location of the file's top level, outside any table.
     #[must_use]
     pub fn top() -> Self {
@@ -60,25 +60,25 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for TomlLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.entry, self.table) {
             (Some((number, name)), table) if name.is_empty() => write!(f, "[[{table}]] {number}")?,
-            (Some((number, name)), table) => write!(f, "[[{table}]] {number} {}", Shown(name))?,
+            (Some((number, name)), table) => write!(f, "[[{table}]] {number} {}", QuotedValue(name))?,
             (None, "") => f.write_str("top of the file")?,
             (None, table) => write!(f, "[{table}]")?,
         }
         match &self.field {
-            Some(field) => write!(f, ", {}", Shown(field).bare()),
+            Some(field) => write!(f, ", {}", QuotedValue(field).bare()),
             None => Ok(()),
         }
     }
 }
 
 /// Displays a value from a file in quotes, truncated and with control characters escaped.
-struct Shown<'a>(&'a str);
+struct QuotedValue<'a>(&'a str);
 
-impl Shown<'_> {
+impl QuotedValue<'_> {
     fn bare(&self) -> String {
         let mut text: String = self.0.chars().take(SHOWN).flat_map(char::escape_debug).collect();
         if self.0.chars().nth(SHOWN).is_some() {
@@ -88,7 +88,7 @@ impl Shown<'_> {
     }
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for QuotedValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.bare())
     }
@@ -97,7 +97,7 @@ impl fmt::Display for Shown<'_> {
 /// A problem in a genesis, organisation or node file. Its message is written to follow a [`TomlLocation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Problem {
+pub enum GenesisProblem {
     /// The file is not valid TOML.
     #[error("line {line}, column {column}: invalid TOML: {message}")]
     Syntax {
@@ -131,7 +131,7 @@ pub enum Problem {
         expected: &'static str,
     },
     /// A value cannot be parsed.
-    #[error("{} is not {expected}", Shown(.found))]
+    #[error("{} is not {expected}", QuotedValue(.found))]
     Unreadable {
         /// The value in the file.
         found: String,
@@ -142,19 +142,19 @@ pub enum Problem {
     #[error(transparent)]
     Key(KeyError),
     /// A name has invalid characters or an invalid length.
-    #[error("{} is not a name; a name has 1 to 64 of the letters a-z, 0-9, '-', '_', '.'", Shown(.0))]
+    #[error("{} is not a name; a name has 1 to 64 of the letters a-z, 0-9, '-', '_', '.'", QuotedValue(.0))]
     Name(String),
     /// A value that must be unique appears more than once.
     #[error("duplicates {first}; the values must be unique")]
     Repeated {
         /// The location of the earlier occurrence.
-        first: Box<Place>,
+        first: Box<TomlLocation>,
     },
     /// A list contains the same item twice.
-    #[error("lists {} twice; remove one", Shown(.0))]
+    #[error("lists {} twice; remove one", QuotedValue(.0))]
     NamedTwice(String),
     /// A reference to an organisation, role or member that does not exist.
-    #[error("refers to the {kind} {}, but {missing}; correct it or add one", Shown(.name))]
+    #[error("refers to the {kind} {}, but {missing}; correct it or add one", QuotedValue(.name))]
     Unresolved {
         /// The kind of reference: "organisation", "role" or "member".
         kind: &'static str,
@@ -185,7 +185,7 @@ pub enum Problem {
     #[error("must not be zero; copy it from the node.pub.toml that `quipu-node init` wrote")]
     ZeroIncarnation,
     /// A node's address is a wildcard address such as `0.0.0.0`, which other nodes cannot connect to.
-    #[error("{} is a wildcard address; use an address at which other nodes can reach this node", Shown(.0))]
+    #[error("{} is a wildcard address; use an address at which other nodes can reach this node", QuotedValue(.0))]
     Unreachable(String),
     /// The genesis has no organisations.
     #[error("none is defined; a network needs at least one [[organisation]]")]
@@ -222,7 +222,7 @@ pub enum Problem {
     WrongSignature,
 }
 
-impl Problem {
+impl GenesisProblem {
     /// Returns the problem's stable, machine-readable code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
@@ -254,14 +254,14 @@ impl Problem {
 
 /// A problem in a genesis, organisation or node file, together with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct GenesisDiagnostic {
     /// The table, entry and field that has the problem.
-    pub place: Place,
+    pub place: TomlLocation,
     /// The problem, whose message also suggests a fix.
-    pub problem: Problem,
+    pub problem: GenesisProblem,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for GenesisDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.place, self.problem)
     }
@@ -269,19 +269,19 @@ impl fmt::Display for Finding {
 
 /// Collects up to [`MAX_DIAGNOSTICS`] diagnostics and drops the rest, which bounds memory use and output.
 #[derive(Debug, Default)]
-pub(crate) struct Collector(Vec<Finding>);
+pub(crate) struct DiagnosticCollector(Vec<GenesisDiagnostic>);
 
-impl Collector {
-    pub(crate) fn push(&mut self, place: Place, problem: Problem) {
+impl DiagnosticCollector {
+    pub(crate) fn push(&mut self, place: TomlLocation, problem: GenesisProblem) {
         if self.0.len() < MAX_FINDINGS {
-            self.0.push(Finding { place, problem });
+            self.0.push(GenesisDiagnostic { place, problem });
         }
     }
 
     /// Adds the diagnostics from validation, except at locations that already have one. Those fields may hold
     /// placeholders, whose validation errors would be misleading.
-    pub(crate) fn add_elsewhere(&mut self, others: Vec<Finding>) {
-        let known: BTreeSet<Place> = self.0.iter().map(|finding| finding.place.clone()).collect();
+    pub(crate) fn add_elsewhere(&mut self, others: Vec<GenesisDiagnostic>) {
+        let known: BTreeSet<TomlLocation> = self.0.iter().map(|finding| finding.place.clone()).collect();
         for finding in others {
             if !known.contains(&finding.place) {
                 self.push(finding.place, finding.problem);
@@ -293,21 +293,21 @@ impl Collector {
         self.0.is_empty()
     }
 
-    pub(crate) fn into_vec(self) -> Vec<Finding> {
+    pub(crate) fn into_vec(self) -> Vec<GenesisDiagnostic> {
         self.0
     }
 }
 
 /// A non-empty list of diagnostics, displayed one per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Findings(Vec<Finding>);
+pub struct GenesisDiagnostics(Vec<GenesisDiagnostic>);
 
-impl Findings {
+impl GenesisDiagnostics {
     /// Returns `Ok(value)` if `findings` is empty.
     ///
     /// # Errors
     /// Returns the diagnostics if there are any.
-    pub(crate) fn none_or<T>(findings: Vec<Finding>, value: T) -> Result<T, Self> {
+    pub(crate) fn none_or<T>(findings: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
         if findings.is_empty() {
             Ok(value)
         } else {
@@ -321,26 +321,26 @@ impl Findings {
 
     /// Converts the list into a vector.
     #[must_use]
-    pub fn into_vec(self) -> Vec<Finding> {
+    pub fn into_vec(self) -> Vec<GenesisDiagnostic> {
         self.0
     }
 
     /// Returns the diagnostics as a slice.
     #[must_use]
-    pub fn as_slice(&self) -> &[Finding] {
+    pub fn as_slice(&self) -> &[GenesisDiagnostic] {
         &self.0
     }
 }
 
-impl From<Finding> for Findings {
-    fn from(finding: Finding) -> Self {
+impl From<GenesisDiagnostic> for GenesisDiagnostics {
+    fn from(finding: GenesisDiagnostic) -> Self {
         Self(vec![finding])
     }
 }
 
-impl std::error::Error for Findings {}
+impl std::error::Error for GenesisDiagnostics {}
 
-impl fmt::Display for Findings {
+impl fmt::Display for GenesisDiagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, finding) in self.0.iter().enumerate() {
             if index > 0 {

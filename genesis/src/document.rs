@@ -14,10 +14,10 @@ use quipu_crypto::signature::Signature;
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::Membership;
 
-use crate::diagnostic::{Collector, Finding, Findings, Place};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, TomlLocation};
 use crate::file::{self, FileError};
 use crate::genesis::Genesis;
-use crate::parse::reader::Fields;
+use crate::parse::reader::TableReader;
 use crate::parse::{reader, tables};
 use crate::{text, validate, writer};
 
@@ -62,13 +62,16 @@ pub enum ReadError {
         /// The path of the invalid file.
         path: PathBuf,
         /// The problems found in the file.
-        findings: Findings,
+        findings: GenesisDiagnostics,
     },
 }
 
 impl ReadError {
     /// Reads `path` and parses its text with `parse`, adding the path to any error.
-    pub(crate) fn reading<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, Findings>) -> Result<T, Self> {
+    pub(crate) fn reading<T>(
+        path: &Path,
+        parse: impl FnOnce(&str) -> Result<T, GenesisDiagnostics>,
+    ) -> Result<T, Self> {
         parse(&file::read(path)?).map_err(|findings| Self::Content {
             path: path.to_owned(),
             findings,
@@ -90,9 +93,9 @@ impl GenesisDocument {
     /// # Errors
     /// Fails if the text is not TOML, or if a field is missing, unknown or malformed. The error lists all such fields,
     /// together with the problems that [`Self::validate`] finds in the other fields.
-    pub fn parse(text: &str) -> Result<Self, Findings> {
-        let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
+    pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
+        let mut findings = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
         let mut document = Self {
             format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
@@ -123,7 +126,7 @@ impl GenesisDocument {
         if !findings.is_empty() {
             findings.add_elsewhere(document.findings());
         }
-        Findings::none_or(findings.into_vec(), document)
+        GenesisDiagnostics::none_or(findings.into_vec(), document)
     }
 
     /// Formats the document as TOML, with explanatory comments.
@@ -150,7 +153,7 @@ impl GenesisDocument {
 
     /// Returns all problems in the network definition. Signatures are not checked.
     #[must_use]
-    pub fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<GenesisDiagnostic> {
         validate::check(self)
     }
 
@@ -170,7 +173,7 @@ impl GenesisDocument {
     ///
     /// # Errors
     /// Returns all problems in the definition.
-    pub fn validate(&self) -> Result<Genesis, Findings> {
+    pub fn validate(&self) -> Result<Genesis, GenesisDiagnostics> {
         Genesis::new(self)
     }
 }

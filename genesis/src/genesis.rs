@@ -12,7 +12,7 @@ use quipu_ledger::membership::{Membership, MembershipRecord};
 use serde::Serialize;
 
 use crate::block;
-use crate::diagnostic::{Finding, Findings, Place, Problem};
+use crate::diagnostic::{GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
 use crate::document::GenesisDocument;
 
 /// A generous allowance, in bytes, for the length prefixes and enum tags in block 0, on top of its header and
@@ -21,11 +21,11 @@ const BLOCK_MARGIN: usize = 64;
 
 /// A validated network definition in canonical order, without signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Genesis(Canonical);
+pub struct Genesis(CanonicalGenesis);
 
 /// The content of a genesis. Its postcard encoding is what the network id hashes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Canonical {
+struct CanonicalGenesis {
     version: u8,
     name: String,
     time: TimeMs,
@@ -37,8 +37,8 @@ impl Genesis {
     ///
     /// # Errors
     /// Returns all problems in the definition.
-    pub fn new(document: &GenesisDocument) -> Result<Self, Findings> {
-        Findings::none_or(document.findings(), ())?;
+    pub fn new(document: &GenesisDocument) -> Result<Self, GenesisDiagnostics> {
+        GenesisDiagnostics::none_or(document.findings(), ())?;
         let mut membership = document.membership.clone();
         membership.nodes.sort_by_key(|node| node.slot);
         membership.organisations.sort_by(|a, b| a.name.cmp(&b.name));
@@ -55,13 +55,13 @@ impl Genesis {
             .saturating_sub(MAX_HEADER_BYTES)
             .saturating_sub(BLOCK_MARGIN);
         if length > cap {
-            return Err(Finding {
-                place: Place::top(),
-                problem: Problem::TooLong { length, cap },
+            return Err(GenesisDiagnostic {
+                place: TomlLocation::top(),
+                problem: GenesisProblem::TooLong { length, cap },
             }
             .into());
         }
-        Ok(Self(Canonical {
+        Ok(Self(CanonicalGenesis {
             version: document.format,
             name: document.name.clone(),
             time: document.time,

@@ -58,7 +58,7 @@ pub mod text;
 mod validate;
 mod writer;
 
-pub use diagnostic::{Finding, Findings, Place, Problem};
+pub use diagnostic::{GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
 pub use document::{Approval, GenesisDocument, ReadError};
 pub use genesis::Genesis;
 pub use party_files::{NodeFile, OrganisationFile};

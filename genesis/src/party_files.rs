@@ -9,12 +9,12 @@ use quipu_crypto::id::{Incarnation, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Member, Node, NodeRole};
 
-use crate::diagnostic::{Collector, Finding, Findings, Place};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, TomlLocation};
 use crate::document::ReadError;
 use crate::file::{self, FileError};
-use crate::parse::reader::Fields;
+use crate::parse::reader::TableReader;
 use crate::parse::{reader, tables};
-use crate::validate::Rules;
+use crate::validate::GenesisValidator;
 use crate::writer;
 
 /// The format version of node and organisation files.
@@ -60,17 +60,17 @@ impl NodeFile {
     ///
     /// # Errors
     /// Returns all problems in the file.
-    pub fn parse(text: &str) -> Result<Self, Findings> {
-        let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
+    pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
+        let mut findings = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
         let file = Self::identity(&mut top);
         top.finish();
         findings.add_elsewhere(file.check());
-        Findings::none_or(findings.into_vec(), file)
+        GenesisDiagnostics::none_or(findings.into_vec(), file)
     }
 
-    fn identity(fields: &mut Fields<'_>) -> Self {
+    fn identity(fields: &mut TableReader<'_>) -> Self {
         Self {
             name: tables::name(fields),
             key: tables::key(fields),
@@ -81,10 +81,10 @@ impl NodeFile {
 
     /// Validates the node's fields and returns all problems.
     #[must_use]
-    pub fn check(&self) -> Vec<Finding> {
-        let mut rules = Rules::of("");
+    pub fn check(&self) -> Vec<GenesisDiagnostic> {
+        let mut rules = GenesisValidator::of("");
         let node = self.node(Slot::ZERO, "", NodeRole::Voter);
-        rules.node(&Place::top(), &node);
+        rules.node(&TomlLocation::top(), &node);
         rules.findings.into_vec()
     }
 
@@ -160,9 +160,9 @@ impl OrganisationFile {
     ///
     /// # Errors
     /// Returns all problems in the file.
-    pub fn parse(text: &str) -> Result<Self, Findings> {
-        let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
+    pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
+        let mut findings = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
         let name = tables::name(&mut top);
         let file = Self {
@@ -175,16 +175,16 @@ impl OrganisationFile {
         };
         top.finish();
         findings.add_elsewhere(file.check());
-        Findings::none_or(findings.into_vec(), file)
+        GenesisDiagnostics::none_or(findings.into_vec(), file)
     }
 
     /// Validates this file alone and returns all problems. Conflicts with other organisations are detected when the
     /// assembled genesis is checked.
     #[must_use]
-    pub fn check(&self) -> Vec<Finding> {
-        let mut rules = Rules::of(&self.name);
-        rules.name(&Place::top(), &self.name);
-        rules.key(&Place::top(), self.key);
+    pub fn check(&self) -> Vec<GenesisDiagnostic> {
+        let mut rules = GenesisValidator::of(&self.name);
+        rules.name(&TomlLocation::top(), &self.name);
+        rules.key(&TomlLocation::top(), self.key);
         rules.members(&self.members);
         rules.nodes(&self.nodes_from(Slot::ZERO));
         rules.findings.into_vec()

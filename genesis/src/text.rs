@@ -13,7 +13,7 @@ use quipu_crypto::signature::{SIGNATURE_LENGTH, Signature};
 use quipu_ledger::membership::{Grant, NodeRole};
 use quipu_ledger::operation::Namespace;
 
-use crate::diagnostic::Problem;
+use crate::diagnostic::GenesisProblem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 
 /// Duration units with their length in milliseconds, largest first.
@@ -25,8 +25,8 @@ const UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-fn unreadable(found: &str, expected: &'static str) -> Problem {
-    Problem::Unreadable {
+fn unreadable(found: &str, expected: &'static str) -> GenesisProblem {
+    GenesisProblem::Unreadable {
         found: found.to_owned(),
         expected,
     }
@@ -43,7 +43,7 @@ pub fn write_time(time: TimeMs) -> String {
 }
 
 /// Parses an RFC 3339 time with an offset, or Unix milliseconds.
-pub(crate) fn read_time(text: &str) -> Result<TimeMs, Problem> {
+pub(crate) fn read_time(text: &str) -> Result<TimeMs, GenesisProblem> {
     let expected = "a time after 1970 in RFC 3339 to the millisecond, like \"2026-11-23T12:00:00Z\"";
     if text.bytes().all(|byte| byte.is_ascii_digit())
         && let Ok(ms) = text.parse()
@@ -70,7 +70,7 @@ pub fn write_lifetime(ms: u64) -> String {
 }
 
 /// Parses a duration: an integer with a unit, or without a unit for milliseconds.
-pub(crate) fn read_lifetime(text: &str) -> Result<u64, Problem> {
+pub(crate) fn read_lifetime(text: &str) -> Result<u64, GenesisProblem> {
     let expected = "a duration: an integer followed by ms, s, min, h or d, like \"10min\"";
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
@@ -101,7 +101,7 @@ pub fn write_grant(grant: &Grant) -> String {
 /// # Errors
 /// Returns [`GenesisProblem::Unreadable`] for an unknown kind of grant, or [`GenesisProblem::Name`] for an invalid
 /// name.
-pub fn read_grant(text: &str) -> Result<Grant, Problem> {
+pub fn read_grant(text: &str) -> Result<Grant, GenesisProblem> {
     let expected = "a grant: \"everyone\", \"role:NAME\", \"organisation:NAME\" or \"member:NAME\"";
     if text == "everyone" {
         return Ok(Grant::Everyone);
@@ -127,7 +127,7 @@ pub const fn write_node_role(role: NodeRole) -> &'static str {
 }
 
 /// Parses `voter` or `learner`.
-pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, Problem> {
+pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, GenesisProblem> {
     match text {
         "voter" => Ok(NodeRole::Voter),
         "learner" => Ok(NodeRole::Learner),
@@ -136,7 +136,7 @@ pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, Problem> {
 }
 
 /// Parses a public key from hex. Validation later checks that it is a usable curve point.
-pub(crate) fn read_key(text: &str) -> Result<PublicKey, Problem> {
+pub(crate) fn read_key(text: &str) -> Result<PublicKey, GenesisProblem> {
     text.parse().map_err(|_| {
         unreadable(
             text,
@@ -146,7 +146,7 @@ pub(crate) fn read_key(text: &str) -> Result<PublicKey, Problem> {
 }
 
 /// Reads a network id.
-pub(crate) fn read_network(text: &str) -> Result<NetworkId, Problem> {
+pub(crate) fn read_network(text: &str) -> Result<NetworkId, GenesisProblem> {
     let hash: Hash = text
         .parse()
         .map_err(|_| unreadable(text, "a network id: 64 lower-case hex digits"))?;
@@ -154,14 +154,14 @@ pub(crate) fn read_network(text: &str) -> Result<NetworkId, Problem> {
 }
 
 /// Reads an incarnation.
-pub(crate) fn read_incarnation(text: &str) -> Result<Incarnation, Problem> {
+pub(crate) fn read_incarnation(text: &str) -> Result<Incarnation, GenesisProblem> {
     read_hex(text)
         .map(Incarnation)
         .ok_or_else(|| unreadable(text, "an incarnation: 32 lower-case hex digits"))
 }
 
 /// Reads a signature.
-pub(crate) fn read_signature(text: &str) -> Result<Signature, Problem> {
+pub(crate) fn read_signature(text: &str) -> Result<Signature, GenesisProblem> {
     let bytes = read_hex::<SIGNATURE_LENGTH>(text);
     bytes
         .map(Signature::from_bytes)
@@ -169,8 +169,8 @@ pub(crate) fn read_signature(text: &str) -> Result<Signature, Problem> {
 }
 
 /// Reads the name of a namespace.
-pub(crate) fn read_namespace(text: &str) -> Result<Namespace, Problem> {
-    Namespace::new(text).map_err(|_| Problem::Name(text.to_owned()))
+pub(crate) fn read_namespace(text: &str) -> Result<Namespace, GenesisProblem> {
+    Namespace::new(text).map_err(|_| GenesisProblem::Name(text.to_owned()))
 }
 
 fn read_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
@@ -189,10 +189,10 @@ fn read_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 ///
 /// # Errors
 /// Returns [`GenesisProblem::Name`] unless the name has 1 to 64 characters from `a-z`, `0-9`, `-`, `_` and `.`.
-pub fn check_name(name: &str) -> Result<(), Problem> {
+pub fn check_name(name: &str) -> Result<(), GenesisProblem> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.bytes().all(allowed) {
-        return Err(Problem::Name(name.to_owned()));
+        return Err(GenesisProblem::Name(name.to_owned()));
     }
     Ok(())
 }
@@ -203,7 +203,7 @@ pub fn check_name(name: &str) -> Result<(), Problem> {
 /// # Errors
 /// Returns [`GenesisProblem::Unreadable`] for bad syntax, or [`GenesisProblem::Unreachable`] for a wildcard address
 /// such as `0.0.0.0`.
-pub fn check_address(address: &str) -> Result<(), Problem> {
+pub fn check_address(address: &str) -> Result<(), GenesisProblem> {
     let expected =
         "an address: host and port, like \"ledger.example.org:7400\", \"10.0.0.1:7400\" or \"[2001:db8::1]:7400\"";
     let unreadable = || unreadable(address, expected);
@@ -225,7 +225,7 @@ pub fn check_address(address: &str) -> Result<(), Problem> {
         false
     };
     if unspecified {
-        Err(Problem::Unreachable(address.to_owned()))
+        Err(GenesisProblem::Unreachable(address.to_owned()))
     } else {
         Ok(())
     }
@@ -251,7 +251,7 @@ mod tests {
     use quipu_ledger::membership::Grant;
 
     use super::{check_address, read_grant, read_lifetime, read_time, write_grant, write_lifetime, write_time};
-    use crate::diagnostic::Problem;
+    use crate::diagnostic::GenesisProblem;
 
     #[test]
     fn addresses_are_a_host_and_a_port() {
@@ -294,11 +294,14 @@ mod tests {
             "[fe80::1%eth0]:7400",
             &long,
         ] {
-            assert!(matches!(check_address(bad), Err(Problem::Unreadable { .. })), "{bad}");
+            assert!(
+                matches!(check_address(bad), Err(GenesisProblem::Unreadable { .. })),
+                "{bad}"
+            );
         }
         for unreachable in ["0.0.0.0:7400", "[::]:7400"] {
             assert!(
-                matches!(check_address(unreachable), Err(Problem::Unreachable(_))),
+                matches!(check_address(unreachable), Err(GenesisProblem::Unreachable(_))),
                 "{unreachable}"
             );
         }

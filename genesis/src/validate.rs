@@ -14,29 +14,29 @@ use quipu_ledger::block::{HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
 use quipu_ledger::membership::{Grant, Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
-use crate::diagnostic::{Collector, Finding, Place, Problem};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisProblem, TomlLocation};
 use crate::document::GenesisDocument;
 use crate::limits::{MAX_GRANTS, MAX_ROLES, MAX_TIME_MS};
 use crate::text;
 
 /// Returns all problems in the definition. Signatures are not checked.
-pub(crate) fn check(document: &GenesisDocument) -> Vec<Finding> {
+pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     let membership = &document.membership;
-    let mut rules = Rules::default();
+    let mut rules = GenesisValidator::default();
     if !HEADER_VERSIONS.contains(&document.format) {
         let (found, latest) = (document.format.into(), HEADER_VERSION);
-        let problem = Problem::UnknownFormat { found, latest };
-        rules.findings.push(Place::top().field("format"), problem);
+        let problem = GenesisProblem::UnknownFormat { found, latest };
+        rules.findings.push(TomlLocation::top().field("format"), problem);
     }
-    rules.name(&Place::top(), &document.name);
+    rules.name(&TomlLocation::top(), &document.name);
     let time = document.time.get();
     if !(1..=MAX_TIME_MS).contains(&time) {
-        let problem = Problem::OutOfRange {
+        let problem = GenesisProblem::OutOfRange {
             found: time,
             least: 1,
             most: MAX_TIME_MS,
         };
-        rules.findings.push(Place::top().field("time"), problem);
+        rules.findings.push(TomlLocation::top().field("time"), problem);
     }
     rules.organisations(&membership.organisations);
     rules.parameters(&membership.parameters, membership.organisations.len());
@@ -44,23 +44,25 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<Finding> {
     rules.namespaces(&membership.namespaces, &membership.members);
     rules.nodes(&membership.nodes);
     if !membership.nodes.iter().any(|node| node.role == NodeRole::Voter) {
-        rules.findings.push(Place::top().field("node"), Problem::NoVoter);
+        rules
+            .findings
+            .push(TomlLocation::top().field("node"), GenesisProblem::NoVoter);
     }
     rules.findings.into_vec()
 }
 
 /// The state of one validation pass: the keys and organisations seen so far, and the diagnostics.
 #[derive(Default)]
-pub(crate) struct Rules {
-    pub(crate) findings: Collector,
+pub(crate) struct GenesisValidator {
+    pub(crate) findings: DiagnosticCollector,
     /// Each valid key seen so far, with the location of its first occurrence.
-    keys: BTreeMap<PublicKey, Place>,
+    keys: BTreeMap<PublicKey, TomlLocation>,
     /// The known organisation names, for resolving references. For a node or organisation file, this is only the file's
     /// owner.
     organisations: BTreeSet<String>,
 }
 
-impl Rules {
+impl GenesisValidator {
     /// Creates a validator for a file whose entries all belong to `organisation`.
     pub(crate) fn of(organisation: &str) -> Self {
         Self {
@@ -69,23 +71,23 @@ impl Rules {
         }
     }
 
-    pub(crate) fn name(&mut self, place: &Place, name: &str) {
+    pub(crate) fn name(&mut self, place: &TomlLocation, name: &str) {
         if let Err(problem) = text::check_name(name) {
             self.findings.push(place.field("name"), problem);
         }
     }
 
-    pub(crate) fn key(&mut self, place: &Place, key: PublicKey) {
+    pub(crate) fn key(&mut self, place: &TomlLocation, key: PublicKey) {
         match key.check_enrolment() {
             Ok(()) => once(&mut self.keys, &mut self.findings, key, place.field("key")),
-            Err(error) => self.findings.push(place.field("key"), Problem::Key(error)),
+            Err(error) => self.findings.push(place.field("key"), GenesisProblem::Key(error)),
         }
     }
 
     fn count(&mut self, table: &str, count: usize, cap: usize) {
         if count > cap {
             self.findings
-                .push(Place::top().field(table), Problem::TooMany { count, cap });
+                .push(TomlLocation::top().field(table), GenesisProblem::TooMany { count, cap });
         }
     }
 
@@ -95,10 +97,10 @@ impl Rules {
         !self.organisations.is_empty() && !self.organisations.contains(name)
     }
 
-    fn organisation(&mut self, place: &Place, name: &str) {
+    fn organisation(&mut self, place: &TomlLocation, name: &str) {
         if self.is_unknown(name) {
             let missing = "there is no [[organisation]] of that name";
-            let problem = Problem::Unresolved {
+            let problem = GenesisProblem::Unresolved {
                 kind: "organisation",
                 name: name.to_owned(),
                 missing,
@@ -109,13 +111,15 @@ impl Rules {
 
     fn organisations(&mut self, organisations: &[Organisation]) {
         if organisations.is_empty() {
-            self.findings
-                .push(Place::top().field("organisation"), Problem::NoOrganisation);
+            self.findings.push(
+                TomlLocation::top().field("organisation"),
+                GenesisProblem::NoOrganisation,
+            );
         }
         self.count("organisation", organisations.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, organisation) in organisations.iter().enumerate() {
-            let place = Place::entry("organisation", index, &organisation.name);
+            let place = TomlLocation::entry("organisation", index, &organisation.name);
             self.name(&place, &organisation.name);
             once(
                 &mut names,
@@ -129,7 +133,7 @@ impl Rules {
     }
 
     fn parameters(&mut self, parameters: &Parameters, organisations: usize) {
-        let place = Place::table("parameters");
+        let place = TomlLocation::table("parameters");
         let (least, most) = MAX_LIFETIME_RANGE_MS.into_inner();
         self.range(place.field("max_lifetime"), parameters.max_lifetime_ms, least, most);
         // At least one approval is required, and no more than there are organisations.
@@ -138,9 +142,10 @@ impl Rules {
         self.range(place.field("approvals"), u64::from(parameters.approvals), 1, most);
     }
 
-    fn range(&mut self, place: Place, found: u64, least: u64, most: u64) {
+    fn range(&mut self, place: TomlLocation, found: u64, least: u64, most: u64) {
         if !(least..=most).contains(&found) {
-            self.findings.push(place, Problem::OutOfRange { found, least, most });
+            self.findings
+                .push(place, GenesisProblem::OutOfRange { found, least, most });
         }
     }
 
@@ -148,7 +153,7 @@ impl Rules {
         self.count("member", members.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
-            let place = Place::entry("member", index, &member.name);
+            let place = TomlLocation::entry("member", index, &member.name);
             self.name(&place, &member.name);
             once(
                 &mut names,
@@ -162,11 +167,11 @@ impl Rules {
         }
     }
 
-    fn roles(&mut self, place: &Place, roles: &[String]) {
+    fn roles(&mut self, place: &TomlLocation, roles: &[String]) {
         if roles.len() > MAX_ROLES {
             self.findings.push(
                 place.clone(),
-                Problem::TooMany {
+                GenesisProblem::TooMany {
                     count: roles.len(),
                     cap: MAX_ROLES,
                 },
@@ -178,7 +183,8 @@ impl Rules {
                 self.findings.push(place.clone(), problem);
             }
             if !seen.insert(role) {
-                self.findings.push(place.clone(), Problem::NamedTwice(role.clone()));
+                self.findings
+                    .push(place.clone(), GenesisProblem::NamedTwice(role.clone()));
             }
         }
     }
@@ -189,7 +195,7 @@ impl Rules {
         let named: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
         let mut names = BTreeMap::new();
         for (index, namespace) in namespaces.iter().enumerate() {
-            let place = Place::entry("namespace", index, namespace.name.as_str());
+            let place = TomlLocation::entry("namespace", index, namespace.name.as_str());
             once(
                 &mut names,
                 &mut self.findings,
@@ -198,7 +204,7 @@ impl Rules {
             );
             let place = place.field("writers");
             if namespace.writers.len() > MAX_GRANTS {
-                let problem = Problem::TooMany {
+                let problem = GenesisProblem::TooMany {
                     count: namespace.writers.len(),
                     cap: MAX_GRANTS,
                 };
@@ -208,7 +214,7 @@ impl Rules {
             for grant in &namespace.writers {
                 if !seen.insert(grant) {
                     self.findings
-                        .push(place.clone(), Problem::NamedTwice(text::write_grant(grant)));
+                        .push(place.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
                 }
                 let (kind, name, missing) = match grant {
                     Grant::Role(name) if !roles.contains(name) => ("role", name, "no member has that role"),
@@ -222,7 +228,7 @@ impl Rules {
                 };
                 self.findings.push(
                     place.clone(),
-                    Problem::Unresolved {
+                    GenesisProblem::Unresolved {
                         kind,
                         name: name.clone(),
                         missing,
@@ -237,7 +243,7 @@ impl Rules {
         let (mut slots, mut names) = (BTreeMap::new(), BTreeMap::new());
         let (mut incarnations, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for (index, node) in nodes.iter().enumerate() {
-            let place = Place::entry("node", index, &node.name);
+            let place = TomlLocation::entry("node", index, &node.name);
             self.node(&place, node);
             once(&mut slots, &mut self.findings, node.slot, place.field("slot"));
             once(&mut names, &mut self.findings, node.name.as_str(), place.field("name"));
@@ -257,12 +263,13 @@ impl Rules {
     }
 
     /// Checks a node's own fields, and that its key is not used elsewhere.
-    pub(crate) fn node(&mut self, place: &Place, node: &Node) {
+    pub(crate) fn node(&mut self, place: &TomlLocation, node: &Node) {
         self.name(place, &node.name);
         self.organisation(place, &node.organisation);
         self.key(place, node.key);
         if node.incarnation.0 == [0; 16] {
-            self.findings.push(place.field("incarnation"), Problem::ZeroIncarnation);
+            self.findings
+                .push(place.field("incarnation"), GenesisProblem::ZeroIncarnation);
         }
         if let Err(problem) = text::check_address(&node.address) {
             self.findings.push(place.field("address"), problem);
@@ -271,11 +278,16 @@ impl Rules {
 }
 
 /// Records `value` in `seen`, or reports a duplicate if it is already there.
-fn once<T: Ord>(seen: &mut BTreeMap<T, Place>, findings: &mut Collector, value: T, place: Place) {
+fn once<T: Ord>(
+    seen: &mut BTreeMap<T, TomlLocation>,
+    findings: &mut DiagnosticCollector,
+    value: T,
+    place: TomlLocation,
+) {
     if let Some(first) = seen.get(&value) {
         findings.push(
             place,
-            Problem::Repeated {
+            GenesisProblem::Repeated {
                 first: Box::new(first.clone()),
             },
         );

@@ -30,9 +30,9 @@ const NODE: &str = "\
 ";
 
 /// Builds the text of a TOML file. Write errors are ignored because writing to a `String` cannot fail.
-struct Writer(String);
+struct TomlWriter(String);
 
-impl Writer {
+impl TomlWriter {
     fn new(comment: &str, format: u8) -> Self {
         let mut writer = Self(comment.to_owned());
         writer.plain("format", format);
@@ -118,7 +118,7 @@ impl Writer {
 
 /// Formats a genesis file. A golden test pins the output, including its comments.
 pub(crate) fn genesis(document: &GenesisDocument) -> String {
-    let mut writer = Writer::new(GENESIS, document.format);
+    let mut writer = TomlWriter::new(GENESIS, document.format);
     writer.text("name", &document.name);
     writer.text("time", text::write_time(document.time));
     writer.parameters(&document.membership.parameters);
@@ -157,7 +157,7 @@ pub(crate) fn genesis(document: &GenesisDocument) -> String {
 
 /// Formats an organisation file.
 pub(crate) fn organisation(file: &OrganisationFile) -> String {
-    let mut writer = Writer::new(ORGANISATION, PARTY_FORMAT);
+    let mut writer = TomlWriter::new(ORGANISATION, PARTY_FORMAT);
     writer.text("name", &file.name);
     writer.text("key", file.key);
     for member in &file.members {
@@ -173,7 +173,7 @@ pub(crate) fn organisation(file: &OrganisationFile) -> String {
 
 /// Formats a node file.
 pub(crate) fn node(file: &NodeFile) -> String {
-    let mut writer = Writer::new(NODE, PARTY_FORMAT);
+    let mut writer = TomlWriter::new(NODE, PARTY_FORMAT);
     writer.node_identity(file);
     writer.0
 }

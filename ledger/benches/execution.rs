@@ -25,11 +25,11 @@ use core_time::on_core;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Term;
 use quipu_ledger::block::{Block, Body};
-use quipu_ledger::execute::{self, Progress, Remembered, StateView};
+use quipu_ledger::execute::{self, ExecutionProgress, ReplayKey, StateView};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::state::{Digesting, Held, StateKey, StoredValue};
-use quipu_ledger::store::Workers;
+use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
+use quipu_ledger::store::ExecutionPool;
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug)]
@@ -55,18 +55,18 @@ const SIZES: [u64; 3] = [100, 500, 2000];
 #[derive(Default)]
 struct Maps {
     state: HashMap<StateKey, StoredValue>,
-    recent: HashSet<Remembered>,
+    recent: HashSet<ReplayKey>,
 }
 
 impl StateView for Maps {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
         let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, Infallible> {
         Ok(ids.iter().map(|entry| self.recent.contains(entry)).collect())
     }
 }
@@ -162,7 +162,7 @@ fn main() {
     let membership = network::membership(1);
     let tip = ChainTip::genesis(&network::genesis(1, membership.clone())).unwrap();
     let tip = tip.check(&network::opening(&tip, Term(1), 0, &[0])).unwrap();
-    let (one, many) = (Workers::none(), Workers::new(threads).unwrap());
+    let (one, many) = (ExecutionPool::none(), ExecutionPool::new(threads).unwrap());
     println!(
         "us a transaction: decode and after on core; execute with 1 and {threads} threads, on the clock and on core"
     );
@@ -182,7 +182,7 @@ fn main() {
                 let expected = serial.time(|| execute::execute_with(&one, &view, &block, &membership).unwrap());
                 let effects = shared.time(|| execute::execute_with(&many, &view, &block, &membership).unwrap());
                 assert_eq!(effects, expected);
-                after.time(|| Progress::genesis().after(&effects, Hash::ZERO));
+                after.time(|| ExecutionProgress::genesis().after(&effects, Hash::ZERO));
             }
             let each = |times: Vec<Duration>| median(times).as_secs_f64() * 1e6 / size as f64;
             let (decode, after) = (each(decode.core), each(after.core));

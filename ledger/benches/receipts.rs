@@ -18,8 +18,8 @@ mod network;
 use std::time::Instant;
 
 use chain::{Chain, by};
-use quipu_ledger::prover::Reach;
-use quipu_ledger::receipt::Demands;
+use quipu_ledger::prover::ReceiptOptions;
+use quipu_ledger::receipt::VerifyPolicy;
 
 fn main() {
     let mut numbers = std::env::args().filter_map(|word| word.parse::<u64>().ok());
@@ -38,14 +38,14 @@ fn main() {
             let begun = Instant::now();
             let receipt = chain.reaching(
                 id,
-                Reach {
+                ReceiptOptions {
                     newest: true,
                     since: None,
                 },
             );
             let made = begun.elapsed();
             let (begun, bytes) = (Instant::now(), receipt.encode().len());
-            receipt.verify(&chain.genesis, &Demands::default()).unwrap();
+            receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
             println!(
                 "{blocks} blocks, {round}: made in {made:?}, {bytes} bytes, verified in {:?}",
                 begun.elapsed()

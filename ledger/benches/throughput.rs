@@ -26,10 +26,10 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Incarnation, Slot, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::execute::Remembered;
+use quipu_ledger::execute::ReplayKey;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreOptions};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
 /// About as many 200-byte puts as a busy leader puts into one block.
@@ -97,7 +97,7 @@ impl Ledger {
         };
         let network = genesis.header().network;
         let store = Store::create_with(dir, network, &genesis, Incarnation::default(), &settings).unwrap();
-        let mut executor = Executor::open_with(&store, Workers::new(threads).unwrap()).unwrap();
+        let mut executor = Executor::open_with(&store, ExecutionPool::new(threads).unwrap()).unwrap();
         let tip = ChainTip::genesis(&genesis).unwrap();
         let opening = network::opening(&tip, Term(1), 0, &[0]);
         store.write_log(&[LogChange::Append(opening.clone())], true).unwrap();
@@ -113,7 +113,7 @@ impl Ledger {
         for _ in 0..blocks {
             let block = timed(&mut making, || next(&self.tip, keys));
             self.tip = self.tip.extend(&block).unwrap();
-            let ids: Vec<_> = block.transactions().iter().map(Remembered::of).collect();
+            let ids: Vec<_> = block.transactions().iter().map(ReplayKey::of).collect();
             let append = [LogChange::Append(block.clone())];
             timed(&mut asking, || self.store.were_executed(&ids)).unwrap();
             timed(&mut appending, || self.store.write_log(&append, true)).unwrap();

@@ -157,7 +157,7 @@ fn of_headers(count: u64) -> impl FnOnce(&Store, &Block) {
     }
 }
 
-fn next(tip: &ChainTip, executed: quipu_ledger::block::Executed, body: Body) -> Block {
+fn next(tip: &ChainTip, executed: quipu_ledger::block::ExecutionCommitment, body: Body) -> Block {
     let parent = tip.header();
     let header = tip.next(parent.term, parent.time.plus(30), parent.proposer, executed, &body);
     quipu_ledger::rules::seal(header, body, &network::node_key(parent.proposer.get())).unwrap()

@@ -12,10 +12,10 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-pub use manifest::{FileRecord, MAX_MANIFEST_BYTES, Manifest, ManifestError};
+pub use manifest::{BackupManifest, FileRecord, MAX_MANIFEST_BYTES, ManifestError};
 use quipu_crypto::hash::{Context, Hasher};
 
-use crate::store::{OpenError, Standing, Store};
+use crate::store::{OpenError, Store, StoreSummary};
 
 /// The file name of the manifest in a backup directory.
 pub const MANIFEST_FILE: &str = "manifest";
@@ -46,7 +46,7 @@ pub enum BackupError {
         /// The path of the file in the backup.
         path: PathBuf,
         /// How the file differs from the manifest.
-        fault: FileFault,
+        fault: FileMismatch,
     },
     /// The store's network, incarnation or heights differ from those in the manifest.
     #[error("{} is not the store that the manifest describes", dir.display())]
@@ -69,7 +69,7 @@ pub enum BackupError {
 
 /// How a file in a backup differs from the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FileFault {
+pub enum FileMismatch {
     /// The manifest lists the file, but it does not exist.
     #[error("it is missing")]
     Missing,
@@ -90,25 +90,25 @@ pub enum FileFault {
 }
 
 /// A progress callback. It receives the number of bytes read so far and the total.
-pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
+pub type BackupProgress<'p> = &'p mut dyn FnMut(u64, u64);
 
 /// Completes the backup in `dir` by hashing its files and writing the manifest. `dir` must contain a copy of the store
 /// that the node named `node` has just made.
 ///
 /// # Errors
 /// If the copy cannot be opened, or on an I/O error.
-pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, BackupError> {
+pub fn seal(dir: &Path, node: &str, progress: BackupProgress<'_>) -> Result<BackupManifest, BackupError> {
     let data = dir.join(STORE_DIR);
     let standing = read_store_summary(&data)?;
     let lengths = file_lengths(&data)?;
-    let mut counted = Counted::new(lengths.values().sum(), progress);
+    let mut counted = ProgressCounter::new(lengths.values().sum(), progress);
     let mut files = BTreeMap::new();
     for name in lengths.into_keys() {
         let path = data.join(&name);
         let record = copy_and_hash(&path, &mut io::sink(), &mut counted).map_err(io_error_at(&path))?;
         files.insert(name, record);
     }
-    let manifest = Manifest {
+    let manifest = BackupManifest {
         node: node.to_owned(),
         standing,
         files,
@@ -121,13 +121,13 @@ pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, 
 ///
 /// # Errors
 /// If the store cannot be opened.
-pub fn read_store_summary(data: &Path) -> Result<Standing, BackupError> {
+pub fn read_store_summary(data: &Path) -> Result<StoreSummary, BackupError> {
     let scratch = tempfile::tempdir().map_err(io_error_at(&std::env::temp_dir()))?;
     let store = Store::open_read_only(data, scratch.path())?;
     Ok(store.summary().map_err(OpenError::from)?)
 }
 
-impl Manifest {
+impl BackupManifest {
     /// Reads the manifest of the backup in `dir`.
     ///
     /// # Errors
@@ -163,15 +163,19 @@ impl Manifest {
     ///
     /// # Errors
     /// If a file cannot be read. An I/O error is not reported as a mismatch.
-    pub fn compare(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<(String, FileFault)>, BackupError> {
+    pub fn compare(
+        &self,
+        dir: &Path,
+        progress: BackupProgress<'_>,
+    ) -> Result<Vec<(String, FileMismatch)>, BackupError> {
         let data = dir.join(STORE_DIR);
         let mut found = file_lengths(&data)?;
-        let mut counted = Counted::new(self.length(), progress);
+        let mut counted = ProgressCounter::new(self.length(), progress);
         let mut faults = BTreeMap::new();
         for (name, expected) in &self.files {
             let length = found.remove(name);
             let fault = match length {
-                None => Some(FileFault::Missing),
+                None => Some(FileMismatch::Missing),
                 Some(length) if length != expected.length => Some(expected.length_mismatch(length)),
                 Some(_) => {
                     let path = data.join(name);
@@ -181,7 +185,7 @@ impl Manifest {
             };
             faults.extend(fault.map(|fault| (name.clone(), fault)));
         }
-        faults.extend(found.into_keys().map(|name| (name, FileFault::Unknown)));
+        faults.extend(found.into_keys().map(|name| (name, FileMismatch::Unknown)));
         Ok(faults.into_iter().collect())
     }
 
@@ -190,14 +194,14 @@ impl Manifest {
     ///
     /// # Errors
     /// Stops at the first file that does not match or cannot be copied. The caller must then discard `data`.
-    pub fn copy_store(&self, dir: &Path, data: &Path, progress: Progress<'_>) -> Result<(), BackupError> {
-        let mut counted = Counted::new(self.length(), progress);
+    pub fn copy_store(&self, dir: &Path, data: &Path, progress: BackupProgress<'_>) -> Result<(), BackupError> {
+        let mut counted = ProgressCounter::new(self.length(), progress);
         for (name, expected) in &self.files {
             let (from, to) = (dir.join(STORE_DIR).join(name), data.join(name));
             let mut copy = File::create_new(&to).map_err(io_error_at(&to))?;
             let fault = match copy_and_hash(&from, &mut copy, &mut counted) {
                 Ok(record) => expected.mismatch(record),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileFault::Missing),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileMismatch::Missing),
                 Err(error) if is_out_of_space(&error) => return Err(io_error_at(&to)(error)),
                 Err(error) => return Err(io_error_at(&from)(error)),
             };
@@ -215,14 +219,14 @@ impl Manifest {
 }
 
 /// Counts the bytes read and reports them to a progress callback.
-struct Counted<'p> {
+struct ProgressCounter<'p> {
     done: u64,
     total: u64,
-    progress: Progress<'p>,
+    progress: BackupProgress<'p>,
 }
 
-impl<'p> Counted<'p> {
-    fn new(total: u64, progress: Progress<'p>) -> Self {
+impl<'p> ProgressCounter<'p> {
+    fn new(total: u64, progress: BackupProgress<'p>) -> Self {
         Self {
             done: 0,
             total,
@@ -237,7 +241,7 @@ impl<'p> Counted<'p> {
 }
 
 /// Copies a file to `sink` and returns its length and hash.
-fn copy_and_hash(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -> io::Result<FileRecord> {
+fn copy_and_hash(path: &Path, sink: &mut impl Write, counted: &mut ProgressCounter<'_>) -> io::Result<FileRecord> {
     let mut file = File::open(path)?;
     let mut piece = vec![0; READ_BUFFER_BYTES];
     let mut hasher = Hasher::new(Context::BackupFile);

@@ -9,7 +9,7 @@ mod header;
 
 use std::sync::Arc;
 
-pub use header::{Executed, HEADER_VERSION, HEADER_VERSIONS, Header, Kind};
+pub use header::{BlockKind, ExecutionCommitment, HEADER_VERSION, HEADER_VERSIONS, Header};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::BlockId;
 use quipu_crypto::merkle;
@@ -78,16 +78,16 @@ struct EncodedBlock {
 }
 
 /// The encoded header, the signature and the encoded body of a block.
-pub(crate) type Unread = (Vec<u8>, Option<Signature>, Vec<u8>);
+pub(crate) type RawBlockParts = (Vec<u8>, Option<Signature>, Vec<u8>);
 
 impl Items {
     /// The kind of block that contains such items.
     #[must_use]
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> BlockKind {
         match self {
-            Self::Votes(_) => Kind::Opening,
-            Self::Transactions(_) => Kind::Transactions,
-            Self::Membership(_) => Kind::Membership,
+            Self::Votes(_) => BlockKind::Opening,
+            Self::Transactions(_) => BlockKind::Transactions,
+            Self::Membership(_) => BlockKind::Membership,
         }
     }
 
@@ -201,10 +201,10 @@ fn check_count(count: usize, cap: usize, what: &'static str) -> Result<(), Decod
 
 /// A well-formed block whose body matches its header. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Block(Arc<Parts>);
+pub struct Block(Arc<BlockInner>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Parts {
+struct BlockInner {
     hash: Hash,
     header: Header,
     header_bytes: Vec<u8>,
@@ -290,7 +290,7 @@ impl Block {
             return Err(BlockError::WrongCertificate);
         }
         let hash = Hash::of(Context::Header, &[&header_bytes]);
-        Ok(Self(Arc::new(Parts {
+        Ok(Self(Arc::new(BlockInner {
             hash,
             header,
             header_bytes,
@@ -305,7 +305,7 @@ impl Block {
     #[must_use]
     pub fn unsigned(&self) -> Self {
         let parts = &*self.0;
-        Self(Arc::new(Parts {
+        Self(Arc::new(BlockInner {
             hash: parts.hash,
             header: parts.header.clone(),
             header_bytes: parts.header_bytes.clone(),
@@ -328,7 +328,7 @@ impl Block {
     ///
     /// # Errors
     /// If the outer encoding is invalid.
-    pub(crate) fn split(bytes: &[u8]) -> Result<Unread, BlockError> {
+    pub(crate) fn split(bytes: &[u8]) -> Result<RawBlockParts, BlockError> {
         let encoded: EncodedBlock =
             codec::decode(bytes, MAX_BLOCK_BYTES).map_err(|error| BlockError::Decode { part: "block", error })?;
         Ok((encoded.header.into_vec(), encoded.signature, encoded.body.into_vec()))

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Header;
 use crate::membership::Membership;
-use crate::quorum::QuorumFault;
+use crate::quorum::QuorumError;
 use crate::vote::{EngineId, SignatureEntry};
-use crate::voter_set::Electorate;
+use crate::voter_set::VoterSet;
 use crate::{codec, quorum};
 
 /// The statement that a voter signs after it has stored a block durably.
@@ -92,7 +92,7 @@ impl Certificate {
 
 /// The reason why a commit certificate is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CertificateFault {
+pub enum CertificateError {
     /// The certificate's height or hash differs from the block's.
     #[error("it is for a different block")]
     WrongBlock,
@@ -105,7 +105,7 @@ pub enum CertificateFault {
     WrongView(Term),
     /// The signatures are not a valid quorum.
     #[error(transparent)]
-    Quorum(#[from] QuorumFault),
+    Quorum(#[from] QuorumError),
 }
 
 /// Checks that `certificate` proves that the block with `header` is committed. `membership` must be the one in force at
@@ -116,7 +116,7 @@ pub enum CertificateFault {
 ///
 /// # Errors
 /// The first check that fails.
-pub fn verify(certificate: &Certificate, header: &Header, membership: &Membership) -> Result<(), CertificateFault> {
+pub fn verify(certificate: &Certificate, header: &Header, membership: &Membership) -> Result<(), CertificateError> {
     verify_with_voter_set(certificate, header, &membership.electorate(), false)
 }
 
@@ -128,19 +128,19 @@ pub fn verify(certificate: &Certificate, header: &Header, membership: &Membershi
 pub fn verify_with_voter_set(
     certificate: &Certificate,
     header: &Header,
-    electorate: &Electorate,
+    electorate: &VoterSet,
     verified: bool,
-) -> Result<(), CertificateFault> {
+) -> Result<(), CertificateError> {
     if (certificate.height, certificate.hash) != (header.height, header.hash()) {
-        return Err(CertificateFault::WrongBlock);
+        return Err(CertificateError::WrongBlock);
     }
     if certificate.membership != header.membership {
-        return Err(CertificateFault::WrongMembership(certificate.membership));
+        return Err(CertificateError::WrongMembership(certificate.membership));
     }
     match certificate.engine {
         EngineId::Raft => {
             if certificate.view != header.term {
-                return Err(CertificateFault::WrongView(certificate.view));
+                return Err(CertificateError::WrongView(certificate.view));
             }
         }
     }

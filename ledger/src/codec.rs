@@ -96,13 +96,13 @@ pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8], cap: usize) -> Resu
 
 /// Whether `encode(value) == bytes`, without allocating.
 fn encodes_to<T: Serialize + ?Sized>(value: &T, bytes: &[u8]) -> bool {
-    postcard::serialize_with_flavor(value, Expected(bytes)).unwrap_or(false)
+    postcard::serialize_with_flavor(value, ExpectedBytes(bytes)).unwrap_or(false)
 }
 
 /// A postcard output that compares instead of writing. It holds the remaining expected bytes and fails on a mismatch.
-struct Expected<'b>(&'b [u8]);
+struct ExpectedBytes<'b>(&'b [u8]);
 
-impl Flavor for Expected<'_> {
+impl Flavor for ExpectedBytes<'_> {
     type Output = bool;
 
     #[inline]
@@ -131,12 +131,12 @@ where
     D: serde::Deserializer<'de>,
     T: serde::Deserialize<'de>,
 {
-    deserializer.deserialize_seq(AtMost::<T, MAX>(PhantomData))
+    deserializer.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
 }
 
-struct AtMost<T, const MAX: usize>(PhantomData<T>);
+struct BoundedListVisitor<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: serde::Deserialize<'de>, const MAX: usize> Visitor<'de> for AtMost<T, MAX> {
+impl<'de, T: serde::Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedListVisitor<T, MAX> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

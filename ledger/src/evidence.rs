@@ -11,19 +11,19 @@ mod wrong_result;
 
 use std::fmt;
 
-pub use halt_proof::{HALT_PROOF_VERSION, Held, Overruled, Ruling, Side};
-pub use misbehaviour::{Lie, Proof, Said, SignedHeader, votes_in};
+pub use halt_proof::{HALT_PROOF_VERSION, HaltProof, LocalClaim, VerifiedHaltProof, VerifiedLocalClaim};
+pub use misbehaviour::{Misbehaviour, MisbehaviourProof, Offence, SignedHeader, votes_in};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature::{self, Signature};
 use serde::{Deserialize, Serialize};
-pub use wrong_result::FalseResult;
+pub use wrong_result::WrongResultProof;
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_EVIDENCE_BYTES, MAX_RECEIPT_STEPS};
-use crate::receipt::{ReceiptFault, Signer, Step, Voters};
+use crate::receipt::{ReceiptError, Signer, TrustedVoters, VoterSetTransition};
 
 /// The format version of evidence. Version 1 contained every membership block and is no longer supported.
 pub const EVIDENCE_VERSION: u8 = 2;
@@ -34,16 +34,16 @@ pub struct Evidence {
     /// The format version, [`EVIDENCE_VERSION`].
     pub version: u8,
     /// The conflicting signed statements.
-    pub lie: Lie,
+    pub lie: Misbehaviour,
     /// The transitions from the genesis voters to a voter set in which the node had the signing keys.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECEIPT_STEPS>")]
-    pub steps: Vec<Step>,
+    pub steps: Vec<VoterSetTransition>,
 }
 
 /// The reason why evidence is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum EvidenceFault {
+pub enum EvidenceError {
     /// A statement belongs to a different network than the genesis.
     #[error("it belongs to another network than this genesis")]
     WrongNetwork,
@@ -55,13 +55,13 @@ pub enum EvidenceFault {
     NotSigned(Slot),
     /// A voter set transition or a certified header in the evidence is invalid.
     #[error(transparent)]
-    Chain(#[from] ReceiptFault),
+    Chain(#[from] ReceiptError),
 }
 
 /// The result of verifying evidence. It shows that the node misbehaved, or that its key was compromised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Guilty {
+pub struct VerifiedEvidence {
     /// The slot of the offending node.
     pub slot: Slot,
     /// The names of the node and its organisation.
@@ -69,10 +69,10 @@ pub struct Guilty {
     /// The key that made the first signature.
     pub key: PublicKey,
     /// A summary of the misbehaviour.
-    pub said: Said,
+    pub said: Offence,
 }
 
-impl fmt::Display for Guilty {
+impl fmt::Display for VerifiedEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.node, self.said)
     }
@@ -81,7 +81,7 @@ impl fmt::Display for Guilty {
 impl Evidence {
     /// Creates evidence without voter set transitions, which suffices if the node signed with its genesis key.
     #[must_use]
-    pub const fn of_founder(lie: Lie) -> Self {
+    pub const fn of_founder(lie: Misbehaviour) -> Self {
         Self {
             version: EVIDENCE_VERSION,
             lie,
@@ -108,10 +108,10 @@ impl Evidence {
     ///
     /// # Errors
     /// The first check that fails.
-    pub fn verify(&self, genesis: &Block) -> Result<Guilty, EvidenceFault> {
+    pub fn verify(&self, genesis: &Block) -> Result<VerifiedEvidence, EvidenceError> {
         let said = self.lie.check_conflict(genesis.header().network)?;
         let slot = self.lie.by;
-        let mut voters = Voters::from_genesis(genesis.clone());
+        let mut voters = TrustedVoters::from_genesis(genesis.clone());
         let mut keys = voters.keys(slot);
         for step in &self.steps {
             voters = voters.apply_transition(step)?;
@@ -119,7 +119,7 @@ impl Evidence {
         }
         let signer = |(hash, signature): (Hash, Signature)| {
             let mut signers = keys.iter().filter(|(key, _)| signature::verify(key, &hash, &signature));
-            signers.next().cloned().ok_or(EvidenceFault::NotSigned(slot))
+            signers.next().cloned().ok_or(EvidenceError::NotSigned(slot))
         };
         let (first, second) = self.lie.signatures();
         let (key, node) = signer(first)?;
@@ -127,6 +127,6 @@ impl Evidence {
             signer(second)?;
         }
         self.lie.check_certified(voters)?;
-        Ok(Guilty { slot, node, key, said })
+        Ok(VerifiedEvidence { slot, node, key, said })
     }
 }

@@ -16,18 +16,18 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
 
-pub use parallel::{Alone, Crew};
-use plan::{Plan, Ran, Slot};
+pub use parallel::{Parallelism, Sequential};
+use plan::{BlockOutput, ExecutionPlan, KeyCell};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 
-use crate::block::{Block, Executed};
+use crate::block::{Block, ExecutionCommitment};
 use crate::limits::REPLAY_PURGE_STEP_MS;
 use crate::membership::Membership;
 use crate::operation::Operation;
 use crate::result::{BlockResults, Reason, TransactionResult};
-use crate::state::{Digesting, Held, StateKey, StoredRef};
+use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
 use crate::transaction::{SignedTransaction, TransactionBody};
 
 /// Read access to the state and the replay-protection set as they are before the block.
@@ -39,25 +39,25 @@ pub trait StateView {
     ///
     /// # Errors
     /// If the state cannot be read.
-    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Self::Error>;
+    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, Self::Error>;
 
     /// Returns, for each of `ids` in order, whether it is in the replay-protection set.
     ///
     /// # Errors
     /// If the set cannot be read.
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Self::Error>;
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, Self::Error>;
 }
 
 /// An entry of the replay-protection set: a transaction id, and the time after which it can be pruned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Remembered {
+pub struct ReplayKey {
     /// The transaction's `expires_at`.
     pub expires_at: TimeMs,
     /// The transaction's id.
     pub id: TransactionId,
 }
 
-impl Remembered {
+impl ReplayKey {
     /// The replay-protection key of `transaction`.
     #[must_use]
     pub fn of(transaction: &SignedTransaction) -> Self {
@@ -76,9 +76,9 @@ pub struct Effects<'b> {
     /// The Merkle leaf of each result.
     pub leaves: Vec<Hash>,
     /// The keys that applied transactions wrote, sorted and unique.
-    pub changes: Vec<Change<'b>>,
+    pub changes: Vec<KeyChange<'b>>,
     /// The amount to add to the homomorphic state hash (LtHash) for these changes.
-    pub difference: LatticeHash,
+    pub difference: LtHash,
     /// The positions of transactions that are neither expired nor duplicates. Their ids enter the replay-protection set
     /// and the transaction index.
     pub first: Vec<u32>,
@@ -89,20 +89,20 @@ pub struct Effects<'b> {
 
 /// The net change that a block made to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change<'b> {
+pub struct KeyChange<'b> {
     /// The key that was written.
     pub key: StateKey,
     /// The key's value before the block, if it had one.
-    pub before: Option<Held>,
+    pub before: Option<PriorValue>,
     /// The key's value after the block. Both `before` and `after` are `None` if the block deleted an absent key.
     pub after: Option<StoredRef<'b>>,
     /// One entry for each transaction that wrote the key, in block order. These form the key's history.
-    pub written: Vec<Written>,
+    pub written: Vec<KeyWrite>,
 }
 
 /// An applied transaction's write to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct KeyWrite {
     /// Position of the transaction in the block.
     pub position: u32,
     /// The index of the transaction's last operation that writes the key.
@@ -123,19 +123,19 @@ pub const fn replay_boundary(time: TimeMs) -> TimeMs {
 
 /// The running result of executing the chain: the execution commitment, and the full state hash needed to continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct ExecutionProgress {
     /// The commitment after the last executed block.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The homomorphic state hash (LtHash). Its digest is `executed.state_digest`.
-    pub lattice: LatticeHash,
+    pub lattice: LtHash,
 }
 
-impl Progress {
+impl ExecutionProgress {
     /// The progress after the genesis block.
     #[must_use]
     pub fn genesis() -> Self {
-        let lattice = LatticeHash::new();
-        let executed = Executed::genesis();
+        let lattice = LtHash::new();
+        let executed = ExecutionCommitment::genesis();
         Self { executed, lattice }
     }
 
@@ -150,7 +150,7 @@ impl Progress {
         } else {
             lattice.digest()
         };
-        let executed = Executed {
+        let executed = ExecutionCommitment {
             height: self.executed.height.next(),
             state_digest,
             results_chain: BlockResults::of(&effects.leaves).link(&self.executed.results_chain),
@@ -197,7 +197,7 @@ where
     V: StateView + Sync,
     V::Error: Send,
 {
-    execute_with(&Alone, view, block, membership)
+    execute_with(&Sequential, view, block, membership)
 }
 
 /// Like [`execute`], but runs the block on the threads of `crew` if it is large enough. The effects are the same.
@@ -205,7 +205,7 @@ where
 /// # Errors
 /// Only if `view` fails.
 pub fn execute_with<'b, V>(
-    crew: &impl Crew,
+    crew: &impl Parallelism,
     view: &V,
     block: &'b Block,
     membership: &'b Membership,
@@ -214,56 +214,56 @@ where
     V: StateView + Sync,
     V::Error: Send,
 {
-    let ids: Vec<Remembered> = block.transactions().iter().map(Remembered::of).collect();
+    let ids: Vec<ReplayKey> = block.transactions().iter().map(ReplayKey::of).collect();
     let (keys, operands) = plan::collect_keys(block);
     let digesting = block.header().digesting();
     if crew.worth(keys.len(), operands.len()) {
         return crew.enter(|| {
             let (values, seen) = parallel::load_parallel(crew, view, digesting, &keys, &ids)?;
-            let plan = Plan::new(block, membership, operands, &ids, &seen);
-            let ran = parallel::run_parallel(crew, &plan, Slot::from_loaded(keys, values));
+            let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
+            let ran = parallel::run_parallel(crew, &plan, KeyCell::from_loaded(keys, values));
             Ok(collect_effects(plan, ran))
         });
     }
     let (values, seen) = (view.values(&keys, digesting)?, view.seen(&ids)?);
-    let plan = Plan::new(block, membership, operands, &ids, &seen);
-    let ran = run_sequentially(&plan, Slot::from_loaded(keys, values));
+    let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
+    let ran = run_sequentially(&plan, KeyCell::from_loaded(keys, values));
     Ok(collect_effects(plan, ran))
 }
 
 /// Runs all transactions of a block in order, on the calling thread.
-fn run_sequentially<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
+fn run_sequentially<'b>(plan: &ExecutionPlan<'b>, mut slots: Vec<KeyCell<'b>>) -> BlockOutput<'b> {
     let mut pending = Vec::new();
     let settled = plan
         .transactions
         .iter()
         .map(|planned| plan.execute_transaction(planned, &mut slots, &mut pending));
     let settled = settled.collect();
-    let mut difference = LatticeHash::new();
+    let mut difference = LtHash::new();
     for slot in &slots {
         slot.update_state_hash(plan.digesting, &mut difference);
     }
-    Ran {
+    BlockOutput {
         settled,
         slots,
         difference,
     }
 }
 
-fn collect_effects<'b>(plan: Plan<'b>, ran: Ran<'b>) -> Effects<'b> {
+fn collect_effects<'b>(plan: ExecutionPlan<'b>, ran: BlockOutput<'b>) -> Effects<'b> {
     let written = ran.slots.into_iter().filter(|slot| !slot.written.is_empty());
     Effects {
         results: ran.settled.iter().map(|settled| settled.result).collect(),
         leaves: ran.settled.iter().map(|settled| settled.leaf).collect(),
-        changes: written.map(Change::from).collect(),
+        changes: written.map(KeyChange::from).collect(),
         difference: ran.difference,
         first: plan.first,
         expired: plan.expired,
     }
 }
 
-impl<'b> From<Slot<'b>> for Change<'b> {
-    fn from(slot: Slot<'b>) -> Self {
+impl<'b> From<KeyCell<'b>> for KeyChange<'b> {
+    fn from(slot: KeyCell<'b>) -> Self {
         Self {
             key: slot.key,
             before: slot.before,

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
-pub use reader::{ExportError, ExportFault, Exported, Reader};
+pub use reader::{ExportError, ExportReader, ExportRecordError, ExportedBlock};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -23,7 +23,7 @@ use crate::codec;
 pub const EXPORT_TITLE: &[u8; 15] = b"quipu-export 1\n";
 
 #[derive(Serialize, Deserialize)]
-enum Record {
+enum ExportRecord {
     /// A block in wire format.
     Block(ByteBuf),
     /// A certificate for the preceding block.
@@ -33,12 +33,12 @@ enum Record {
 }
 
 /// Writes an export.
-pub struct Writer<W> {
+pub struct ExportWriter<W> {
     output: W,
     last: BlockId,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> ExportWriter<W> {
     /// Starts an export by writing its title. The first block must be the genesis block.
     ///
     /// # Errors
@@ -56,9 +56,9 @@ impl<W: Write> Writer<W> {
     /// If writing fails.
     pub fn put(&mut self, block: &Block, certificate: Option<&Certificate>) -> io::Result<()> {
         self.last = block.id();
-        self.write_record(&Record::Block(block.encode().into()))?;
+        self.write_record(&ExportRecord::Block(block.encode().into()))?;
         certificate.map_or(Ok(()), |certificate| {
-            self.write_record(&Record::Certificate(certificate.clone()))
+            self.write_record(&ExportRecord::Certificate(certificate.clone()))
         })
     }
 
@@ -68,11 +68,11 @@ impl<W: Write> Writer<W> {
     /// If writing fails.
     pub fn end(mut self) -> io::Result<W> {
         let BlockId { height, hash, .. } = self.last;
-        self.write_record(&Record::End { height, hash })?;
+        self.write_record(&ExportRecord::End { height, hash })?;
         Ok(self.output)
     }
 
-    fn write_record(&mut self, record: &Record) -> io::Result<()> {
+    fn write_record(&mut self, record: &ExportRecord) -> io::Result<()> {
         let bytes = codec::encode(record);
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.output.write_all(&codec::encode(&length))?;

@@ -11,14 +11,14 @@
 mod next_key;
 mod subtrees;
 
-pub use next_key::{Current, Places, entries_for_block};
+pub use next_key::{ActiveEntries, InMemoryEntries, entries_for_block};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle;
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "store")]
 pub(crate) use subtrees::subtree_of;
-pub use subtrees::{Journal, Piece, SUBTREE_ENTRIES, state_root};
+pub use subtrees::{Journal, SUBTREE_ENTRIES, Subtree, state_root};
 
 use crate::codec::{self, DecodeError};
 use crate::limits::MAX_ENTRY_BYTES;
@@ -27,11 +27,11 @@ use crate::state::StateKey;
 
 /// A record of a key's value and successor, valid from one block until it is superseded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct JournalEntry {
     /// The key, or `None` for the sentinel that sorts before all keys.
     pub key: Option<StateKey>,
     /// The key's version, value hash and successor.
-    pub link: Link,
+    pub link: KeyLink,
     /// The height of the block that appended the entry.
     pub height: Height,
     /// The index of the previous entry for the same key, if that was active.
@@ -40,7 +40,7 @@ pub struct Entry {
 
 /// The version, value hash and successor that a journal entry records for its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub struct KeyLink {
     /// The transaction that wrote the value, or deleted it.
     pub version: Version,
     /// The hash of the value. `None` for a deleted key and for the sentinel.
@@ -53,20 +53,20 @@ pub struct Link {
 
 /// The active journal entry of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct ActiveEntry {
     /// The entry's index in the journal.
     pub index: u64,
     /// The key's version, value hash and successor.
-    pub link: Link,
+    pub link: KeyLink,
 }
 
-impl Entry {
+impl JournalEntry {
     /// The first entry of every journal: the sentinel without a successor, which represents the empty state.
     #[must_use]
     pub fn first() -> Self {
         Self {
             key: None,
-            link: Link {
+            link: KeyLink {
                 version: Version::default(),
                 value: None,
                 next: None,

@@ -16,7 +16,7 @@ mod error;
 
 use std::fmt;
 
-pub use error::ProofFault;
+pub use error::StateProofError;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{InclusionProof, MAX_PATH};
@@ -25,10 +25,10 @@ use serde::{Deserialize, Serialize};
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
 use crate::display::escape_inline;
-use crate::journal::{Entry, Piece, SUBTREE_ENTRIES, state_root};
+use crate::journal::{JournalEntry, SUBTREE_ENTRIES, Subtree, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};
 use crate::operation::{Namespace, Version};
-use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
+use crate::receipt::{Certification, ReceiptError, VerifiedCertification, VerifyPolicy};
 use crate::state::{self, StateKey, namespace_prefix, value_hash};
 
 /// The format version of state proofs. It differs from that of receipts, so neither can be mistaken for the other.
@@ -37,7 +37,7 @@ pub const PROOF_VERSION: u8 = 129;
 
 /// The key or keys that a state proof covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum StateQuery {
     /// A single key.
     Key(StateKey),
     /// All keys with a prefix.
@@ -58,7 +58,7 @@ pub struct StateProof {
     /// The format version, [`PROOF_VERSION`].
     pub version: u8,
     /// The query that this proof answers.
-    pub question: Question,
+    pub question: StateQuery,
     /// The proof describes the state after the block at this height.
     pub height: Height,
     /// The number of entries in the journal under the certified state root.
@@ -67,25 +67,25 @@ pub struct StateProof {
     pub bits: Hash,
     /// The journal entries that cover the query, in key order.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PROOF_ENTRIES>")]
-    pub shown: Vec<Shown>,
+    pub shown: Vec<ProofEntry>,
     /// The certified header that contains the state root.
     pub certification: Certification,
 }
 
 /// A journal entry in a state proof, with evidence that it was active at the proof's height or later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct ProofEntry {
     /// The entry and its Merkle path.
-    pub entry: Place,
+    pub entry: EntryInclusion,
     /// Evidence that the entry had not been superseded at the proof's height.
-    pub held: Held,
+    pub held: EntryValidity,
     /// The value whose hash is in the entry. Present only if the key matches the query.
     pub value: Option<serde_bytes::ByteBuf>,
 }
 
 /// A journal entry with its Merkle inclusion proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct EntryInclusion {
     /// The encoded entry.
     #[serde(with = "serde_bytes")]
     pub entry: Vec<u8>,
@@ -98,7 +98,7 @@ pub struct Place {
 
 /// Evidence of how long a journal entry was active.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Held {
+pub enum EntryValidity {
     /// The entry is still active under the certified state root.
     Still {
         /// The active bits of the entry's subtree ([`Subtree::bits`]).
@@ -108,29 +108,29 @@ pub enum Held {
         path: Vec<Hash>,
     },
     /// The entry was active until this later entry superseded it.
-    Until(Place),
+    Until(EntryInclusion),
 }
 
 /// The result of verifying a state proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct ProvenState {
+pub struct VerifiedState {
     /// The query that the proof answers.
-    pub question: Question,
+    pub question: StateQuery,
     /// The result describes the state after the block at this height.
     pub height: Height,
     /// The existing keys that match the query, with their values, in key order.
-    pub entries: Vec<state::Entry>,
+    pub entries: Vec<state::StateEntry>,
     /// If more keys match, the last key in `entries`, to be used as the cursor for the next page.
     pub next: Option<Vec<u8>>,
     /// The certified block and its signers.
-    pub certified: Certified,
+    pub certified: VerifiedCertification,
 }
 
 /// A page of matching entries, and the cursor if more follow.
-type Answer = (Vec<state::Entry>, Option<Vec<u8>>);
+type QueryResult = (Vec<state::StateEntry>, Option<Vec<u8>>);
 
-impl Question {
+impl StateQuery {
     /// The inclusive lower bound of the query, encoded like a [`StateKey`].
     pub(crate) fn start_key(&self) -> Vec<u8> {
         match self {
@@ -179,31 +179,31 @@ impl StateProof {
     ///
     /// # Errors
     /// The first check that fails, or the first requirement of `demands` that is not met.
-    pub fn verify(&self, genesis: &Block, demands: &Demands) -> Result<ProvenState, ProofFault> {
+    pub fn verify(&self, genesis: &Block, demands: &VerifyPolicy) -> Result<VerifiedState, StateProofError> {
         let certified = self.certification.verify(genesis, demands.trust)?;
         if certified.same_state_to < self.height {
-            return Err(ProofFault::Later(self.height));
+            return Err(StateProofError::Later(self.height));
         }
-        let first = self.shown.first().ok_or(ProofFault::Incomplete)?;
+        let first = self.shown.first().ok_or(StateProofError::Incomplete)?;
         let entries = self.path_root(&first.entry)?;
         if state_root(self.size, &entries, &self.bits) != certified.executed.state_root {
-            return Err(ProofFault::StateRoot);
+            return Err(StateProofError::StateRoot);
         }
         let shown = self.shown.iter().map(|shown| self.verify_entry(shown, &entries));
-        let shown = shown.collect::<Result<Vec<Entry>, ProofFault>>()?;
+        let shown = shown.collect::<Result<Vec<JournalEntry>, StateProofError>>()?;
         let (answer, next) = self.verify_coverage(&shown)?;
         certified.check_policy(demands)?;
         if let Some(not_before) = demands.not_before {
             // A recent certificate can cover an old state, so check the state's age too.
             if certified.executed_by < not_before {
                 let time = certified.executed_by;
-                return Err(ReceiptFault::TooOld { time, not_before }.into());
+                return Err(ReceiptError::TooOld { time, not_before }.into());
             }
             if self.height < certified.same_state_to {
-                return Err(ProofFault::Past(self.height));
+                return Err(StateProofError::Past(self.height));
             }
         }
-        Ok(ProvenState {
+        Ok(VerifiedState {
             question: self.question.clone(),
             height: self.height,
             entries: answer,
@@ -212,36 +212,38 @@ impl StateProof {
         })
     }
 
-    fn path_root(&self, place: &Place) -> Result<Hash, ProofFault> {
+    fn path_root(&self, place: &EntryInclusion) -> Result<Hash, StateProofError> {
         let proof = InclusionProof {
             index: place.index,
             count: self.size,
             path: place.path.clone(),
         };
-        proof.root(Entry::leaf(&place.entry)).ok_or(ProofFault::StateRoot)
+        proof
+            .root(JournalEntry::leaf(&place.entry))
+            .ok_or(StateProofError::StateRoot)
     }
 
     /// Checks that the entry is in the tree with root `entries` and was active at the proof's height or later, and
     /// decodes it.
-    fn verify_entry(&self, shown: &Shown, entries: &Hash) -> Result<Entry, ProofFault> {
-        let read = |place: &Place| {
+    fn verify_entry(&self, shown: &ProofEntry, entries: &Hash) -> Result<JournalEntry, StateProofError> {
+        let read = |place: &EntryInclusion| {
             if self.path_root(place)? != *entries {
-                return Err(ProofFault::StateRoot);
+                return Err(StateProofError::StateRoot);
             }
-            Entry::decode(&place.entry).map_err(ProofFault::Entry)
+            JournalEntry::decode(&place.entry).map_err(StateProofError::Entry)
         };
         let entry = read(&shown.entry)?;
         let index = shown.entry.index;
         let held = match &shown.held {
-            Held::Still { bits, path } => {
+            EntryValidity::Still { bits, path } => {
                 let proof = InclusionProof {
                     index: index.div_euclid(SUBTREE_ENTRIES),
                     count: self.size.div_ceil(SUBTREE_ENTRIES),
                     path: path.clone(),
                 };
-                proof.root(Piece::leaf(bits)) == Some(self.bits) && Piece::is_active(bits, index)
+                proof.root(Subtree::leaf(bits)) == Some(self.bits) && Subtree::is_active(bits, index)
             }
-            Held::Until(place) => {
+            EntryValidity::Until(place) => {
                 let later = read(place)?;
                 later.supersedes == Some(index) && later.height > self.height
             }
@@ -249,38 +251,38 @@ impl StateProof {
         if held && entry.starts_active() {
             Ok(entry)
         } else {
-            Err(ProofFault::Superseded)
+            Err(StateProofError::Superseded)
         }
     }
 
     /// Checks that the entries cover the query without gaps or extras, and returns the result.
-    fn verify_coverage(&self, shown: &[Entry]) -> Result<Answer, ProofFault> {
+    fn verify_coverage(&self, shown: &[JournalEntry]) -> Result<QueryResult, StateProofError> {
         let mut shown = shown.iter().zip(self.shown.iter().map(|shown| &shown.value));
-        let (first, value) = shown.next().ok_or(ProofFault::Incomplete)?;
+        let (first, value) = shown.next().ok_or(StateProofError::Incomplete)?;
         let begin = self.question.start_key();
         let mut answer = Vec::new();
         match (first.key.as_ref().filter(|key| key.as_bytes() == begin), value) {
             (Some(key), Some(value)) => answer.push(self.verify_value(key, first, value)?),
             (None, None) if first.key.as_ref().is_none_or(|key| key.as_bytes() < begin.as_slice()) => {}
-            _ => return Err(ProofFault::Value),
+            _ => return Err(StateProofError::Value),
         }
-        if let (Question::Key(_), [_]) = (&self.question, answer.as_slice()) {
+        if let (StateQuery::Key(_), [_]) = (&self.question, answer.as_slice()) {
             return shown
                 .next()
-                .map_or(Ok((answer, None)), |_| Err(ProofFault::Superfluous));
+                .map_or(Ok((answer, None)), |_| Err(StateProofError::Superfluous));
         }
         let mut next = self.successor(first)?;
         if next.is_some_and(|next| next.as_bytes() < begin.as_slice()) {
-            return Err(ProofFault::Incomplete);
+            return Err(StateProofError::Incomplete);
         }
         // Each key must be the successor of the previous one, so none can be omitted.
         for (entry, value) in shown {
             let asked = next
                 .filter(|next| self.question.matches_key(next))
-                .ok_or(ProofFault::Superfluous)?;
-            let value = value.as_ref().ok_or(ProofFault::Value)?;
+                .ok_or(StateProofError::Superfluous)?;
+            let value = value.as_ref().ok_or(StateProofError::Value)?;
             if entry.key.as_ref() != Some(asked) {
-                return Err(ProofFault::Incomplete);
+                return Err(StateProofError::Incomplete);
             }
             answer.push(self.verify_value(asked, entry, value)?);
             next = self.successor(entry)?;
@@ -289,26 +291,31 @@ impl StateProof {
             return Ok((answer, None));
         }
         let last = answer.last().map(|entry| entry.key.clone());
-        last.map_or(Err(ProofFault::Incomplete), |last| Ok((answer, Some(last))))
+        last.map_or(Err(StateProofError::Incomplete), |last| Ok((answer, Some(last))))
     }
 
     /// The successor of `entry`'s key. Fails if that link is newer than the proof's height.
-    fn successor<'e>(&self, entry: &'e Entry) -> Result<Option<&'e StateKey>, ProofFault> {
+    fn successor<'e>(&self, entry: &'e JournalEntry) -> Result<Option<&'e StateKey>, StateProofError> {
         if entry.link.since > self.height {
-            return Err(ProofFault::Later(entry.link.since));
+            return Err(StateProofError::Later(entry.link.since));
         }
         Ok(entry.link.next.as_ref())
     }
 
-    fn verify_value(&self, key: &StateKey, entry: &Entry, value: &[u8]) -> Result<state::Entry, ProofFault> {
+    fn verify_value(
+        &self,
+        key: &StateKey,
+        entry: &JournalEntry,
+        value: &[u8],
+    ) -> Result<state::StateEntry, StateProofError> {
         let version: Version = entry.link.version;
         if entry.link.value != Some(value_hash(value)) {
-            return Err(ProofFault::Value);
+            return Err(StateProofError::Value);
         }
         if version.height > self.height {
-            return Err(ProofFault::Later(version.height));
+            return Err(StateProofError::Later(version.height));
         }
-        Ok(state::Entry {
+        Ok(state::StateEntry {
             key: key.key().to_vec(),
             value: value.to_vec(),
             version,
@@ -316,7 +323,7 @@ impl StateProof {
     }
 }
 
-impl fmt::Display for Question {
+impl fmt::Display for StateQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Key(key) => write!(f, "{key}"),
@@ -335,11 +342,11 @@ impl fmt::Display for Question {
     }
 }
 
-impl fmt::Display for ProvenState {
+impl fmt::Display for VerifiedState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let height = self.height;
         match (&self.question, self.entries.as_slice()) {
-            (Question::Key(key), [entry]) => {
+            (StateQuery::Key(key), [entry]) => {
                 let value = escape_inline(&entry.value);
                 write!(
                     f,
@@ -347,7 +354,7 @@ impl fmt::Display for ProvenState {
                     entry.version
                 )?;
             }
-            (Question::Key(key), _) => write!(f, "after block {height}, {key} held nothing")?,
+            (StateQuery::Key(key), _) => write!(f, "after block {height}, {key} held nothing")?,
             (asked, entries) => {
                 write!(f, "after block {height}, there were {} {asked}", entries.len())?;
                 if self.next.is_some() {

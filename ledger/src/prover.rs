@@ -10,6 +10,6 @@ mod receipt;
 mod state;
 pub(crate) mod voter_path;
 
-pub use self::historical::PastPage;
-pub use self::receipt::{Assembled, Reach};
+pub use self::historical::HistoricalPage;
+pub use self::receipt::{AssembledReceipt, ReceiptOptions};
 pub use self::state::AssembledProof;

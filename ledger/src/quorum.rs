@@ -11,11 +11,11 @@ use quipu_crypto::signature::{self, SignedHash};
 use crate::limits::MAX_SIGNATURE_ENTRIES;
 use crate::membership::Membership;
 use crate::vote::SignatureEntry;
-use crate::voter_set::{Electorate, Voter};
+use crate::voter_set::{Voter, VoterSet};
 
 /// The reason why a list of signatures is not a valid quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum QuorumFault {
+pub enum QuorumError {
     /// The list has more entries than any membership can have voters.
     #[error("too many signatures: {0}")]
     TooMany(usize),
@@ -56,7 +56,7 @@ pub fn check(
     membership: &Membership,
     entries: &[SignatureEntry],
     statement: &dyn Fn(Slot) -> Hash,
-) -> Result<(), QuorumFault> {
+) -> Result<(), QuorumError> {
     check_with_voter_set(&membership.electorate(), entries, statement, false)
 }
 
@@ -66,17 +66,17 @@ pub fn check(
 /// # Errors
 /// See [`check`].
 pub fn check_with_voter_set(
-    electorate: &Electorate,
+    electorate: &VoterSet,
     entries: &[SignatureEntry],
     statement: &dyn Fn(Slot) -> Hash,
     verified: bool,
-) -> Result<(), QuorumFault> {
+) -> Result<(), QuorumError> {
     if entries.len() > MAX_SIGNATURE_ENTRIES {
-        return Err(QuorumFault::TooMany(entries.len()));
+        return Err(QuorumError::TooMany(entries.len()));
     }
     for (earlier, later) in entries.iter().zip(entries.iter().skip(1)) {
         if (earlier.slot, earlier.outgoing) >= (later.slot, later.outgoing) {
-            return Err(QuorumFault::Unsorted(later.slot));
+            return Err(QuorumError::Unsorted(later.slot));
         }
     }
     let mut claims = Vec::with_capacity(entries.len());
@@ -93,7 +93,7 @@ pub fn check_with_voter_set(
         signature::verify_each(&claims)
     };
     if let Some((entry, _)) = entries.iter().zip(verdicts).find(|(_, good)| !good) {
-        return Err(QuorumFault::WrongSignature(entry.slot));
+        return Err(QuorumError::WrongSignature(entry.slot));
     }
     let signed = |voter: &Voter| {
         let mut of_slot = entries
@@ -113,21 +113,21 @@ pub fn check_with_voter_set(
 ///
 /// # Errors
 /// [`QuorumError::NoMajority`] otherwise.
-pub fn require_majority(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumFault> {
+pub fn require_majority(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumError> {
     let (have, of) = (voters.iter().filter(|voter| signed(voter)).count(), voters.len());
     if have >= majority(of) {
         Ok(())
     } else {
-        Err(QuorumFault::NoMajority { have, of })
+        Err(QuorumError::NoMajority { have, of })
     }
 }
 
 /// The key that must verify `entry`.
-fn signer_key(electorate: &Electorate, entry: &SignatureEntry) -> Result<PublicKey, QuorumFault> {
-    let named = electorate.signer(entry).ok_or(QuorumFault::NotAVoter(entry.slot))?;
+fn signer_key(electorate: &VoterSet, entry: &SignatureEntry) -> Result<PublicKey, QuorumError> {
+    let named = electorate.signer(entry).ok_or(QuorumError::NotAVoter(entry.slot))?;
     let mut others = electorate.voters.iter().filter(|voter| voter.slot == entry.slot);
     if entry.outgoing && others.any(|other| other.key == named.key) {
-        return Err(QuorumFault::NotOutgoing(entry.slot));
+        return Err(QuorumError::NotOutgoing(entry.slot));
     }
     Ok(named.key)
 }

@@ -9,17 +9,20 @@ mod error;
 mod verified;
 pub(crate) mod voter_transitions;
 
-pub(crate) use certified_header::Named;
-pub use certified_header::{Attested, Certification, Certified, Change, Footing, Naming, Roll, Signer, Since, Step};
-pub use error::ReceiptFault;
+pub(crate) use certified_header::DecodedHeader;
+pub use certified_header::{
+    Certification, CertifiedHeader, MembershipAnchor, MembershipBlockProof, ResultHeaderProof, Signer,
+    TrustedCheckpoint, VerifiedCertification, VoterSetProof, VoterSetTransition,
+};
+pub use error::ReceiptError;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs, TransactionId};
 use quipu_crypto::merkle::InclusionProof;
 use serde::{Deserialize, Serialize};
-pub use verified::Proven;
-pub(crate) use voter_transitions::Voters;
+pub use verified::VerifiedReceipt;
+pub(crate) use voter_transitions::TrustedVoters;
 
-use crate::block::{Block, Executed};
+use crate::block::{Block, ExecutionCommitment};
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_RECEIPT_BYTES, MAX_RECEIPT_RESULTS};
 use crate::operation::Version;
@@ -57,7 +60,7 @@ pub struct Receipt {
 
 /// A verifier's additional requirements for a valid receipt or state proof.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Demands {
+pub struct VerifyPolicy {
     /// The height and hash of a block that the verifier knows to be in the chain. The proof must include it, which
     /// protects against the keys of voters that were removed earlier.
     pub trust: Option<(Height, Hash)>,
@@ -85,16 +88,16 @@ impl Receipt {
     ///
     /// # Errors
     /// The first check that fails, or the first requirement of `demands` that is not met.
-    pub fn verify(&self, genesis: &Block, demands: &Demands) -> Result<Proven, ReceiptFault> {
-        let transaction = SignedTransaction::decode(self.transaction.as_slice()).map_err(ReceiptFault::Transaction)?;
+    pub fn verify(&self, genesis: &Block, demands: &VerifyPolicy) -> Result<VerifiedReceipt, ReceiptError> {
+        let transaction = SignedTransaction::decode(self.transaction.as_slice()).map_err(ReceiptError::Transaction)?;
         if transaction.body().network != genesis.header().network {
-            return Err(ReceiptFault::WrongNetwork);
+            return Err(ReceiptError::WrongNetwork);
         }
-        let transaction = transaction.verify().map_err(|_| ReceiptFault::SenderSignature)?;
+        let transaction = transaction.verify().map_err(|_| ReceiptError::SenderSignature)?;
         let certified = self.certification.verify(genesis, demands.trust)?;
         let version = self.verify_result(transaction.id(), &certified.executed)?;
         certified.check_policy(demands)?;
-        Ok(Proven {
+        Ok(VerifiedReceipt {
             transaction,
             outcome: self.outcome,
             version,
@@ -103,12 +106,12 @@ impl Receipt {
     }
 
     /// Checks that the result leads to `executed.results_chain`, and derives the transaction's height and position.
-    fn verify_result(&self, id: TransactionId, executed: &Executed) -> Result<Version, ReceiptFault> {
+    fn verify_result(&self, id: TransactionId, executed: &ExecutionCommitment) -> Result<Version, ReceiptError> {
         let result = TransactionResult {
             id,
             outcome: self.outcome,
         };
-        let root = self.place.root(result.leaf()).ok_or(ReceiptFault::Result)?;
+        let root = self.place.root(result.leaf()).ok_or(ReceiptError::Result)?;
         let own = BlockResults {
             count: self.place.count,
             root,
@@ -118,7 +121,7 @@ impl Receipt {
             .iter()
             .fold(own.link(&self.before), |chain, results| results.link(&chain));
         if chain != executed.results_chain {
-            return Err(ReceiptFault::Result);
+            return Err(ReceiptError::Result);
         }
         let after = u64::try_from(self.after.len()).unwrap_or(u64::MAX);
         let height = executed.height.get().checked_sub(after).map(Height);
@@ -126,6 +129,6 @@ impl Receipt {
         let version = height
             .zip(position)
             .map(|(height, position)| Version { height, position });
-        version.ok_or(ReceiptFault::Result)
+        version.ok_or(ReceiptError::Result)
     }
 }

@@ -72,7 +72,7 @@ impl Block {
 
 /// A summary of a forced recovery in the chain, for reports to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoverySummary {
     /// The height of the recovery block. Its parent was the survivor's tip.
     pub height: Height,
     /// The time of the recovery block.
@@ -85,7 +85,7 @@ pub struct Recovered {
     pub certified: Height,
 }
 
-impl Recovered {
+impl RecoverySummary {
     /// Summarises `block`, if it is a forced recovery block.
     #[must_use]
     pub fn of(block: &Block) -> Option<Self> {

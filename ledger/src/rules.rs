@@ -12,16 +12,16 @@ pub mod signatures;
 
 use std::sync::Arc;
 
-pub use error::Fault;
-pub use headers::{ProposerClaims, check_proposer};
+pub use error::BlockValidationError;
+pub use headers::{ProposerSignatures, check_proposer};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle::{self, Frontier};
-pub use reconfiguration::{MembershipFault, check_membership};
-pub use recovery::RecoveryFault;
+pub use reconfiguration::{MembershipError, check_membership};
+pub use recovery::RecoveryBlockError;
 
-use crate::block::{Block, BlockError, Body, Executed, Header, Items, Kind};
+use crate::block::{Block, BlockError, BlockKind, Body, ExecutionCommitment, Header, Items};
 use crate::certificate::{self, Certificate};
 use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS};
 use crate::membership::{Membership, MembershipRecord};
@@ -29,31 +29,31 @@ use crate::vote::{EngineId, SignatureEntry, VoteStatement};
 
 /// The membership block in force, reduced to what is needed to validate later blocks.
 #[derive(Debug)]
-struct InForce {
+struct ActiveMembership {
     height: Height,
     hash: Hash,
     membership: Arc<Membership>,
     /// The change in progress, if this is a `Joint` block.
-    pending_change: Option<Asked>,
+    pending_change: Option<PendingMembershipChange>,
     /// Whether the block's term has an elected leader. False for the genesis block and for a forced recovery.
     has_leader: bool,
 }
 
 /// A membership change whose `Final` block is still to come.
 #[derive(Debug)]
-struct Asked {
+struct PendingMembershipChange {
     /// The hash of the change request.
     request: Hash,
     membership: Arc<Membership>,
 }
 
-impl InForce {
-    fn from_block(block: &Block) -> Result<Self, Fault> {
+impl ActiveMembership {
+    fn from_block(block: &Block) -> Result<Self, BlockValidationError> {
         let Items::Membership(record) = &block.body().items else {
-            return Err(Fault::NoMembership(block.header().height));
+            return Err(BlockValidationError::NoMembership(block.header().height));
         };
         let asked = match record.as_ref() {
-            MembershipRecord::Joint { request, .. } => Some(Asked {
+            MembershipRecord::Joint { request, .. } => Some(PendingMembershipChange {
                 request: request.request.hash(),
                 membership: Arc::new(request.request.membership.clone()),
             }),
@@ -76,7 +76,7 @@ pub struct ChainTip {
     hash: Hash,
     /// The Merkle frontier over the [`chain_leaf`] of every block up to and including the tip.
     frontier: Frontier,
-    in_force: Arc<InForce>,
+    in_force: Arc<ActiveMembership>,
 }
 
 /// Access to a chain's earlier blocks. Only one rule needs it: a block's certificate must be for an ancestor.
@@ -126,13 +126,13 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn genesis(block: &Block) -> Result<Self, Fault> {
+    pub fn genesis(block: &Block) -> Result<Self, BlockValidationError> {
         let header = block.header();
         let Items::Membership(record) = &block.body().items else {
-            return Err(Fault::WrongGenesis("kind"));
+            return Err(BlockValidationError::WrongGenesis("kind"));
         };
         let MembershipRecord::Genesis(membership) = record.as_ref() else {
-            return Err(Fault::WrongGenesis("membership record"));
+            return Err(BlockValidationError::WrongGenesis("membership record"));
         };
         let expected = Header {
             version: header.version,
@@ -140,25 +140,25 @@ impl ChainTip {
             height: Height::ZERO,
             term: Term::ZERO,
             previous: Hash::ZERO,
-            kind: Kind::Membership,
+            kind: BlockKind::Membership,
             body_root: header.body_root,
             item_count: 1,
             membership: Height::ZERO,
             time: header.time,
             proposer: Slot::ZERO,
-            executed: Executed::genesis(),
+            executed: ExecutionCommitment::genesis(),
             certificate: Hash::ZERO,
             chain_root: chain_root(&Frontier::new()),
         };
         if let Some(field) = first_difference(header, &expected) {
-            return Err(Fault::WrongGenesis(field));
+            return Err(BlockValidationError::WrongGenesis(field));
         }
         if block.signature().is_some() {
-            return Err(Fault::WrongGenesis("signature"));
+            return Err(BlockValidationError::WrongGenesis("signature"));
         }
         check_membership(membership)?;
         if !membership.outgoing.is_empty() {
-            return Err(Fault::WrongGenesis("outgoing voters"));
+            return Err(BlockValidationError::WrongGenesis("outgoing voters"));
         }
         let mut frontier = Frontier::new();
         frontier.push(chain_leaf(&block.hash()));
@@ -166,7 +166,7 @@ impl ChainTip {
             header: header.clone(),
             hash: block.hash(),
             frontier,
-            in_force: Arc::new(InForce::from_block(block)?),
+            in_force: Arc::new(ActiveMembership::from_block(block)?),
         })
     }
 
@@ -175,18 +175,23 @@ impl ChainTip {
     ///
     /// # Errors
     /// If the arguments are inconsistent.
-    pub fn restore(header: Header, hash: Hash, frontier: Frontier, in_force: &Block) -> Result<Self, Fault> {
+    pub fn restore(
+        header: Header,
+        hash: Hash,
+        frontier: Frontier,
+        in_force: &Block,
+    ) -> Result<Self, BlockValidationError> {
         if in_force.header().height != header.membership {
-            return Err(Fault::NoMembership(header.membership));
+            return Err(BlockValidationError::NoMembership(header.membership));
         }
         if frontier.count() != header.height.next().get() {
-            return Err(Fault::WrongChainRoot);
+            return Err(BlockValidationError::WrongChainRoot);
         }
         Ok(Self {
             header,
             hash,
             frontier,
-            in_force: Arc::new(InForce::from_block(in_force)?),
+            in_force: Arc::new(ActiveMembership::from_block(in_force)?),
         })
     }
 
@@ -232,7 +237,7 @@ impl ChainTip {
 
     /// Builds the header of the next block for a proposer. The block's kind follows from `body`.
     #[must_use]
-    pub fn next(&self, term: Term, time: TimeMs, proposer: Slot, executed: Executed, body: &Body) -> Header {
+    pub fn next(&self, term: Term, time: TimeMs, proposer: Slot, executed: ExecutionCommitment, body: &Body) -> Header {
         let height = self.header.height.next();
         let kind = body.items.kind();
         Header {
@@ -259,7 +264,7 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check(&self, block: &Block) -> Result<Self, Fault> {
+    pub fn check(&self, block: &Block) -> Result<Self, BlockValidationError> {
         self.check_with_ancestors(block, &NoAncestors)
     }
 
@@ -267,7 +272,7 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check_with_ancestors(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
+    pub fn check_with_ancestors(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, BlockValidationError> {
         self.check_and_extend(block, Some(ancestors))
     }
 
@@ -276,7 +281,7 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check_stored(&self, block: &Block) -> Result<Self, Fault> {
+    pub fn check_stored(&self, block: &Block) -> Result<Self, BlockValidationError> {
         self.check_and_extend(block, None)
     }
 
@@ -285,28 +290,32 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check_except_signature(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
+    pub fn check_except_signature(
+        &self,
+        block: &Block,
+        ancestors: &dyn Ancestors,
+    ) -> Result<Self, BlockValidationError> {
         self.check_rules(block, Some(ancestors))?;
         self.extend(block)
     }
 
-    fn check_and_extend(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<Self, Fault> {
+    fn check_and_extend(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<Self, BlockValidationError> {
         self.check_rules(block, ancestors)?;
         check_proposer(&self.in_force.membership, block)?;
         self.extend(block)
     }
 
     /// Checks every rule except the proposer's signature.
-    fn check_rules(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {
+    fn check_rules(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<(), BlockValidationError> {
         let header = block.header();
         self.check_parent_link(header)?;
         self.check_term(header, block.recovery().is_some())?;
         self.check_executed(header)?;
         if header.membership != self.membership_height_for(header.kind, header.height) {
-            return Err(Fault::WrongMembershipHeight(header.membership));
+            return Err(BlockValidationError::WrongMembershipHeight(header.membership));
         }
         if block.size() > MAX_BLOCK_BYTES {
-            return Err(Fault::TooLarge(block.size()));
+            return Err(BlockValidationError::TooLarge(block.size()));
         }
         if let Some(certificate) = &block.body().certificate {
             self.check_certificate(certificate, ancestors)?;
@@ -315,11 +324,11 @@ impl ChainTip {
             Items::Votes(votes) => self.check_votes(header, votes)?,
             Items::Transactions(transactions) => {
                 if transactions.len() > MAX_BLOCK_TRANSACTIONS {
-                    return Err(Fault::TooManyTransactions(transactions.len()));
+                    return Err(BlockValidationError::TooManyTransactions(transactions.len()));
                 }
                 let latest = self.in_force.membership.parameters.latest_expiry(header.time);
                 if let Some(beyond) = transactions.iter().find(|tx| tx.body().expires_at > latest) {
-                    return Err(Fault::ExpiryBeyondMemory(beyond.body().expires_at));
+                    return Err(BlockValidationError::ExpiryBeyondMemory(beyond.body().expires_at));
                 }
             }
             Items::Membership(record) => self.check_change(block, record, ancestors)?,
@@ -327,59 +336,59 @@ impl ChainTip {
         Ok(())
     }
 
-    fn check_parent_link(&self, header: &Header) -> Result<(), Fault> {
+    fn check_parent_link(&self, header: &Header) -> Result<(), BlockValidationError> {
         if header.version != self.header.version {
-            return Err(Fault::WrongVersion(header.version));
+            return Err(BlockValidationError::WrongVersion(header.version));
         }
         if header.network != self.header.network {
-            return Err(Fault::WrongNetwork(header.network));
+            return Err(BlockValidationError::WrongNetwork(header.network));
         }
         if header.height != self.header.height.next() {
-            return Err(Fault::WrongHeight {
+            return Err(BlockValidationError::WrongHeight {
                 found: header.height,
                 expected: self.header.height.next(),
             });
         }
         if header.previous != self.hash {
-            return Err(Fault::WrongPrevious {
+            return Err(BlockValidationError::WrongPrevious {
                 found: header.previous,
                 expected: self.hash,
             });
         }
         if header.time < self.header.time {
-            return Err(Fault::TimeFalls {
+            return Err(BlockValidationError::TimeFalls {
                 found: header.time,
                 parent: self.header.time,
             });
         }
         if header.chain_root != chain_root(&self.frontier) {
-            return Err(Fault::WrongChainRoot);
+            return Err(BlockValidationError::WrongChainRoot);
         }
         Ok(())
     }
 
     /// A term starts with an opening block, and all its blocks have the same proposer. The term of a forced recovery
     /// contains only the recovery block.
-    fn check_term(&self, header: &Header, recovers: bool) -> Result<(), Fault> {
+    fn check_term(&self, header: &Header, recovers: bool) -> Result<(), BlockValidationError> {
         let parent = &self.header;
         if header.term < parent.term {
-            return Err(Fault::TermFalls {
+            return Err(BlockValidationError::TermFalls {
                 found: header.term,
                 parent: parent.term,
             });
         }
-        if header.kind == Kind::Opening || recovers {
+        if header.kind == BlockKind::Opening || recovers {
             if header.term == parent.term {
-                return Err(Fault::TermOpenedTwice(header.term));
+                return Err(BlockValidationError::TermOpenedTwice(header.term));
             }
             return Ok(());
         }
         let led = self.in_force.has_leader || self.in_force.height < parent.height;
         if header.term != parent.term || !led {
-            return Err(Fault::TermNotOpened(header.term));
+            return Err(BlockValidationError::TermNotOpened(header.term));
         }
         if header.proposer != parent.proposer {
-            return Err(Fault::NotTheLeader {
+            return Err(BlockValidationError::NotTheLeader {
                 found: header.proposer,
                 leader: parent.proposer,
             });
@@ -387,26 +396,26 @@ impl ChainTip {
         Ok(())
     }
 
-    fn check_executed(&self, header: &Header) -> Result<(), Fault> {
+    fn check_executed(&self, header: &Header) -> Result<(), BlockValidationError> {
         let (found, parent) = (&header.executed, &self.header.executed);
         if found.height >= header.height {
-            return Err(Fault::ExecutedAhead(found.height));
+            return Err(BlockValidationError::ExecutedAhead(found.height));
         }
         if found.height < parent.height {
-            return Err(Fault::ExecutedFalls {
+            return Err(BlockValidationError::ExecutedFalls {
                 found: found.height,
                 parent: parent.height,
             });
         }
         if found.height == parent.height && found != parent {
-            return Err(Fault::ExecutedChanged(found.height));
+            return Err(BlockValidationError::ExecutedChanged(found.height));
         }
         Ok(())
     }
 
-    fn check_votes(&self, header: &Header, votes: &[SignatureEntry]) -> Result<(), Fault> {
+    fn check_votes(&self, header: &Header, votes: &[SignatureEntry]) -> Result<(), BlockValidationError> {
         if !votes.iter().any(|vote| vote.slot == header.proposer) {
-            return Err(Fault::NoOwnVote(header.proposer));
+            return Err(BlockValidationError::NoOwnVote(header.proposer));
         }
         let statement = |voter| {
             let statement = VoteStatement {
@@ -419,12 +428,16 @@ impl ChainTip {
             };
             statement.hash()
         };
-        crate::quorum::check(&self.in_force.membership, votes, &statement).map_err(Fault::Votes)
+        crate::quorum::check(&self.in_force.membership, votes, &statement).map_err(BlockValidationError::Votes)
     }
 
-    fn check_certificate(&self, certificate: &Certificate, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {
+    fn check_certificate(
+        &self,
+        certificate: &Certificate,
+        ancestors: Option<&dyn Ancestors>,
+    ) -> Result<(), BlockValidationError> {
         let Some(ancestors) = ancestors else { return Ok(()) };
-        let unknown = Fault::CertificateOfStranger(certificate.height);
+        let unknown = BlockValidationError::CertificateOfStranger(certificate.height);
         let (hash, header) = if certificate.height == self.header.height {
             (self.hash, self.header.clone())
         } else {
@@ -438,23 +451,23 @@ impl ChainTip {
         } else {
             ancestors.membership(header.membership).ok_or(unknown)?
         };
-        certificate::verify(certificate, &header, &membership).map_err(Fault::Certificate)
+        certificate::verify(certificate, &header, &membership).map_err(BlockValidationError::Certificate)
     }
 
     /// Returns the tip after `block` without validating it, for a block that was built locally or validated earlier.
     ///
     /// # Errors
     /// If a membership block contains no membership record.
-    pub fn extend(&self, block: &Block) -> Result<Self, Fault> {
-        let in_force = if block.header().kind == Kind::Membership {
-            Arc::new(InForce::from_block(block)?)
+    pub fn extend(&self, block: &Block) -> Result<Self, BlockValidationError> {
+        let in_force = if block.header().kind == BlockKind::Membership {
+            Arc::new(ActiveMembership::from_block(block)?)
         } else {
             Arc::clone(&self.in_force)
         };
         Ok(self.with_appended(block.header(), block.hash(), in_force))
     }
 
-    fn with_appended(&self, header: &Header, hash: Hash, in_force: Arc<InForce>) -> Self {
+    fn with_appended(&self, header: &Header, hash: Hash, in_force: Arc<ActiveMembership>) -> Self {
         let mut frontier = self.frontier.clone();
         frontier.push(chain_leaf(&hash));
         let header = header.clone();
@@ -466,8 +479,8 @@ impl ChainTip {
         }
     }
 
-    fn membership_height_for(&self, kind: Kind, height: Height) -> Height {
-        if kind == Kind::Membership {
+    fn membership_height_for(&self, kind: BlockKind, height: Height) -> Height {
+        if kind == BlockKind::Membership {
             height
         } else {
             self.in_force.height

@@ -18,24 +18,24 @@ mod source;
 use std::io;
 use std::path::PathBuf;
 
-pub use backfill::Past;
-pub use certified_tip::Outlook;
+pub use backfill::Backfill;
+pub use certified_tip::CertifiedTip;
 pub use chunk::Chunk;
-pub use download::{Arrival, Wanted};
-pub use header_batch::RunFault;
+pub use download::{NextFetch, SnapshotDownload};
+pub use header_batch::HeaderBatchError;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-pub use restore::Assembled;
-pub use source::Image;
+pub use restore::RestoreOutcome;
+pub use source::StateSnapshot;
 
 use crate::store::{OpenError, StoreError};
 
 /// Invalid data from a sync peer. The node should not ask that peer again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Deceit {
+pub enum InvalidSyncData {
     /// The headers are not a valid, certified continuation of this chain.
     #[error("the peer sent invalid headers: {0}")]
-    Headers(#[from] RunFault),
+    Headers(#[from] HeaderBatchError),
     /// The manifest is not signed by its sender, or belongs to another network.
     #[error("the peer sent a manifest that it did not sign, or that belongs to another network")]
     Manifest,
@@ -64,10 +64,10 @@ pub enum Deceit {
 
 /// An error during state sync or backfill.
 #[derive(Debug, thiserror::Error)]
-pub enum ArrivalError {
+pub enum StateSyncError {
     /// A peer sent invalid data.
     #[error(transparent)]
-    Deceit(#[from] Deceit),
+    Deceit(#[from] InvalidSyncData),
     /// The network has certified a chain that conflicts with a block that this node knows to be committed.
     #[error(
         "the peers' certified chain contradicts block {0}, which this node knows to be committed. Nothing \
@@ -91,7 +91,7 @@ pub enum ArrivalError {
     },
 }
 
-fn file_error(path: &std::path::Path) -> impl FnOnce(io::Error) -> ArrivalError + use<> {
+fn file_error(path: &std::path::Path) -> impl FnOnce(io::Error) -> StateSyncError + use<> {
     let path = path.to_owned();
-    move |source| ArrivalError::File { path, source }
+    move |source| StateSyncError::File { path, source }
 }

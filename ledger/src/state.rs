@@ -148,7 +148,7 @@ impl StoredValue {
 
 /// A key with its value and version, as returned by reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct StateEntry {
     /// The key, without its namespace.
     pub key: Vec<u8>,
     /// The key's value.
@@ -165,7 +165,7 @@ pub fn value_hash(value: &[u8]) -> Hash {
 
 /// Whether values or their hashes enter the state digest. This is fixed by the network's format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Digesting {
+pub enum DigestMode {
     /// Format 1: the digest covers the value itself, so a node must read the old value to overwrite it.
     Values,
     /// Format 2 and later: the digest covers the [`value_hash`]. With a state journal, execution reads the old hash
@@ -175,14 +175,14 @@ pub enum Digesting {
 
 /// A key's value before a block, reduced to what execution needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct PriorValue {
     /// The position of the transaction that wrote the value.
     pub version: Version,
     /// The value or its hash, as returned by [`DigestMode::stand_in`].
     pub stand_in: Vec<u8>,
 }
 
-impl Digesting {
+impl DigestMode {
     /// The bytes that represent a value in the digest: the value itself or its hash. Values are equal if these bytes
     /// are.
     #[must_use]
@@ -195,8 +195,8 @@ impl Digesting {
 
     /// Converts a stored value into the form that execution reads.
     #[must_use]
-    pub fn prior_value(self, stored: StoredValue) -> Held {
-        Held {
+    pub fn prior_value(self, stored: StoredValue) -> PriorValue {
+        PriorValue {
             version: stored.version,
             stand_in: self.stand_in(stored.value).into_owned(),
         }
@@ -210,7 +210,7 @@ impl Digesting {
     }
 }
 
-impl Held {
+impl PriorValue {
     /// The same bytes that [`DigestMode::element`] returns for the original value.
     #[must_use]
     pub fn element(&self, key: &StateKey) -> Vec<u8> {

@@ -22,51 +22,51 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-pub use checkpoint::Standing;
-use db::blob_gc::Reclaimer;
+pub use checkpoint::StoreSummary;
+use db::blob_gc::BlobGc;
 use db::compactor::Compactor;
 pub use db::options::StoreOptions;
-pub(crate) use db::scan::{Scan, ScanSource};
-pub use db::stats::Load;
-use db::{Database, Durability, Mode};
+pub(crate) use db::scan::{FamilyScan, ScanSource};
+pub use db::stats::StoreStats;
+use db::{Database, Durability, OpenMode};
 pub(crate) use error::is_environmental;
-pub use error::{BlockDamage, OpenError, RecordDamage, StoreError};
+pub use error::{BlockCorruption, OpenError, RecordCorruption, StoreError};
 pub use log::LogChange;
-use log::chain_proofs::Pieces;
+use log::chain_proofs::ChainSubtrees;
 pub use log::gap::Gap;
-use log::gap::Missing;
-pub(crate) use log::ingest::PastRecord;
-pub(crate) use log::prune::Offered;
-pub use log::uncached_reader::{OnDisk, Tables};
+use log::gap::MissingRanges;
+pub(crate) use log::ingest::BackfillRecord;
+pub(crate) use log::prune::SnapshotPin;
+pub use log::uncached_reader::{OnDisk, UncachedReader};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
-pub(crate) use replay::write_only::{Counts, Unread};
+pub(crate) use replay::write_only::{RecordChecksums, WriteOnlyPolicy};
 use rocksdb::WriteBatch;
 use schema::{FORMAT_VERSION, Family, meta};
-pub(crate) use state::batch::{Known, Record, Records};
-pub use state::exec_pool::Workers;
+pub(crate) use state::batch::{DerivedReader, RawRecord, RecordIter};
+pub use state::exec_pool::ExecutionPool;
 pub use state::executor::{ExecutedBlock, Executor};
 pub use state::view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
 
-use crate::block::{Block, Executed, Header};
+use crate::block::{Block, ExecutionCommitment, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::rules::Ancestors;
 
 /// A handle to an open store. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
-pub struct Store(Arc<Inner>);
+pub struct Store(Arc<StoreInner>);
 
-struct Inner {
+struct StoreInner {
     database: Arc<Database>,
     /// None if the store is read-only.
     compactor: Option<Compactor>,
     network: NetworkId,
     incarnation: Incarnation,
     /// The last block of the log, and the last executed height.
-    position: Mutex<Position>,
+    position: Mutex<StorePosition>,
     /// The ranges that are absent because of state sync or pruning.
-    missing: Mutex<Missing>,
+    missing: Mutex<MissingRanges>,
     /// The heights of the snapshots being served, which limit pruning.
     snapshot_pins: Mutex<Vec<Height>>,
     /// Held while writing derived records, because backfill and execution may index the same transaction id.
@@ -75,14 +75,14 @@ struct Inner {
     poison: OnceLock<String>,
     executor_exists: AtomicBool,
     /// Cached subtree roots of the Merkle tree under `chain_root`.
-    chain_subtrees: Mutex<Pieces>,
-    blob_gc: Mutex<Reclaimer>,
+    chain_subtrees: Mutex<ChainSubtrees>,
+    blob_gc: Mutex<BlobGc>,
     /// Whether the log had a corrupt tail when the store was opened.
     cut_at_opening: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Position {
+struct StorePosition {
     tip: BlockId,
     executed: Height,
     /// The replay-protection set has every executed transaction that expires after this time. `None` until a block is
@@ -115,7 +115,7 @@ impl Store {
         incarnation: Incarnation,
         settings: &StoreOptions,
     ) -> Result<Self, OpenError> {
-        let database = Database::open(dir, settings, &Mode::Create)?;
+        let database = Database::open(dir, settings, &OpenMode::Create)?;
         // The format version is written in the first batch, so a database without it is an interrupted creation and is
         // empty.
         if database.format()?.is_some() {
@@ -145,7 +145,7 @@ impl Store {
     /// # Errors
     /// Like [`Self::open`].
     pub fn open_with(dir: &Path, settings: &StoreOptions) -> Result<Self, OpenError> {
-        Self::load(Database::open(dir, settings, &Mode::Write)?, settings)
+        Self::load(Database::open(dir, settings, &OpenMode::Write)?, settings)
     }
 
     /// Opens the store in `dir` read-only. RocksDB's info log goes to `scratch`, so nothing is written into `dir`.
@@ -154,7 +154,7 @@ impl Store {
     /// Like [`Self::open`], except that use by another process is not detected.
     pub fn open_read_only(dir: &Path, scratch: &Path) -> Result<Self, OpenError> {
         let settings = StoreOptions::default();
-        Self::load(Database::open(dir, &settings, &Mode::Read(scratch))?, &settings)
+        Self::load(Database::open(dir, &settings, &OpenMode::Read(scratch))?, &settings)
     }
 
     fn load(database: Database, settings: &StoreOptions) -> Result<Self, OpenError> {
@@ -174,23 +174,23 @@ impl Store {
         let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
         let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
-        let log::repair::End { tip, damaged } = log::repair::read_end(&database, executed)?;
+        let log::repair::LogEnd { tip, damaged } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {
             log::repair::truncate_corrupt_tail(&database, tip)?;
         }
         let database = Arc::new(database);
         let trigger = usize::try_from(settings.merge_at).unwrap_or(1);
         let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(StoreInner {
             compactor: compactor.transpose()?,
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
-            position: Mutex::new(Position {
+            position: Mutex::new(StorePosition {
                 tip,
                 executed,
                 replay_set_complete_after: None,
             }),
-            missing: Mutex::new(Missing::read(&database)?),
+            missing: Mutex::new(MissingRanges::read(&database)?),
             snapshot_pins: Mutex::default(),
             derived_write_lock: Mutex::new(()),
             poison: OnceLock::new(),
@@ -283,12 +283,12 @@ impl Store {
         error
     }
 
-    fn position(&self) -> MutexGuard<'_, Position> {
+    fn position(&self) -> MutexGuard<'_, StorePosition> {
         // A panic cannot leave the position inconsistent, because each update is a single assignment.
         self.0.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn missing(&self) -> MutexGuard<'_, Missing> {
+    fn missing(&self) -> MutexGuard<'_, MissingRanges> {
         self.0.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -331,7 +331,7 @@ impl std::fmt::Debug for Store {
     }
 }
 
-fn read_executed(database: &Database) -> Result<Option<Executed>, StoreError> {
+fn read_executed(database: &Database) -> Result<Option<ExecutionCommitment>, StoreError> {
     read_meta(database, meta::EXECUTED, |bytes| codec::decode(bytes, 256))
 }
 
@@ -348,14 +348,14 @@ fn read_meta<T>(
 }
 
 fn decoded<T>(family: Family, key: &[u8], result: Result<T, codec::DecodeError>) -> Result<T, StoreError> {
-    result.map_err(|error| corrupt_record(family, key, RecordDamage::Decode(error)))
+    result.map_err(|error| corrupt_record(family, key, RecordCorruption::Decode(error)))
 }
 
 fn required<T>(record: Option<T>, family: Family, key: &[u8]) -> Result<T, StoreError> {
-    record.ok_or_else(|| corrupt_record(family, key, RecordDamage::Missing))
+    record.ok_or_else(|| corrupt_record(family, key, RecordCorruption::Missing))
 }
 
-fn corrupt_record(family: Family, key: &[u8], error: RecordDamage) -> StoreError {
+fn corrupt_record(family: Family, key: &[u8], error: RecordCorruption) -> StoreError {
     StoreError::DamagedRecord {
         family: family.name(),
         key: key.escape_ascii().to_string(),

@@ -7,7 +7,7 @@ mod manifest;
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
 
-pub use self::manifest::{Manifest, SignedManifest};
+pub use self::manifest::{SignedManifest, SnapshotManifest};
 use crate::certificate::Certificate;
 use crate::codec;
 use crate::limits::{MAX_BLOCK_TRANSACTIONS, MAX_HEADER_BATCH};
@@ -15,7 +15,7 @@ use crate::result::Outcome;
 
 /// Consecutive headers, with a certificate that proves the last one final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeaderRun {
+pub struct HeaderBatch {
     /// The headers, in ascending order of height.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_BATCH>")]
     pub links: Vec<HeaderLink>,
@@ -37,7 +37,7 @@ pub struct HeaderLink {
 
 /// A block with its transaction outcomes, as sent during backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PastBlock {
+pub struct BackfillBlock {
     /// The block, as encoded by [`Block::encode`].
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,

@@ -64,10 +64,10 @@ impl TransactionBody {
 
 /// A well-formed transaction whose signature has not been verified. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignedTransaction(Arc<Parts>);
+pub struct SignedTransaction(Arc<TransactionInner>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Parts {
+struct TransactionInner {
     id: TransactionId,
     leaf: Hash,
     body: TransactionBody,
@@ -92,7 +92,7 @@ impl SignedTransaction {
                 cap: MAX_TRANSACTION_BYTES,
             });
         }
-        Ok(Self(Arc::new(Parts {
+        Ok(Self(Arc::new(TransactionInner {
             id,
             leaf: leaf_of(&bytes),
             body,
@@ -119,7 +119,7 @@ impl SignedTransaction {
         let body: TransactionBody = codec::decode(body_bytes, MAX_TRANSACTION_BYTES)?;
         body.check_bounds()?;
         let id = TransactionId(Hash::of(Context::Transaction, &[body_bytes]));
-        Ok(Self(Arc::new(Parts {
+        Ok(Self(Arc::new(TransactionInner {
             id,
             leaf: leaf_of(&bytes),
             body,

@@ -3,5 +3,5 @@
 mod export;
 mod import;
 
-pub use self::export::{Blocks, Chain, ChainError};
+pub use self::export::{ExportBlocks, ExportSource, ExportSourceError};
 pub use self::import::{import, read, verify};

@@ -30,22 +30,25 @@ mod threads;
 
 use std::path::Path;
 
-use ancestors::Trail;
+use ancestors::VerifiedAncestors;
 pub use backup::run_backup;
-use blocks::Blocks;
-pub use compare::{Chain, Comparison, First, compare, prove};
+use blocks::StoredBlocks;
+pub use compare::{Comparison, DivergentBlock, OpenedCopy, compare, prove};
 use driver::Audit;
-use partial::Absent;
+use partial::AbsentBodies;
 use quipu_crypto::id::{Height, Incarnation};
-use raw_store::Copy;
-pub(crate) use raw_store::{Refusal, find_database};
+use raw_store::RawStore;
+pub(crate) use raw_store::{RawOpenError, find_database};
 use replay::Replay;
-pub use report::{Finding, Kind, Level, Place, Progress, Report, Step, VerifyError, VerifyOptions};
-use scratch::Scratch;
-pub use snapshot::ImageVerdict;
-use snapshot::Suspect;
-use source::Read;
-pub use source::{RawBlock, Source};
+pub use report::{
+    AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress,
+    VerifyReport,
+};
+use scratch::ScratchDir;
+use snapshot::SnapshotCheck;
+pub use snapshot::SnapshotVerdict;
+use source::DecodedBlock;
+pub use source::{BlockSource, RawBlock};
 
 use crate::block::Block;
 use crate::membership::Membership;
@@ -64,8 +67,8 @@ pub fn run(
     dir: &Path,
     genesis: &Block,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
     run_with(dir, genesis, options, &mut None, progress)
 }
 
@@ -77,26 +80,26 @@ pub fn verify_snapshot(
     dir: &Path,
     genesis: &Block,
     signed: SignedManifest,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<(Report, ImageVerdict), VerifyError> {
-    let mut image = Some(Suspect::new(signed));
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<(VerifyReport, SnapshotVerdict), VerifyError> {
+    let mut image = Some(SnapshotCheck::new(signed));
     let report = run_with(dir, genesis, VerifyOptions::default(), &mut image, progress)?;
-    Ok((report, image.map_or(ImageVerdict::Open, Suspect::verdict)))
+    Ok((report, image.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict)))
 }
 
 fn run_with(
     dir: &Path,
     genesis: &Block,
     options: VerifyOptions,
-    image: &mut Option<Suspect>,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
+    image: &mut Option<SnapshotCheck>,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
-    let scratch = Scratch::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
-    let copy = match Copy::open(dir, scratch.path()) {
+    let scratch = ScratchDir::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
+    let copy = match RawStore::open(dir, scratch.path()) {
         Ok(copy) => copy,
-        Err(Refusal::Error(error)) => return Err(error),
-        Err(Refusal::Damage(finding)) => return Ok(Report::refused(options.level, vec![finding])),
+        Err(RawOpenError::Error(error)) => return Err(error),
+        Err(RawOpenError::Damage(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding])),
     };
     let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, image, progress);
     copy.check_environment()?;
@@ -104,26 +107,26 @@ fn run_with(
 }
 
 fn audit_copy(
-    copy: &Copy,
+    copy: &RawStore,
     scratch: &Path,
     (genesis, tip): (&Block, ChainTip),
     options: VerifyOptions,
-    image: &mut Option<Suspect>,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
-    let absent = Absent::read(copy);
-    let mut blocks = match Blocks::new(copy, options.level, absent) {
+    image: &mut Option<SnapshotCheck>,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
+    let absent = AbsentBodies::read(copy);
+    let mut blocks = match StoredBlocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
         Err(flaw) => {
-            let finding = Kind::DamagedDatabase.at(Place::Copy, flaw.to_string());
-            return Ok(Report::refused(options.level, vec![finding]));
+            let finding = FindingKind::DamagedDatabase.at(FindingLocation::Copy, flaw.to_string());
+            return Ok(VerifyReport::refused(options.level, vec![finding]));
         }
     };
-    let first = Blocks::new(copy, Level::Bodies, absent)
+    let first = StoredBlocks::new(copy, Level::Bodies, absent)
         .ok()
         .and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
     if let Some(finding) = first.and_then(|first| check_genesis_network(first, genesis)) {
-        return Ok(Report::refused(options.level, vec![finding]));
+        return Ok(VerifyReport::refused(options.level, vec![finding]));
     }
     let whole = absent.is_empty() && options.level == Level::Replay;
     let stored_at = side_data::executed_height(copy);
@@ -132,7 +135,7 @@ fn audit_copy(
         Some(_) => Replay::storing_all(&scratch.join("replay"), genesis),
         None => Replay::scratch(scratch, genesis, stored_at),
     });
-    let trail = Trail::new(scratch, &tip).map_err(scratch_io_error)?;
+    let trail = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(&mut blocks, tip, trail, options, progress)?;
     audit.replay = replay.transpose()?;
     audit.copy = Some(copy);
@@ -154,12 +157,12 @@ fn audit_copy(
 /// # Errors
 /// If `genesis` is not a valid block 0, or the scratch directory is unusable.
 pub fn run_source(
-    source: &mut dyn Source,
+    source: &mut dyn BlockSource,
     genesis: &Block,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
-    let scratch = Scratch::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
+    let scratch = ScratchDir::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
     let replay = (options.level == Level::Replay).then(|| Replay::scratch(scratch.path(), genesis, None));
     let replay = replay.transpose()?;
     audit_source(source, genesis, replay, scratch.path(), options, progress)
@@ -173,13 +176,13 @@ pub fn run_source(
 /// # Errors
 /// Like [`run_source`], or if no store can be created in `into`.
 pub fn import(
-    source: &mut dyn Source,
+    source: &mut dyn BlockSource,
     genesis: &Block,
     (into, incarnation): (&Path, Incarnation),
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
-    let scratch = Scratch::open(None).map_err(scratch_io_error)?;
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
+    let scratch = ScratchDir::open(None).map_err(scratch_io_error)?;
     let replay = Replay::for_import(into, genesis, incarnation)?;
     let options = VerifyOptions {
         level: Level::Replay,
@@ -190,15 +193,15 @@ pub fn import(
 
 /// Verifies a source that has only blocks, without stored records.
 fn audit_source(
-    source: &mut dyn Source,
+    source: &mut dyn BlockSource,
     genesis: &Block,
     replay: Option<Replay>,
     scratch: &Path,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
-    let trail = Trail::new(scratch, &tip).map_err(scratch_io_error)?;
+    let trail = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(source, tip, trail, options, progress)?;
     audit.replay = replay;
     audit.verify_blocks()?;
@@ -219,15 +222,15 @@ fn scratch_io_error(error: std::io::Error) -> VerifyError {
 /// Returns a finding if `first` is a well-formed block 0 of a different network than `genesis`.
 ///
 /// If the two share a node key, the genesis file was probably meant for this network, so the finding blames the file.
-pub(crate) fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<Finding> {
-    let Read::Whole(found) = first.decode_at(Height::ZERO).ok()? else {
+pub(crate) fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<AuditFinding> {
+    let DecodedBlock::Whole(found) = first.decode_at(Height::ZERO).ok()? else {
         return None;
     };
     network_mismatch(&found, &ChainTip::genesis(genesis).ok()?)
 }
 
 /// The finding for a well-formed block 0 whose network id differs from that of `genesis`, if it does.
-fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<Finding> {
+fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<AuditFinding> {
     let (found_id, given_id) = (found.header().network, genesis.network());
     if found_id == given_id {
         return None;
@@ -241,11 +244,11 @@ fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<Finding> {
             "the genesis file is not the one that this network was made from: it defines network \
                  {given_id}, but the copy belongs to network {found_id}"
         );
-        (Kind::WrongGenesis, detail)
+        (FindingKind::WrongGenesis, detail)
     } else {
         let detail =
             format!("the copy belongs to another network: {found_id}, but the genesis file defines {given_id}");
-        (Kind::WrongNetwork, detail)
+        (FindingKind::WrongNetwork, detail)
     };
-    Some(kind.at(Place::Copy, detail))
+    Some(kind.at(FindingLocation::Copy, detail))
 }

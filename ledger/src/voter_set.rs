@@ -17,7 +17,7 @@ use crate::vote::SignatureEntry;
 
 /// The voters of a membership. Both lists are sorted by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Electorate {
+pub struct VoterSet {
     /// The current voters, or the incoming ones during joint consensus.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_NODES>")]
     pub voters: Vec<Voter>,
@@ -50,7 +50,7 @@ impl Voter {
     }
 }
 
-impl Electorate {
+impl VoterSet {
     /// Looks up the voter that `entry` claims as its signer. Does not verify the signature.
     #[must_use]
     pub fn signer(&self, entry: &SignatureEntry) -> Option<&Voter> {
@@ -74,8 +74,8 @@ impl Electorate {
 impl Membership {
     /// Extracts the voter set.
     #[must_use]
-    pub fn electorate(&self) -> Electorate {
-        Electorate {
+    pub fn electorate(&self) -> VoterSet {
+        VoterSet {
             voters: self.voters().map(Voter::from_node).collect(),
             outgoing: self.outgoing.iter().map(Voter::from_node).collect(),
         }
@@ -85,7 +85,7 @@ impl Membership {
 impl Block {
     /// The voter set of a membership block. Empty for other kinds of block.
     #[must_use]
-    pub fn electorate(&self) -> Electorate {
+    pub fn electorate(&self) -> VoterSet {
         self.membership().map(Membership::electorate).unwrap_or_default()
     }
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use quipu_client::protocol::{Answer, Call, Consistency};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::{key_file, random};
@@ -12,8 +12,8 @@ use quipu_genesis::ceremony;
 use quipu_genesis::text::write_time;
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
-use quipu_ledger::proof::{Question, StateProof};
-use quipu_ledger::receipt::Demands;
+use quipu_ledger::proof::{StateProof, StateQuery};
+use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
@@ -44,7 +44,7 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
             memo: Vec::new(),
         };
         match client.submit(&SignedTransaction::sign(body, &secret)?, TIMEOUT).await? {
-            Answer::Executed(result) => Ok(result.outcome),
+            ResponseBody::Executed(result) => Ok(result.outcome),
             other => Err(format!("no outcome: {other:?}").into()),
         }
     };
@@ -72,13 +72,13 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
     }
 
     // Sell it twice, based on one read. The version condition lets only the first sale through.
-    let get = Call::Get {
+    let get = RequestBody::Get {
         namespace: namespace.clone(),
         key: key.clone().into(),
         at: None,
         consistency: Consistency::Linearizable,
     };
-    let Answer::Value { entry: Some(entry), .. } = client.call(get, TIMEOUT).await? else {
+    let ResponseBody::Value { entry: Some(entry), .. } = client.call(get, TIMEOUT).await? else {
         return Err("cannot read the asset".into());
     };
     for buyer in ["bob", "carol"] {
@@ -126,29 +126,32 @@ async fn list_owners(client: &Client, namespace: &Namespace, key: &str, out: &mu
 }
 
 async fn fetch_block(client: &Client, height: Height) -> Result<Block> {
-    match client.call(Call::Block { height: Some(height) }, TIMEOUT).await? {
-        Answer::Block { block: Some(bytes), .. } => Ok(Block::decode(&bytes)?),
+    match client
+        .call(RequestBody::Block { height: Some(height) }, TIMEOUT)
+        .await?
+    {
+        ResponseBody::Block { block: Some(bytes), .. } => Ok(Block::decode(&bytes)?),
         other => Err(format!("no block {height}: {other:?}").into()),
     }
 }
 
 /// Proves the current value of a key. Verifying needs only the proof and the genesis block.
 async fn prove(client: &Client, genesis: &Block, key: StateKey) -> Result<String> {
-    let question = Question::Key(key);
-    let call = Call::ProveState {
+    let question = StateQuery::Key(key);
+    let call = RequestBody::ProveState {
         question: question.clone(),
         at: None,
         since: None,
         limit: 1,
         consistency: Consistency::Linearizable,
     };
-    let demands = Demands {
+    let demands = VerifyPolicy {
         trust: None,
         not_before: Some(TimeMs(clock::wall().get().saturating_sub(60_000))),
     };
     for _ in 0..300 {
         match client.call(call.clone(), TIMEOUT).await? {
-            Answer::StateProof { proof } => {
+            ResponseBody::StateProof { proof } => {
                 let proven = StateProof::decode(&proof)?.verify(genesis, &demands)?;
                 if proven.question != question {
                     return Err("the proof is for another key".into());
@@ -156,7 +159,7 @@ async fn prove(client: &Client, genesis: &Block, key: StateKey) -> Result<String
                 let entry = proven.entries.into_iter().next().ok_or("the key does not exist")?;
                 return Ok(String::from_utf8(entry.value)?);
             }
-            Answer::NotCertified => tokio::time::sleep(Duration::from_millis(100)).await,
+            ResponseBody::NotCertified => tokio::time::sleep(Duration::from_millis(100)).await,
             other => return Err(format!("no proof: {other:?}").into()),
         }
     }

@@ -33,11 +33,11 @@ mod worker;
 
 use std::process::ExitCode;
 
-use quipu_consensus::simulator::run::Options;
+use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
     hunt::hunt("replica", &|wish| {
-        let chosen = |options: Options| Options {
+        let chosen = |options: RunOptions| RunOptions {
             frail_disks: wish.frail_disks,
             trace: wish.trace,
             changes: options.changes || wish.changes,

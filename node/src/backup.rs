@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use quipu_client::protocol::{Answer, BackupState, Unavailable};
+use quipu_client::protocol::{BackupState, ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Items;
@@ -19,8 +19,8 @@ use quipu_ledger::membership::Organisation;
 use quipu_ledger::store::{Store, StoreError};
 use tokio::sync::watch;
 
-use self::create::Folder;
-pub use self::restore::{RestoreError, Restored, restore};
+use self::create::BackupDir;
+pub use self::restore::{RestoreError, RestoredNode, restore};
 use crate::clock;
 use crate::config::ConfigFile;
 use crate::limits::LONG_POLL_TIMEOUT;
@@ -28,33 +28,33 @@ use crate::telemetry::status::SharedStatus;
 
 /// Creates backups of a running node. Cheap to clone.
 #[derive(Clone)]
-pub struct Backups(Arc<Inner>);
+pub struct BackupService(Arc<Inner>);
 
 struct Inner {
     store: Store,
     status: Arc<SharedStatus>,
-    folder: Folder,
-    last: watch::Sender<Option<Job>>,
+    folder: BackupDir,
+    last: watch::Sender<Option<BackupJob>>,
 }
 
 /// The most recently started backup.
 #[derive(Clone)]
-struct Job {
+struct BackupJob {
     id: [u8; 16],
     state: BackupState,
 }
 
-impl Job {
+impl BackupJob {
     const fn is_running(&self) -> bool {
         matches!(self.state, BackupState::Running { .. })
     }
 }
 
-impl Backups {
+impl BackupService {
     /// Creates the service for the node directory `dir`. Backups go to the configured `backup.dir`.
     #[must_use]
     pub fn new(dir: &Path, config: &ConfigFile, store: Store, status: Arc<SharedStatus>) -> Self {
-        let folder = Folder {
+        let folder = BackupDir {
             dir: dir.join(&config.backup.dir),
             min_free: config.min_free(),
             write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
@@ -70,15 +70,15 @@ impl Backups {
 
     /// Starts the backup `id` if it is new, and responds with its state when it finishes or after a timeout. The client
     /// polls by repeating the request with the same id.
-    pub async fn answer(&self, caller: PublicKey, id: [u8; 16]) -> Answer {
+    pub async fn answer(&self, caller: PublicKey, id: [u8; 16]) -> ResponseBody {
         if let Err(refusal) = tokio::task::block_in_place(|| self.0.authorise(caller)) {
-            return Answer::Unavailable(refusal);
+            return ResponseBody::Unavailable(refusal);
         }
         let mut last = self.0.last.subscribe();
         if self.try_claim(id) {
             self.spawn(id);
         }
-        let is_over = |job: &Option<Job>| !job.as_ref().is_some_and(|job| job.id == id && job.is_running());
+        let is_over = |job: &Option<BackupJob>| !job.as_ref().is_some_and(|job| job.id == id && job.is_running());
         let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, last.wait_for(is_over)).await;
         let state = match &*last.borrow() {
             Some(job) if job.id == id => job.state.clone(),
@@ -86,7 +86,7 @@ impl Backups {
                 "another backup is in progress on this node; try again when it has finished".to_owned(),
             ),
         };
-        Answer::Backup(state)
+        ResponseBody::Backup(state)
     }
 
     /// Records `id` as the running backup and returns true, unless it is the latest id or a backup is running.
@@ -95,7 +95,7 @@ impl Backups {
             let begins = !last.as_ref().is_some_and(|job| job.id == id || job.is_running());
             if begins {
                 let state = BackupState::Running { done: 0, total: 0 };
-                *last = Some(Job { id, state });
+                *last = Some(BackupJob { id, state });
             }
             begins
         })
@@ -118,7 +118,7 @@ impl Backups {
 
 impl Inner {
     fn publish_state(&self, id: [u8; 16], state: BackupState) {
-        self.last.send_replace(Some(Job { id, state }));
+        self.last.send_replace(Some(BackupJob { id, state }));
     }
 
     fn create_backup(&self, id: [u8; 16]) -> BackupState {

@@ -15,14 +15,14 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
-use quipu_node::inbox::Ended;
+use quipu_node::inbox::ExitReason;
 use quipu_node::start;
 use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 
 use self::docs::{Completions, Man};
-use self::recover::Recover;
+use self::recover::RecoverArgs;
 
 /// The limit on open files that the node requests, for RocksDB table files and connections.
 const OPEN_FILE_LIMIT: u64 = 65_536;
@@ -46,7 +46,7 @@ enum Command {
     /// For a new network, give the public file to the person who assembles the genesis. To join a running network, have
     /// an administrator pass it to `quipu node add`. In both cases, copy the network's genesis.toml into the directory
     /// before you run the node.
-    Init(Init),
+    Init(InitArgs),
     /// Run a node in the foreground
     ///
     /// Opens the node directory, connects to the other nodes and serves clients. Logs go to standard error. A node that
@@ -91,7 +91,7 @@ enum Command {
     /// Run it with only --dir to compare the surviving nodes. On the node with the most recent chain, write a recovery
     /// request with --request, have the organisations sign it with `quipu request sign`, and apply it with --signed.
     /// Only that last step changes the chain.
-    Recover(Recover),
+    Recover(RecoverArgs),
     /// Inspect a node's configuration
     ///
     /// The configuration is the file node.toml in the node's directory. To change it, edit the file, check it with
@@ -113,7 +113,7 @@ enum Command {
 }
 
 #[derive(Debug, Args)]
-struct Init {
+struct InitArgs {
     /// The directory to create
     #[arg(long)]
     dir: PathBuf,
@@ -199,7 +199,7 @@ impl Cli {
     }
 }
 
-impl Init {
+impl InitArgs {
     fn run(self) -> anyhow::Result<()> {
         let Self {
             dir,
@@ -214,7 +214,7 @@ impl Init {
             .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
         let mut config = node_dir::default_config(listen);
         config.operations.listen = operations.or(config.operations.listen);
-        let wish = node_dir::Wish {
+        let wish = node_dir::InitOptions {
             dir,
             name,
             address,
@@ -253,11 +253,11 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
     match ended? {
-        Ended::Stopped => {
+        ExitReason::Stopped => {
             tracing::info!("node stopped");
             Ok(())
         }
-        Ended::BeginsAgain => Err(restart_process()),
+        ExitReason::BeginsAgain => Err(restart_process()),
     }
 }
 

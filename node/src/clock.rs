@@ -14,9 +14,9 @@ pub fn wall() -> TimeMs {
 
 /// A monotonic clock with millisecond resolution.
 #[derive(Clone, Copy, Debug)]
-pub struct Ticks(Instant);
+pub struct MonotonicClock(Instant);
 
-impl Ticks {
+impl MonotonicClock {
     /// Starts a clock at zero.
     #[must_use]
     pub fn start() -> Self {

@@ -16,15 +16,15 @@ mod timing;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quipu_client::Contact;
+use quipu_client::SeedNode;
 use quipu_ledger::limits::MIN_FREE_BYTES;
 use quipu_ledger::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
-pub use self::admin::Operations;
+pub use self::admin::AdminConfig;
 pub use self::extra::ExtraSections;
 pub use self::proxy::Proxy;
-pub use self::scrub::Pace;
+pub use self::scrub::ScrubRate;
 pub use self::timing::Timing;
 
 /// Name of the configuration file in a node directory.
@@ -62,29 +62,29 @@ pub struct ConfigFile {
     pub max_clients: usize,
     /// Memory limits of the store.
     #[serde(default)]
-    pub memory: Memory,
+    pub memory: MemoryConfig,
     /// Free-space limit and background checks for corruption.
     #[serde(default)]
-    pub disk: Disk,
+    pub disk: DiskConfig,
     /// Parallelism of block execution.
     #[serde(default)]
-    pub execution: Execution,
+    pub execution: ExecutionConfig,
     /// Addresses of other nodes, each as `KEY@host:port`. One with the key of a known node is dialled in addition to
     /// that node's address in the chain. All are asked for the membership if this node is new to the network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub contacts: Vec<Contact>,
+    pub contacts: Vec<SeedNode>,
     /// Where backups are written.
     #[serde(default)]
-    pub backup: Backup,
+    pub backup: BackupConfig,
     /// State sync and retention of old blocks.
     #[serde(default)]
-    pub history: History,
+    pub history: HistoryConfig,
     /// The HTTP API and the explorer. Both are disabled if the section is omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<http::Settings>,
+    pub http: Option<http::HttpSettings>,
     /// The admin server, which serves health checks, metrics and the log filter over HTTP.
     #[serde(default)]
-    pub operations: Operations,
+    pub operations: AdminConfig,
 }
 
 /// The format of log lines.
@@ -101,14 +101,14 @@ pub enum LogFormat {
 /// Memory limits of the store (RocksDB).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Memory {
+pub struct MemoryConfig {
     /// Size of the block cache, in MiB.
     pub cache_mib: usize,
     /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB.
     pub write_buffers_mib: usize,
 }
 
-impl Default for Memory {
+impl Default for MemoryConfig {
     fn default() -> Self {
         Self {
             cache_mib: 96,
@@ -120,7 +120,7 @@ impl Default for Memory {
 /// Free-space limit and background checks for corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Disk {
+pub struct DiskConfig {
     /// Minimum free disk space, in MiB. Below it, the node accepts no blocks and does not act as leader. Must be at
     /// least `memory.write_buffers_mib`, so that buffered writes can still be flushed; 0 disables the limit.
     pub min_free_mib: u64,
@@ -128,7 +128,7 @@ pub struct Disk {
     pub scrub_mib_per_second: u64,
 }
 
-impl Default for Disk {
+impl Default for DiskConfig {
     fn default() -> Self {
         Self {
             min_free_mib: MIN_FREE_BYTES >> 20,
@@ -140,7 +140,7 @@ impl Default for Disk {
 /// Block execution. Nodes may use different settings: the results are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Execution {
+pub struct ExecutionConfig {
     /// Number of threads that execute a block in parallel. 1 executes sequentially, without worker threads; 0 uses one
     /// thread for every two cores.
     pub threads: usize,
@@ -150,7 +150,7 @@ pub struct Execution {
 /// retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct History {
+pub struct HistoryConfig {
     /// If the node is this many blocks behind, it downloads a state snapshot and backfills the earlier blocks later. 0
     /// disables this: the node executes every block.
     pub snapshot_blocks: u64,
@@ -162,7 +162,7 @@ pub struct History {
     pub keep_hours: u64,
 }
 
-impl Default for History {
+impl Default for HistoryConfig {
     fn default() -> Self {
         Self {
             snapshot_blocks: 10_000,
@@ -175,13 +175,13 @@ impl Default for History {
 /// Where backups are written. The client that requests a backup cannot choose the location.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Backup {
+pub struct BackupConfig {
     /// Directory for backups; a relative path is resolved against the node's directory. On the same file system as the
     /// store, a backup initially takes little space because it shares the store's files; elsewhere it is a full copy.
     pub dir: PathBuf,
 }
 
-impl Default for Backup {
+impl Default for BackupConfig {
     fn default() -> Self {
         Self { dir: "backups".into() }
     }
@@ -266,14 +266,14 @@ impl ConfigFile {
             log: default_log(),
             log_format: LogFormat::default(),
             max_clients: default_max_clients(),
-            memory: Memory::default(),
-            disk: Disk::default(),
-            execution: Execution::default(),
+            memory: MemoryConfig::default(),
+            disk: DiskConfig::default(),
+            execution: ExecutionConfig::default(),
             contacts: Vec::new(),
-            backup: Backup::default(),
-            history: History::default(),
+            backup: BackupConfig::default(),
+            history: HistoryConfig::default(),
             http: None,
-            operations: Operations::default(),
+            operations: AdminConfig::default(),
         }
     }
 
@@ -285,8 +285,8 @@ impl ConfigFile {
 
     /// The scrubber's rate limit.
     #[must_use]
-    pub const fn scrub(&self) -> Pace {
-        Pace::of(self.disk.scrub_mib_per_second << 20)
+    pub const fn scrub(&self) -> ScrubRate {
+        ScrubRate::of(self.disk.scrub_mib_per_second << 20)
     }
 
     /// Reads and checks the configuration in a node's directory.

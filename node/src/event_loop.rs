@@ -15,79 +15,79 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_channel::Sender;
-use quipu_client::protocol::{Answer, Rejection, Unavailable};
+use quipu_client::protocol::{Rejection, ResponseBody, Unavailable};
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{PersistSeq, SessionId};
-use quipu_consensus::output::{Class, LogOperation};
+use quipu_consensus::output::{LogOperation, StreamClass};
 use quipu_crypto::id::{Slot, Term, TransactionId};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::store::Store;
 use tokio::sync::oneshot;
 
-use crate::clock::{self, SystemEntropy, Ticks};
-use crate::event_loop::durability_barrier::Gate;
-use crate::evidence::equivocation::Suspicion;
-use crate::inbox::{Ended, Inbox, Mail, RunEvent};
+use crate::clock::{self, MonotonicClock, SystemEntropy};
+use crate::event_loop::durability_barrier::DurabilityBarrier;
+use crate::evidence::equivocation::EvidenceCandidate;
+use crate::inbox::{EventBatch, ExitReason, Inbox, LoopEvent};
 use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
-use crate::membership::{Place, Roll, Standing};
+use crate::membership::{MembershipAt, MembershipEffect, MembershipPublisher};
 use crate::mempool::admission;
-use crate::mempool::admission::Admitted;
-use crate::mempool::ingress::Bringer;
+use crate::mempool::admission::AdmittedBatch;
+use crate::mempool::ingress::Submitter;
 use crate::network::Peers;
 use crate::network::backlog::SAMPLE_INTERVAL;
 use crate::protocol::block::ChainBlock;
-use crate::protocol::responder::Reply;
-use crate::queue::drop_oldest::Youngest;
-use crate::replica::{Action, Event, Moment, Origin, Replica, Ticket};
-use crate::storage::corruption::Damages;
-use crate::storage::executor::{Execution, Fetch};
-use crate::storage::log_writer::{Task, Write};
-use crate::telemetry::latency::Stages;
+use crate::protocol::responder::Responder;
+use crate::queue::drop_oldest::DropOldestQueue;
+use crate::replica::{Action, Event, Origin, Replica, StepContext, Ticket};
+use crate::storage::corruption::CorruptionReporter;
+use crate::storage::executor::{ExecuteRequest, FetchRequest};
+use crate::storage::log_writer::{LogTask, LogWriteRequest};
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
-use crate::telemetry::timestamps::Passage;
-use crate::validation::{ChainNews, Known};
+use crate::telemetry::timestamps::InFlightTimestamps;
+use crate::validation::{TipUpdate, ValidatedBlock};
 
 /// The channels and shared state through which the event loop carries out actions.
-pub struct Hands {
+pub struct Handles {
     /// The queue of the log writer thread.
-    pub log: mpsc::Sender<Task>,
+    pub log: mpsc::Sender<LogTask>,
     /// The queue of the executor thread.
-    pub executor: mpsc::Sender<Execution>,
+    pub executor: mpsc::Sender<ExecuteRequest>,
     /// The queue of the fetcher thread, which reads old blocks.
-    pub fetcher: mpsc::Sender<Fetch>,
+    pub fetcher: mpsc::Sender<FetchRequest>,
     /// The queue of tip updates for the message validator.
-    pub inspector: Youngest<ChainNews>,
+    pub inspector: DropOldestQueue<TipUpdate>,
     /// The connections to the peers.
     pub peers: Peers,
     /// Publishes membership changes to the other threads.
-    pub roll: Roll,
+    pub roll: MembershipPublisher,
     /// The store, for looking up executed transactions and building evidence.
     pub store: Store,
     /// Holds the counters of corrupt and repaired blocks.
-    pub damages: Damages,
+    pub damages: CorruptionReporter,
     /// The queue of the evidence thread.
-    pub suspicions: Sender<Suspicion>,
+    pub suspicions: Sender<EvidenceCandidate>,
     /// The status that other threads read.
     pub status: Arc<SharedStatus>,
     /// The latency histograms of the pipeline stages.
-    pub stages: Arc<Stages>,
+    pub stages: Arc<PipelineLatencies>,
 }
 
 /// An encoded message for a peer.
-struct Leaving {
+struct OutboundFrame {
     to: Slot,
     session: SessionId,
-    class: Class,
+    class: StreamClass,
     frame: Bytes,
 }
 
 /// The event loop, which drives the replica on its own thread.
-pub struct Runner {
+pub struct EventLoop {
     replica: Replica,
-    handles: Hands,
-    ticks: Ticks,
-    barrier: Gate<Leaving>,
-    timestamps: Passage,
+    handles: Handles,
+    ticks: MonotonicClock,
+    barrier: DurabilityBarrier<OutboundFrame>,
+    timestamps: InFlightTimestamps,
     /// When the current iteration began.
     iteration_start: Instant,
     /// When a batch of transactions was last accepted.
@@ -96,9 +96,9 @@ pub struct Runner {
     sampled: Instant,
     next_ticket: u64,
     /// The clients that wait for a transaction's result or for a membership change to start, oldest first.
-    submitters: BTreeMap<Ticket, Reply>,
+    submitters: BTreeMap<Ticket, Responder>,
     readers: HashMap<Ticket, oneshot::Sender<bool>>,
-    stop: Option<Stopping>,
+    stop: Option<PendingShutdown>,
     /// Whether the node must restart to use another key.
     must_restart: bool,
     /// The role, term and leader that were last logged.
@@ -108,23 +108,23 @@ pub struct Runner {
 }
 
 /// A shutdown in progress.
-struct Stopping {
+struct PendingShutdown {
     until: u64,
-    reason: Result<Ended, String>,
+    reason: Result<ExitReason, String>,
 }
 
 /// How long a stopping leader waits for the leadership transfer, in milliseconds.
 const LEADERSHIP_TRANSFER_TIMEOUT_MS: u64 = 1_500;
 
-impl Runner {
+impl EventLoop {
     /// Creates an event loop for `replica`.
     #[must_use]
-    pub fn new(replica: Replica, ticks: Ticks, hands: Hands) -> Self {
+    pub fn new(replica: Replica, ticks: MonotonicClock, hands: Handles) -> Self {
         Self {
             replica,
             ticks,
-            barrier: Gate::default(),
-            timestamps: Passage::new(Arc::clone(&hands.stages)),
+            barrier: DurabilityBarrier::default(),
+            timestamps: InFlightTimestamps::new(Arc::clone(&hands.stages)),
             iteration_start: Instant::now(),
             last_batch_at: Instant::now(),
             sampled: Instant::now(),
@@ -143,11 +143,12 @@ impl Runner {
     ///
     /// # Errors
     /// Returns the reason if the node halted because of a failure.
-    pub fn run(mut self, inbox: &Inbox) -> Result<Ended, String> {
+    pub fn run(mut self, inbox: &Inbox) -> Result<ExitReason, String> {
         let mut ticked = self.ticks.now();
         loop {
             let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.can_accept_transactions());
-            let Mail { events, admitted } = mail.ok_or("all threads that send events to the event loop have exited")?;
+            let EventBatch { events, admitted } =
+                mail.ok_or("all threads that send events to the event loop have exited")?;
             self.iteration_start = Instant::now();
             let mut actions = Vec::new();
             let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
@@ -163,13 +164,13 @@ impl Runner {
                 self.step_replica(Event::Tick, &mut actions);
                 self.handles.roll.tick();
                 if std::mem::take(&mut self.must_restart) {
-                    self.begin_shutdown(Ended::BeginsAgain, &mut actions);
+                    self.begin_shutdown(ExitReason::BeginsAgain, &mut actions);
                 }
                 self.time_out_submissions();
                 self.publish_status();
             }
             let mut entropy = SystemEntropy;
-            let mut moment = Moment {
+            let mut moment = StepContext {
                 now,
                 wall: clock::wall(),
                 entropy: &mut entropy,
@@ -203,7 +204,7 @@ impl Runner {
 
     fn step_replica(&mut self, event: Event, actions: &mut Vec<Action>) {
         let mut entropy = SystemEntropy;
-        let mut moment = Moment {
+        let mut moment = StepContext {
             now: self.ticks.now(),
             wall: clock::wall(),
             entropy: &mut entropy,
@@ -211,9 +212,9 @@ impl Runner {
         self.replica.handle(&mut moment, event, actions);
     }
 
-    fn on_event(&mut self, event: RunEvent, actions: &mut Vec<Action>) {
+    fn on_event(&mut self, event: LoopEvent, actions: &mut Vec<Action>) {
         match event {
-            RunEvent::Replica(event) => {
+            LoopEvent::Replica(event) => {
                 if let Event::Engine { message, .. } = &event {
                     self.timestamps.heard(message, self.iteration_start);
                 }
@@ -225,39 +226,39 @@ impl Runner {
                 }
                 self.step_replica(event, actions);
             }
-            RunEvent::Executed { block, since } => {
+            LoopEvent::Executed { block, since } => {
                 let count = u64::try_from(block.results.len()).unwrap_or(u64::MAX);
                 self.handles.stages.answer.queue.record(self.time_queued(since), count);
                 self.step_replica(Event::Executed(block), actions);
             }
-            RunEvent::Read(answer) => {
+            LoopEvent::Read(answer) => {
                 let ticket = self.issue_ticket();
                 self.readers.insert(ticket, answer);
                 self.step_replica(Event::Read { ticket }, actions);
             }
-            RunEvent::Change { request, reply } => {
+            LoopEvent::Change { request, reply } => {
                 let ticket = self.issue_ticket();
                 self.submitters.insert(ticket, reply);
                 self.step_replica(Event::Change { ticket, request }, actions);
             }
-            RunEvent::Suspicion(suspicion) => self.send_evidence_candidate(suspicion),
+            LoopEvent::Suspicion(suspicion) => self.send_evidence_candidate(suspicion),
             // Queue the halt after the pending actions, so that the first failure is the one reported.
-            RunEvent::Broken(reason) => actions.push(Action::Halt(reason)),
-            RunEvent::Stop(end) => self.begin_shutdown(end, actions),
+            LoopEvent::Broken(reason) => actions.push(Action::Halt(reason)),
+            LoopEvent::Stop(end) => self.begin_shutdown(end, actions),
         }
     }
 
     /// Starts a graceful shutdown. A leader transfers leadership first.
-    fn begin_shutdown(&mut self, end: Ended, actions: &mut Vec<Action>) {
+    fn begin_shutdown(&mut self, end: ExitReason, actions: &mut Vec<Action>) {
         let until = self.ticks.now().0.saturating_add(LEADERSHIP_TRANSFER_TIMEOUT_MS);
         let reason = Ok(end);
-        self.stop.get_or_insert(Stopping { until, reason });
+        self.stop.get_or_insert(PendingShutdown { until, reason });
         self.step_replica(Event::Stop, actions);
     }
 
     /// Submits a batch of admitted transactions to the replica, and returns their number.
-    fn submit(&mut self, admitted: Admitted, actions: &mut Vec<Action>) -> u64 {
-        let Admitted { transactions, since } = admitted;
+    fn submit(&mut self, admitted: AdmittedBatch, actions: &mut Vec<Action>) -> u64 {
+        let AdmittedBatch { transactions, since } = admitted;
         let count = u64::try_from(transactions.len()).unwrap_or(u64::MAX);
         self.handles.stages.replica.queue.record(self.time_queued(since), count);
         let leads = self.replica.leads();
@@ -266,12 +267,12 @@ impl Runner {
                 self.timestamps.submitted(transaction.id(), self.iteration_start);
             }
             let origin = match bringer {
-                Bringer::Client { key, reply } => {
+                Submitter::Client { key, reply } => {
                     let ticket = self.issue_ticket();
                     self.submitters.insert(ticket, reply);
                     Origin::Client { key, ticket }
                 }
-                Bringer::Peer { slot, session } => Origin::Peer { slot, session },
+                Submitter::Peer { slot, session } => Origin::Peer { slot, session },
             };
             self.step_replica(Event::Submit { origin, transaction }, actions);
         }
@@ -297,7 +298,7 @@ impl Runner {
                 frame,
                 after,
             } => {
-                let leaving = Leaving {
+                let leaving = OutboundFrame {
                     to,
                     session,
                     class,
@@ -307,11 +308,11 @@ impl Runner {
                     send(&self.handles.peers, leaving);
                 }
             }
-            Action::Recall(end) => self.handles.inspector.push(ChainNews::Meets(end)),
+            Action::Recall(end) => self.handles.inspector.push(TipUpdate::Meets(end)),
             Action::Execute { height, block } => {
                 let since = Instant::now();
                 self.timestamps.committed(height, since);
-                self.send_or_halt(|hands| hands.executor.send(Execution { height, block, since }).is_ok());
+                self.send_or_halt(|hands| hands.executor.send(ExecuteRequest { height, block, since }).is_ok());
             }
             Action::Fetch {
                 fetch,
@@ -319,7 +320,7 @@ impl Runner {
                 last,
                 max_bytes,
             } => {
-                let wanted = Fetch {
+                let wanted = FetchRequest {
                     fetch,
                     first,
                     last,
@@ -327,11 +328,11 @@ impl Runner {
                 };
                 self.send_or_halt(|hands| hands.fetcher.send(wanted).is_ok());
             }
-            Action::Answer { ticket, receipt } => self.respond(ticket, Answer::Executed(receipt)),
+            Action::Answer { ticket, receipt } => self.respond(ticket, ResponseBody::Executed(receipt)),
             Action::AnswerFromIndex { ticket, id } => self.respond(ticket, self.response_from_index(id)),
             Action::Reject { ticket, rejection } => self.reject(ticket, rejection),
             Action::Changed { ticket, outcome } => {
-                let answer = outcome.map_or_else(Answer::Refused, |begun| Answer::Changing { begun });
+                let answer = outcome.map_or_else(ResponseBody::Refused, |begun| ResponseBody::Changing { begun });
                 self.respond(ticket, answer);
             }
             Action::Members { committed, next } => self.on_membership_change(committed, next),
@@ -342,7 +343,7 @@ impl Runner {
             }
             Action::Certify(certificate) => {
                 self.handles.status.set_certified(certificate.height);
-                self.send_or_halt(|hands| hands.log.send(Task::Certify(certificate)).is_ok());
+                self.send_or_halt(|hands| hands.log.send(LogTask::Certify(certificate)).is_ok());
             }
             Action::Evidence(evidence) => Self::log_conflicting_blocks(&evidence),
             Action::Distrusted { leader, said } => self.report_wrong_result(leader, said),
@@ -352,47 +353,49 @@ impl Runner {
         }
     }
 
-    fn on_membership_change(&mut self, committed: Standing, next: Option<Arc<Membership>>) {
+    fn on_membership_change(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) {
         tracing::info!(height = %committed.height, pending = next.is_some(), "membership updated");
         match self.handles.roll.change(committed, next) {
-            Place::Kept => {}
-            Place::OtherKey => {
+            MembershipEffect::Kept => {}
+            MembershipEffect::OtherKey => {
                 tracing::info!("the membership lists this node's next key; restarting to use it");
                 self.must_restart = true;
             }
-            Place::Gone => tracing::warn!("this node was removed from the membership and can be shut down permanently"),
+            MembershipEffect::Gone => {
+                tracing::warn!("this node was removed from the membership and can be shut down permanently")
+            }
         }
     }
 
     fn persist(&mut self, seq: PersistSeq, operations: Vec<LogOperation<ChainBlock>>, sync: bool) {
         for operation in &operations {
             if let LogOperation::Append(blocks) = operation {
-                let known = blocks.iter().filter_map(Known::of);
-                known.for_each(|known| self.handles.inspector.push(ChainNews::Ends(known)));
+                let known = blocks.iter().filter_map(ValidatedBlock::of);
+                known.for_each(|known| self.handles.inspector.push(TipUpdate::Ends(known)));
             }
         }
-        let write = Write {
+        let write = LogWriteRequest {
             seq,
             transactions: self.timestamps.appended(seq, &operations, self.replica.leads()),
             operations,
             sync,
             since: Instant::now(),
         };
-        self.send_or_halt(|hands| hands.log.send(Task::Write(write)).is_ok());
+        self.send_or_halt(|hands| hands.log.send(LogTask::Write(write)).is_ok());
     }
 
     /// Builds the response for a transaction from the transaction index.
-    fn response_from_index(&self, id: TransactionId) -> Answer {
+    fn response_from_index(&self, id: TransactionId) -> ResponseBody {
         match admission::find_transaction_status(&self.handles.store, id) {
-            Ok(Some(receipt)) => Answer::Executed(receipt),
-            Ok(None) => Answer::Pending,
-            Err(error) => Answer::Unavailable(Unavailable::Store(error.to_string())),
+            Ok(Some(receipt)) => ResponseBody::Executed(receipt),
+            Ok(None) => ResponseBody::Pending,
+            Err(error) => ResponseBody::Unavailable(Unavailable::Store(error.to_string())),
         }
     }
 
-    fn respond(&mut self, ticket: Ticket, answer: Answer) {
+    fn respond(&mut self, ticket: Ticket, answer: ResponseBody) {
         if let Some(reply) = self.submitters.remove(&ticket) {
-            if matches!(answer, Answer::Executed(_)) {
+            if matches!(answer, ResponseBody::Executed(_)) {
                 self.handles.stages.node.service.record(reply.age(), 1);
             }
             reply.respond(answer);
@@ -405,16 +408,16 @@ impl Runner {
         while let Some(oldest) = self.submitters.first_entry()
             && oldest.get().age() >= SUBMIT_WAIT
         {
-            oldest.remove().respond(Answer::Pending);
+            oldest.remove().respond(ResponseBody::Pending);
         }
     }
 
     fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
-        self.respond(ticket, Answer::Rejected(rejection));
+        self.respond(ticket, ResponseBody::Rejected(rejection));
     }
 
     /// Sends work to another thread, and halts the node if that thread has exited. The thread reports the cause itself.
-    fn send_or_halt(&mut self, give: impl FnOnce(&Hands) -> bool) {
+    fn send_or_halt(&mut self, give: impl FnOnce(&Handles) -> bool) {
         if !give(&self.handles) {
             self.halt("a worker thread exited unexpectedly; see the log".to_owned());
         }
@@ -422,12 +425,12 @@ impl Runner {
 
     /// Halts the node. Only the first reason is kept, because later failures are its consequences.
     fn halt(&mut self, reason: String) {
-        if matches!(self.stop, Some(Stopping { reason: Err(_), .. })) {
+        if matches!(self.stop, Some(PendingShutdown { reason: Err(_), .. })) {
             tracing::debug!(reason, "further failure while halting");
             return;
         }
         tracing::error!(reason, "fatal error; halting the node");
-        self.stop = Some(Stopping {
+        self.stop = Some(PendingShutdown {
             until: 0,
             reason: Err(reason),
         });
@@ -435,18 +438,18 @@ impl Runner {
 
     /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
     /// leadership is transferred or the transfer times out.
-    fn poll_exit(&mut self, now: u64) -> Option<Result<Ended, String>> {
+    fn poll_exit(&mut self, now: u64) -> Option<Result<ExitReason, String>> {
         let leads = self.replica.can_transfer_leadership();
         let due = self
             .stop
             .as_ref()
             .is_some_and(|stop| stop.reason.is_err() || !leads || now >= stop.until);
-        due.then(|| self.stop.take().map_or(Ok(Ended::Stopped), |stop| stop.reason))
+        due.then(|| self.stop.take().map_or(Ok(ExitReason::Stopped), |stop| stop.reason))
     }
 }
 
-fn send(peers: &Peers, leaving: Leaving) {
-    let Leaving {
+fn send(peers: &Peers, leaving: OutboundFrame) {
+    let OutboundFrame {
         to,
         session,
         class,

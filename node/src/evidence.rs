@@ -21,15 +21,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use quipu_client::protocol::Accused;
+use quipu_client::protocol::MisbehavingNode;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
-use quipu_ledger::evidence::{Evidence, Guilty, Lie, Overruled, Said, SignedHeader};
+use quipu_ledger::evidence::{Evidence, HaltProof, Misbehaviour, Offence, SignedHeader, VerifiedEvidence};
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::sync::SignedManifest;
 
-use crate::evidence::equivocation::Suspicion;
+use crate::evidence::equivocation::EvidenceCandidate;
 use crate::telemetry::status::SharedStatus;
 
 /// How often to check whether a quorum has certified a result that contradicts a pending header.
@@ -44,16 +44,16 @@ const PREFIX: &str = "evidence-";
 const IMAGE: &str = "false_image";
 
 /// The evidence files of a node, and the candidates that are waiting for proof.
-pub struct Files {
+pub struct EvidenceFiles {
     store: Store,
     dir: PathBuf,
     /// Proven misbehaviour, by offender and kind.
-    proven: BTreeMap<(Slot, &'static str), Accused>,
+    proven: BTreeMap<(Slot, &'static str), MisbehavingNode>,
     /// Headers with a wrong execution result that no certificate contradicts yet.
     pending: VecDeque<(SignedHeader, Instant)>,
 }
 
-impl Files {
+impl EvidenceFiles {
     /// Loads the evidence files from the node directory, which is the parent of the store's directory.
     #[must_use]
     pub fn open(store: Store) -> Self {
@@ -90,15 +90,15 @@ impl Files {
     }
 
     /// Returns the signer of a snapshot manifest that this node found to be invalid during state sync.
-    fn snapshot_signer(&self, bytes: &[u8]) -> Option<Guilty> {
+    fn snapshot_signer(&self, bytes: &[u8]) -> Option<VerifiedEvidence> {
         let signed = SignedManifest::decode(bytes).ok()?;
         let last = self.store.header(self.store.tip().height).ok()??;
         let membership = Ancestors::membership(&self.store, last.membership)?;
         signed.accuse(&membership)
     }
 
-    fn record_offender(&mut self, guilty: &Guilty, path: &Path) {
-        let accused = Accused {
+    fn record_offender(&mut self, guilty: &VerifiedEvidence, path: &Path) {
+        let accused = MisbehavingNode {
             slot: guilty.slot,
             lie: guilty.to_string(),
             file: path.display().to_string(),
@@ -108,7 +108,7 @@ impl Files {
 
     /// Returns the nodes whose misbehaviour this node can prove.
     #[must_use]
-    pub fn accused(&self) -> Vec<Accused> {
+    pub fn accused(&self) -> Vec<MisbehavingNode> {
         self.proven.values().cloned().collect()
     }
 
@@ -116,16 +116,16 @@ impl Files {
     ///
     /// # Errors
     /// Fails if the store cannot be read or the file cannot be written.
-    pub fn examine(&mut self, suspicion: Suspicion) -> Result<Option<Guilty>, FilesError> {
+    pub fn examine(&mut self, suspicion: EvidenceCandidate) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
         match suspicion {
-            Suspicion::Lie(lie) => self.save_if_new(*lie),
-            Suspicion::Block(shown) => {
+            EvidenceCandidate::Lie(lie) => self.save_if_new(*lie),
+            EvidenceCandidate::Block(shown) => {
                 let held = self.store.block(shown.header.height)?;
                 let held = held.as_ref().and_then(SignedHeader::of);
-                held.and_then(|held| Lie::in_headers(held, *shown))
+                held.and_then(|held| Misbehaviour::in_headers(held, *shown))
                     .map_or(Ok(None), |lie| self.save_if_new(lie))
             }
-            Suspicion::Result(said) => {
+            EvidenceCandidate::Result(said) => {
                 self.pending.push_back((*said, Instant::now()));
                 if self.pending.len() > MAX_PENDING_HEADERS {
                     self.pending.pop_front();
@@ -139,7 +139,7 @@ impl Files {
     ///
     /// # Errors
     /// Fails if the store cannot be read or a file cannot be written.
-    pub fn recheck_pending(&mut self) -> Result<Vec<Guilty>, FilesError> {
+    pub fn recheck_pending(&mut self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> {
         let mut found = Vec::new();
         for (said, since) in std::mem::take(&mut self.pending) {
             match self.store.false_result(said.clone())? {
@@ -151,12 +151,12 @@ impl Files {
         Ok(found)
     }
 
-    fn save_if_new(&mut self, lie: Lie) -> Result<Option<Guilty>, FilesError> {
+    fn save_if_new(&mut self, lie: Misbehaviour) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
         let Some(genesis) = self.store.header(Height::ZERO)? else {
             return Ok(None);
         };
         // Skip known misbehaviour early, so that repeating it causes little work.
-        let is_known = |said: Said| self.proven.contains_key(&(lie.by, said.code()));
+        let is_known = |said: Offence| self.proven.contains_key(&(lie.by, said.code()));
         if lie.check_conflict(genesis.network).map_or(true, is_known) {
             return Ok(None);
         }
@@ -164,7 +164,7 @@ impl Files {
             return Ok(None);
         };
         let path = self.dir.join(format!("{PREFIX}{}-{}", guilty.slot, guilty.said.code()));
-        write_atomically(&path, &evidence.encode()).map_err(|source| FilesError::File {
+        write_atomically(&path, &evidence.encode()).map_err(|source| EvidenceFilesError::File {
             path: path.clone(),
             source,
         })?;
@@ -175,7 +175,7 @@ impl Files {
     }
 
     /// Runs the evidence thread until every sender of candidates is dropped.
-    pub fn run(mut self, suspicions: &Receiver<Suspicion>, status: &Arc<SharedStatus>) {
+    pub fn run(mut self, suspicions: &Receiver<EvidenceCandidate>, status: &Arc<SharedStatus>) {
         loop {
             status.set(|node| node.accused = self.accused());
             let looked = match suspicions.recv_timeout(RECHECK_INTERVAL) {
@@ -192,7 +192,7 @@ impl Files {
 
 /// An error while saving evidence.
 #[derive(Debug, thiserror::Error)]
-pub enum FilesError {
+pub enum EvidenceFilesError {
     /// The store could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -217,9 +217,9 @@ fn is_evidence(path: &Path) -> bool {
 }
 
 /// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
-pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), FilesError> {
+pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), EvidenceFilesError> {
     let path = dir.join(format!("{PREFIX}{by}-{IMAGE}"));
-    write_atomically(&path, &signed.encode()).map_err(|source| FilesError::File {
+    write_atomically(&path, &signed.encode()).map_err(|source| EvidenceFilesError::File {
         path: path.clone(),
         source,
     })?;
@@ -233,7 +233,7 @@ pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifes
 pub(crate) fn save_halt_proof(
     store: &Store,
     name: &str,
-    found: Result<Option<Overruled>, StoreError>,
+    found: Result<Option<HaltProof>, StoreError>,
     stop: &dyn fmt::Debug,
 ) -> String {
     let path = evidence_dir(store).join(name);

@@ -11,15 +11,15 @@ use crossbeam_channel::{Receiver, Select};
 use quipu_ledger::membership::SignedRequest;
 use tokio::sync::oneshot;
 
-use crate::evidence::equivocation::Suspicion;
+use crate::evidence::equivocation::EvidenceCandidate;
 use crate::limits::MAX_EVENTS_PER_ITERATION;
-use crate::mempool::admission::Admitted;
-use crate::protocol::responder::Reply;
+use crate::mempool::admission::AdmittedBatch;
+use crate::protocol::responder::Responder;
 use crate::replica::{Event, ExecutedBlock};
 
 /// A message to the event loop.
 #[derive(Debug)]
-pub enum RunEvent {
+pub enum LoopEvent {
     /// An event to pass to the replica unchanged.
     Replica(Event),
     /// A block was executed.
@@ -36,43 +36,43 @@ pub enum RunEvent {
         /// The signed request.
         request: Box<SignedRequest>,
         /// The handle for responding to the client.
-        reply: Reply,
+        reply: Responder,
     },
     /// A peer may have misbehaved.
-    Suspicion(Suspicion),
+    Suspicion(EvidenceCandidate),
     /// A fatal error in another thread. The node must halt.
     Broken(String),
     /// Transfer leadership, then exit with this reason.
-    Stop(Ended),
+    Stop(ExitReason),
 }
 
 /// The receiving ends of the event loop's channels.
 pub struct Inbox {
     /// Events from peers, storage, the executor and client reads. They are processed first, because leadership depends
     /// on them.
-    pub events: Receiver<RunEvent>,
+    pub events: Receiver<LoopEvent>,
     /// Batches from admission. At most one is taken per iteration, and only while the replica accepts transactions.
-    pub admitted: Receiver<Admitted>,
+    pub admitted: Receiver<AdmittedBatch>,
 }
 
 /// The inputs that the event loop takes in one iteration.
 #[derive(Debug, Default)]
-pub(crate) struct Mail {
+pub(crate) struct EventBatch {
     /// The events in arrival order, at most [`MAX_EVENTS_PER_ITERATION`].
-    pub(crate) events: Vec<RunEvent>,
-    pub(crate) admitted: Option<Admitted>,
+    pub(crate) events: Vec<LoopEvent>,
+    pub(crate) admitted: Option<AdmittedBatch>,
 }
 
 impl Inbox {
     /// Sleeps until an input arrives or the timeout `patience` elapses, then takes what is available. A batch of
     /// transactions is taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
-    pub(crate) fn wait(&self, patience: Duration, with_transactions: bool) -> Option<Mail> {
+    pub(crate) fn wait(&self, patience: Duration, with_transactions: bool) -> Option<EventBatch> {
         let mut either = Select::new();
         let event = either.recv(&self.events);
         if with_transactions {
             either.recv(&self.admitted);
         }
-        let mut mail = Mail::default();
+        let mut mail = EventBatch::default();
         match either.select_timeout(patience) {
             Ok(first) if first.index() == event => mail.events.push(first.recv(&self.events).ok()?),
             // If the admission thread has exited, a separate event reports that.
@@ -90,7 +90,7 @@ impl Inbox {
 
 /// The reason why a node exited without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum ExitReason {
     /// The node was asked to stop.
     Stopped,
     /// The node must be restarted at once, because the membership lists its next key.
@@ -108,10 +108,10 @@ mod tests {
         // `select` picks a ready channel at random, so run enough iterations to cover both.
         let turns = 40;
         let reasons = || (0..(turns + 1) * MAX_EVENTS_PER_ITERATION).map(|number| number.to_string());
-        reasons().for_each(|reason| tell.send(RunEvent::Broken(reason)).unwrap());
+        reasons().for_each(|reason| tell.send(LoopEvent::Broken(reason)).unwrap());
         for _ in 0..turns {
             let (transactions, since) = (Vec::new(), Instant::now());
-            admit.send(Admitted { transactions, since }).unwrap();
+            admit.send(AdmittedBatch { transactions, since }).unwrap();
         }
         let mut expected = reasons();
         for turn in 0..=turns {
@@ -120,7 +120,7 @@ mod tests {
             assert_eq!(mail.admitted.is_some(), with_transactions, "turn {turn}");
             assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             for (event, expected) in mail.events.into_iter().zip(&mut expected) {
-                assert!(matches!(event, RunEvent::Broken(reason) if reason == expected));
+                assert!(matches!(event, LoopEvent::Broken(reason) if reason == expected));
             }
         }
         assert!(inbox.wait(Duration::ZERO, true).unwrap().events.is_empty());

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quipu_client::protocol::RETRY_AFTER_MS;
-use quipu_consensus::engine::Settings;
+use quipu_consensus::engine::EngineSettings;
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_TRANSACTION_BYTES};
 
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
-use crate::queue::fair::Room;
+use crate::queue::fair::Capacity;
 
 /// The interval between the replica's ticks, in milliseconds.
 pub const TICK_MS: u64 = 10;
@@ -30,12 +30,12 @@ pub const SUBMIT_WAIT: Duration = Duration::from_secs(30);
 /// The capacity of the channel from admission to the event loop, in batches.
 pub const ADMITTED_QUEUE: usize = 2;
 /// The capacity of the leader's mempool. As with the other capacities, a single sender can use at most half.
-pub const MEMPOOL_CAPACITY: Room = Room {
+pub const MEMPOOL_CAPACITY: Capacity = Capacity {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
 /// The capacity for submissions from this node's clients that await their result.
-pub const PENDING_CAPACITY: Room = Room {
+pub const PENDING_CAPACITY: Capacity = Capacity {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
@@ -77,7 +77,7 @@ pub const EXECUTION_WAIT_MS: u64 = 50;
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 
 /// The capacity of the ingress queue.
-pub const INGRESS_CAPACITY: Room = Room {
+pub const INGRESS_CAPACITY: Capacity = Capacity {
     items: 8_192,
     bytes: 64 * 1024 * 1024,
 };
@@ -109,7 +109,7 @@ pub const CACHED_BLOCKS: usize = 2_048;
 pub const CACHED_TRANSACTIONS: usize = 65_536;
 
 /// The timeouts and size limits of the Raft engine.
-pub const ENGINE_SETTINGS: Settings = Settings {
+pub const ENGINE_SETTINGS: EngineSettings = EngineSettings {
     election_min_ms: 300,
     election_max_ms: 600,
     heartbeat_ms: 50,
@@ -159,7 +159,7 @@ const _: () = assert!(
         < 512 * 1024 * 1024
 );
 
-const fn fits_many_senders(room: Room) -> bool {
+const fn fits_many_senders(room: Capacity) -> bool {
     room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
 }
 

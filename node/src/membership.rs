@@ -12,14 +12,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quipu_client::Contact;
+use quipu_client::SeedNode;
 use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use tokio::sync::watch;
 
-use crate::network::{Directory, PeerAddress};
+use crate::network::{ConnectionDirectory, PeerAddress};
 use crate::telemetry::status;
 
 /// How long the nodes of the previous membership may still connect.
@@ -27,7 +27,7 @@ const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// A membership, and the height of the block that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct MembershipAt {
     /// The height of the membership block.
     pub height: Height,
     /// The membership in that block.
@@ -36,12 +36,12 @@ pub struct Standing {
 
 /// A read handle for the last committed membership. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Members {
+pub struct CurrentMembership {
     membership: watch::Receiver<Arc<Membership>>,
-    contacts: Arc<[Contact]>,
+    contacts: Arc<[SeedNode]>,
 }
 
-impl Members {
+impl CurrentMembership {
     /// Creates a handle whose membership never changes.
     #[must_use]
     pub fn fixed(membership: Arc<Membership>) -> Self {
@@ -58,14 +58,14 @@ impl Members {
     }
 
     /// The addresses that this node's configuration has for other nodes.
-    pub(crate) fn contacts(&self) -> &[Contact] {
+    pub(crate) fn contacts(&self) -> &[SeedNode] {
         &self.contacts
     }
 }
 
 /// The effect of a membership change on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum MembershipEffect {
     /// The node continues as before.
     Kept,
     /// The node must restart, either to switch to its next key or to load a next key file that was created after
@@ -77,7 +77,7 @@ pub enum Place {
 
 /// This node's slot and public keys, used to work out how a membership change affects it.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub struct LocalNodeKeys {
     /// The node's slot.
     pub slot: Slot,
     /// The current key.
@@ -90,25 +90,25 @@ pub struct Own {
 
 /// Publishes each membership change to the other threads.
 #[derive(Debug)]
-pub struct Roll {
-    own: Own,
+pub struct MembershipPublisher {
+    own: LocalNodeKeys,
     members: watch::Sender<Arc<Membership>>,
-    directory: watch::Sender<Arc<Directory>>,
-    contacts: Arc<[Contact]>,
-    committed: Standing,
+    directory: watch::Sender<Arc<ConnectionDirectory>>,
+    contacts: Arc<[SeedNode]>,
+    committed: MembershipAt,
     /// The appended membership that is not committed yet, if any.
     next: Option<Arc<Membership>>,
     /// A membership learned from peers, which the local chain has not reached yet.
-    from_peers: Option<Standing>,
+    from_peers: Option<MembershipAt>,
     /// The previous committed membership, and the end of its grace period.
     former: Option<(Arc<Membership>, Instant)>,
 }
 
-impl Roll {
+impl MembershipPublisher {
     /// Starts from the committed membership in the store. If that does not list this node, `told` is a newer membership
     /// learned from peers.
     #[must_use]
-    pub fn new(own: Own, committed: Standing, told: Option<Standing>) -> Self {
+    pub fn new(own: LocalNodeKeys, committed: MembershipAt, told: Option<MembershipAt>) -> Self {
         let roll = Self {
             own,
             members: watch::Sender::new(Arc::clone(&committed.membership)),
@@ -124,7 +124,7 @@ impl Roll {
     }
 
     /// Adds the configured contacts: each is a further address of the node with its key, and is dialled first.
-    pub(crate) fn with_contacts(mut self, contacts: &[Contact]) -> Self {
+    pub(crate) fn with_contacts(mut self, contacts: &[SeedNode]) -> Self {
         self.contacts = contacts.into();
         self.publish();
         self
@@ -132,8 +132,8 @@ impl Roll {
 
     /// Returns a handle that follows the last committed membership.
     #[must_use]
-    pub fn members(&self) -> Members {
-        Members {
+    pub fn members(&self) -> CurrentMembership {
+        CurrentMembership {
             membership: self.members.subscribe(),
             contacts: Arc::clone(&self.contacts),
         }
@@ -141,7 +141,7 @@ impl Roll {
 
     /// Returns a receiver that follows the set of peers and clients that may connect.
     #[must_use]
-    pub fn directory(&self) -> watch::Receiver<Arc<Directory>> {
+    pub fn directory(&self) -> watch::Receiver<Arc<ConnectionDirectory>> {
         self.directory.subscribe()
     }
 
@@ -157,7 +157,7 @@ impl Roll {
     }
 
     /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node.
-    pub fn change(&mut self, committed: Standing, next: Option<Arc<Membership>>) -> Place {
+    pub fn change(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {
         let place = self.effect_on_this_node(&committed.membership, next.as_deref());
         if committed.height != self.committed.height {
             let until = Instant::now()
@@ -172,7 +172,7 @@ impl Roll {
         place
     }
 
-    fn effect_on_this_node(&self, committed: &Membership, next: Option<&Membership>) -> Place {
+    fn effect_on_this_node(&self, committed: &Membership, next: Option<&Membership>) -> MembershipEffect {
         let own = &self.own;
         let names = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
         let named = committed.node(own.slot).map(|node| node.key);
@@ -180,15 +180,19 @@ impl Roll {
         let settled = next.is_none() && committed.outgoing.is_empty();
         let held = |key| key == own.key || Some(key) == own.next_key;
         if settled && named.is_some_and(|key| key != own.key && held(key)) {
-            return Place::OtherKey;
+            return MembershipEffect::OtherKey;
         }
         // Restart only if no next key was loaded. A file with the wrong key would otherwise cause a restart at every
         // change.
         if coming.is_some_and(|key| !held(key)) && own.next_key.is_none() && own.next_key_file.exists() {
-            return Place::OtherKey;
+            return MembershipEffect::OtherKey;
         }
         let gone = settled && !names(committed) && names(&self.committed.membership);
-        if gone { Place::Gone } else { Place::Kept }
+        if gone {
+            MembershipEffect::Gone
+        } else {
+            MembershipEffect::Kept
+        }
     }
 
     /// Ends the previous membership's grace period when it is due. Call it periodically.
@@ -206,7 +210,7 @@ impl Roll {
         let nodes = [committed, self.next.as_ref(), told, former];
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
         let members = [committed, told].into_iter().flatten();
-        let directory = Directory {
+        let directory = ConnectionDirectory {
             peers: peer_addresses(&nodes, &self.contacts, self.own.slot),
             members: members.flat_map(|membership| client_keys(membership)).collect(),
         };
@@ -215,7 +219,7 @@ impl Roll {
 }
 
 /// Returns the peers of all `memberships` without duplicates, in the order of the memberships.
-fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> Vec<PeerAddress> {
+fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
     // A node that is rotating its key still connects with the outgoing one.
     let nodes = memberships
@@ -243,8 +247,8 @@ fn client_keys(membership: &Membership) -> impl Iterator<Item = PublicKey> {
 }
 
 /// Returns the addresses to dial for a node: its configured contacts first, then its address in the chain.
-fn addresses(node: &Node, contacts: &[Contact]) -> impl Iterator<Item = PeerAddress> {
-    let contacts = contacts.iter().map(Contact::endpoint);
+fn addresses(node: &Node, contacts: &[SeedNode]) -> impl Iterator<Item = PeerAddress> {
+    let contacts = contacts.iter().map(SeedNode::endpoint);
     let overrides = contacts.filter(|contact| contact.key == node.key);
     let addresses = overrides.map(|contact| contact.address).chain([node.address.clone()]);
     addresses.map(|address| PeerAddress {

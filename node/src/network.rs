@@ -28,21 +28,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quipu_client::protocol::{Answer, Call, CloseCode, ExtendedCall, Unavailable};
-use quipu_client::transport::connect::Sockets;
-use quipu_client::transport::quic::Times;
-use quipu_client::transport::tls::Identity;
+use quipu_client::protocol::{CloseCode, ExtendedRequestBody, RequestBody, ResponseBody, Unavailable};
+use quipu_client::transport::connect::OutgoingSockets;
+use quipu_client::transport::quic::ConnectionTimeouts;
+use quipu_client::transport::tls::TlsIdentity;
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{NetworkId, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use self::context::{Clients, Shared};
-pub use self::peers::{Peers, SessionLoad};
+use self::context::{ClientConnections, NetworkContext};
+pub use self::peers::{Peers, SessionStats};
 use crate::config::Timing;
 use crate::protocol::peer::PeerFrame;
-use crate::protocol::responder::Reply;
+use crate::protocol::responder::Responder;
 
 /// How long each step of closing waits for the last packets to be delivered.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -61,7 +61,7 @@ pub struct PeerAddress {
 /// The keys that may currently connect, and the peers' addresses. It is replaced as a whole when the membership
 /// changes, and connections whose key it no longer contains are closed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Directory {
+pub struct ConnectionDirectory {
     /// The other nodes, without this one.
     pub peers: Vec<PeerAddress>,
     /// Keys that may connect as clients.
@@ -149,20 +149,20 @@ pub enum PeerEvent {
 }
 
 /// Handles the requests of authenticated clients.
-pub trait CallHandler: Send + Sync + 'static {
+pub trait RequestHandler: Send + Sync + 'static {
     /// Accepts a transaction without blocking. The outcome is sent through `reply` once it is known.
-    fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Reply);
+    fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Responder);
 
     /// Handles any request other than a submission. The future is dropped if the client disconnects.
-    fn call(&self, caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>>;
+    fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>>;
 
     /// Handles a request of `quipu-client/2`. By default the response is *busy*, so the client tries another node.
     fn call_extended(
         &self,
         _caller: PublicKey,
-        _call: ExtendedCall,
-    ) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        Box::pin(std::future::ready(Answer::Unavailable(Unavailable::Busy)))
+        _call: ExtendedRequestBody,
+    ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        Box::pin(std::future::ready(ResponseBody::Unavailable(Unavailable::Busy)))
     }
 }
 
@@ -189,10 +189,10 @@ pub enum NetworkError {
 /// gracefully.
 pub struct Network {
     endpoint: quinn::Endpoint,
-    outgoing: Arc<Sockets>,
+    outgoing: Arc<OutgoingSockets>,
     address: SocketAddr,
     peers: Peers,
-    clients: Arc<Clients>,
+    clients: Arc<ClientConnections>,
     closing: watch::Sender<Option<CloseCode>>,
     /// Closes when the last network task has exited.
     ended: mpsc::Receiver<()>,
@@ -210,11 +210,11 @@ impl Network {
     pub fn start(
         settings: NetworkSettings,
         key: &SecretKey,
-        directory: watch::Receiver<Arc<Directory>>,
+        directory: watch::Receiver<Arc<ConnectionDirectory>>,
         peer_events: mpsc::Sender<PeerEvent>,
-        calls: Arc<dyn CallHandler>,
+        calls: Arc<dyn RequestHandler>,
     ) -> Result<Self, NetworkError> {
-        let identity = Identity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
+        let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let endpoint = listen(&settings, key, &identity)?;
         let listening = |source| NetworkError::Listen {
             address: settings.listen,
@@ -224,10 +224,10 @@ impl Network {
         let (closing, closed) = watch::channel(None);
         let (alive, ended) = mpsc::channel(1);
         let peers = Peers::new();
-        let clients = Arc::<Clients>::default();
-        let outgoing = Arc::<Sockets>::default();
+        let clients = Arc::<ClientConnections>::default();
+        let outgoing = Arc::<OutgoingSockets>::default();
         let drain = settings.drain_timeout;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(NetworkContext {
             settings,
             identity,
             endpoint: endpoint.clone(),
@@ -300,7 +300,7 @@ impl Network {
 
 /// A handle for reading the number of client connections.
 #[derive(Clone, Debug)]
-pub struct ClientCount(Arc<Clients>);
+pub struct ClientCount(Arc<ClientConnections>);
 
 impl ClientCount {
     /// The current number of client connections.
@@ -317,11 +317,15 @@ impl Drop for Network {
 }
 
 /// Binds the socket that peers and clients share.
-fn listen(settings: &NetworkSettings, key: &SecretKey, identity: &Identity) -> Result<quinn::Endpoint, NetworkError> {
+fn listen(
+    settings: &NetworkSettings,
+    key: &SecretKey,
+    identity: &TlsIdentity,
+) -> Result<quinn::Endpoint, NetworkError> {
     let crypto = identity.server(&accept::PROTOCOLS);
     let crypto = crypto.map_err(|error| NetworkError::Key(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    let times = Times {
+    let times = ConnectionTimeouts {
         idle: settings.idle_timeout,
         keep_alive: Some(settings.keep_alive),
     };

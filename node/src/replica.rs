@@ -30,29 +30,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::iter;
 use std::sync::Arc;
 
-use quipu_consensus::engine::{Engine, Role, Status};
+use quipu_consensus::engine::{Engine, EngineStatus, Role};
 use quipu_consensus::input::{Entropy, Input, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::output::{Output, RoleChange};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::rules::ChainTip;
 
-use self::certificates::Certifying;
-use self::clock_skew::Clocks;
+use self::certificates::CertificateCollector;
+use self::clock_skew::ClockTracker;
 pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
-use self::execution_quorum::Agreement;
-use self::follower::Held;
-use self::pending::Waiting;
-use self::proposer::Leading;
-use self::read_index::Reads;
-use self::result_mismatch::Refused;
-use self::tips::Chain;
+use self::execution_quorum::ExecutionQuorum;
+use self::follower::DeferredAppends;
+use self::pending::PendingTransactions;
+use self::proposer::ProposerState;
+use self::read_index::LinearizableReads;
+use self::result_mismatch::MismatchedBranch;
+use self::tips::ChainTips;
 use crate::config::Timing;
 use crate::limits::{MAX_PENDING_TRANSACTIONS, MEMPOOL_CAPACITY};
-use crate::membership::keyring::Keys;
-use crate::mempool::pool::Pool;
+use crate::membership::keyring::Keyring;
+use crate::mempool::pool::Mempool;
 use crate::protocol::block::{ChainBlock, to_wire};
 use crate::protocol::peer::PeerFrame;
 
@@ -60,18 +60,18 @@ use crate::protocol::peer::PeerFrame;
 pub type BoxedEngine = Box<dyn Engine<Block = ChainBlock> + Send>;
 
 /// The state that a replica starts from, loaded from the store.
-pub struct Beginning {
+pub struct InitialState {
     /// This node's slot.
     pub slot: Slot,
     /// The keys with which this node signs blocks and votes.
-    pub keys: Keys,
+    pub keys: Keyring,
     /// The engine, restored from the same store.
     pub engine: BoxedEngine,
     /// The tip of the committed chain. The engine holds the blocks above it.
     pub base: Arc<ChainTip>,
     /// This node's execution commitments by height, starting with the one in the last committed header. Must not be
     /// empty.
-    pub executed: BTreeMap<Height, Executed>,
+    pub executed: BTreeMap<Height, ExecutionCommitment>,
     /// The time of the last executed block.
     pub executed_time: TimeMs,
     /// The height of the last stored block that contains transactions.
@@ -81,7 +81,7 @@ pub struct Beginning {
 }
 
 /// The time and randomness that the caller supplies for one step of the replica.
-pub struct Moment<'a> {
+pub struct StepContext<'a> {
     /// The monotonic time.
     pub now: Tick,
     /// The wall-clock time.
@@ -94,7 +94,7 @@ pub struct Moment<'a> {
 pub struct Replica {
     slot: Slot,
     network: NetworkId,
-    keys: Keys,
+    keys: Keyring,
     engine: BoxedEngine,
     /// Inputs queued for the engine, including those that the replica generates itself. They are processed in order.
     engine_inputs: VecDeque<Input<ChainBlock>>,
@@ -103,43 +103,43 @@ pub struct Replica {
     role: Role,
     leader: Option<Slot>,
     /// The appended chain. It follows the log writes that the engine requests.
-    chain: Chain,
+    chain: ChainTips,
     /// The last committed block. Only the engine advances it.
     committed: BlockId,
     /// The last height dispatched for execution. Invariant: `executed <= dispatched <= min(committed, durable)`.
     dispatched: Height,
     /// The number of log writes in flight.
     unsynced: usize,
-    execution_quorum: Agreement,
+    execution_quorum: ExecutionQuorum,
     /// The time of the last executed block. A pending transaction that expires by then will never be executed.
     executed_time: TimeMs,
-    clocks: Clocks,
+    clocks: ClockTracker,
     timing: Timing,
     /// Whether the engine may campaign, as last reported to it.
     may_campaign: bool,
     clock_sent: Tick,
-    deferred: Held,
+    deferred: DeferredAppends,
     /// Recently rejected blocks whose execution commitment differs from the local one, if any.
-    mismatched: Option<Refused>,
-    mempool: Pool,
-    proposer: Leading,
-    certificates: Certifying,
+    mismatched: Option<MismatchedBranch>,
+    mempool: Mempool,
+    proposer: ProposerState,
+    certificates: CertificateCollector,
     /// The heights of the membership blocks in force at the commit point and at the tip, as last published.
     published_membership: Option<(Height, Height)>,
-    waiting: Waiting,
+    waiting: PendingTransactions,
     /// When the link to the leader was last transmitting a backlog.
     leader_link_busy: Option<Tick>,
     /// Forwarded transactions that were dropped for lack of capacity and must be reported to the peers that sent them.
     dropped_forwards: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
-    reads: Reads,
+    reads: LinearizableReads,
     stopping: bool,
 }
 
 impl Replica {
     /// Creates a replica from the state loaded at startup.
     #[must_use]
-    pub fn new(beginning: Beginning) -> Self {
-        let Beginning {
+    pub fn new(beginning: InitialState) -> Self {
+        let InitialState {
             slot,
             keys,
             engine,
@@ -150,9 +150,9 @@ impl Replica {
             certificate,
         } = beginning;
         let status = engine.status();
-        let agreement = Agreement::new(executed);
+        let agreement = ExecutionQuorum::new(executed);
         let network = base.network();
-        let mut chain = Chain::new(base);
+        let mut chain = ChainTips::new(base);
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
         above
             .map_while(|height| engine.block(height)?.tip())
@@ -172,20 +172,20 @@ impl Replica {
             unsynced: 0,
             execution_quorum: agreement,
             executed_time,
-            clocks: Clocks::default(),
+            clocks: ClockTracker::default(),
             timing: Timing::default(),
             may_campaign: true,
             clock_sent: Tick(0),
-            deferred: Held::default(),
+            deferred: DeferredAppends::default(),
             mismatched: None,
-            mempool: Pool::new(MEMPOOL_CAPACITY),
-            proposer: Leading::new(last_transactions),
-            certificates: Certifying::new(certificate),
+            mempool: Mempool::new(MEMPOOL_CAPACITY),
+            proposer: ProposerState::new(last_transactions),
+            certificates: CertificateCollector::new(certificate),
             published_membership: None,
-            waiting: Waiting::default(),
+            waiting: PendingTransactions::default(),
             leader_link_busy: None,
             dropped_forwards: BTreeMap::new(),
-            reads: Reads::default(),
+            reads: LinearizableReads::default(),
             stopping: false,
         }
     }
@@ -199,7 +199,7 @@ impl Replica {
 
     /// Returns the engine's status.
     #[must_use]
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> EngineStatus {
         self.engine.status()
     }
 
@@ -229,7 +229,7 @@ impl Replica {
 
     /// Returns the execution commitment of the last block that this node executed.
     #[must_use]
-    pub fn executed(&self) -> Executed {
+    pub fn executed(&self) -> ExecutionCommitment {
         self.execution_quorum
             .commitment_at(self.execution_quorum.executed_height())
             .copied()
@@ -245,7 +245,7 @@ impl Replica {
     }
 
     /// Processes one event, and appends the resulting actions to `out`.
-    pub fn handle(&mut self, moment: &mut Moment<'_>, event: Event, out: &mut Vec<Action>) {
+    pub fn handle(&mut self, moment: &mut StepContext<'_>, event: Event, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         match event {
             Event::Tick => self.on_tick(moment, out),
@@ -319,7 +319,7 @@ impl Replica {
         }
     }
 
-    fn on_peer_up(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_up(&mut self, moment: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         // A delayed event for an older session must not replace the current session.
         if self.sessions.get(&peer).is_some_and(|live| *live >= session) {
             return;
@@ -329,7 +329,7 @@ impl Replica {
         self.send_clock_and_certificate(moment, peer, session, out);
     }
 
-    fn on_peer_down(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_down(&mut self, moment: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
             self.clocks.remove_peer(peer);
@@ -340,7 +340,7 @@ impl Replica {
 
     /// Builds the blocks that are due, dispatches committed blocks for execution and flushes forwarded transactions.
     /// Call it after each batch of events.
-    pub fn advance(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub fn advance(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         self.count_own_signature(moment, out);
         self.finish_change(moment, out);
@@ -357,7 +357,7 @@ impl Replica {
         Some((leader, *self.sessions.get(&leader)?))
     }
 
-    fn on_tick(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    fn on_tick(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.check_clock(moment, out);
         self.step_engine(moment, Input::Tick, out);
         self.certify_tip(moment, out);
@@ -370,7 +370,7 @@ impl Replica {
 
     fn on_message(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         message: Message<ChainBlock>,
@@ -386,12 +386,12 @@ impl Replica {
     }
 
     /// Queues an input for the engine, and processes it along with any inputs that its outputs trigger.
-    fn step_engine(&mut self, moment: &mut Moment<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
+    fn step_engine(&mut self, moment: &mut StepContext<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
         self.engine_inputs.push_back(input);
         self.drain_engine_inputs(moment, out);
     }
 
-    fn drain_engine_inputs(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    fn drain_engine_inputs(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while let Some(input) = self.engine_inputs.pop_front() {
             let mut outputs = Vec::new();
             self.engine.step(moment.now, moment.entropy, input, &mut outputs);
@@ -401,7 +401,7 @@ impl Replica {
         }
     }
 
-    fn on_engine_output(&mut self, moment: &Moment<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
+    fn on_engine_output(&mut self, moment: &StepContext<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
         match output {
             Output::Persist { seq, operations, sync } => {
                 self.unsynced = self.unsynced.saturating_add(1);
@@ -460,7 +460,7 @@ impl Replica {
         }
     }
 
-    fn on_role_change(&mut self, moment: &Moment<'_>, change: RoleChange, out: &mut Vec<Action>) {
+    fn on_role_change(&mut self, moment: &StepContext<'_>, change: RoleChange, out: &mut Vec<Action>) {
         let before = self.role;
         self.role = self.engine.status().role;
         match change {
@@ -484,7 +484,7 @@ impl Replica {
     }
 
     /// Asks the engine to transfer leadership. Repeated calls try one target after another.
-    fn transfer_leadership(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    fn transfer_leadership(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.step_engine(moment, Input::Transfer { to: None }, out);
     }
 }
@@ -494,7 +494,7 @@ fn send_control_frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action
     Action::Send {
         to,
         session,
-        class: quipu_consensus::output::Class::Control,
+        class: quipu_consensus::output::StreamClass::Control,
         frame: crate::protocol::peer::encode_frame(frame),
         after: None,
     }

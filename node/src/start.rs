@@ -22,21 +22,21 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::membership::Node;
-use quipu_ledger::store::{Executor, LogChange, Store, StoreError, Workers};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
 
-use self::components::Parts;
-use self::rollback_check::Kept;
-use crate::api::admin::Server;
+use self::components::Components;
+use self::rollback_check::LoadedWatermark;
+use crate::api::admin::AdminServer;
 use crate::api::admin::health::Health;
-use crate::api::admin::systemd::Supervised;
+use crate::api::admin::systemd::SystemdNotifier;
 use crate::api::http;
 use crate::api::http::HttpError;
-use crate::clock::{SystemEntropy, Ticks};
+use crate::clock::{MonotonicClock, SystemEntropy};
 use crate::config::node_dir::InitError;
 use crate::config::{
     self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE, node_dir,
 };
-use crate::inbox::Ended;
+use crate::inbox::ExitReason;
 use crate::network::NetworkError;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
@@ -165,7 +165,7 @@ pub enum StartError {
 }
 
 /// The validated contents of a node directory, ready for [`run`]. The store has not been opened.
-pub struct Prepared {
+pub struct PreparedNode {
     /// The node directory.
     pub dir: PathBuf,
     /// The configuration from `node.toml`.
@@ -182,7 +182,7 @@ pub struct Prepared {
     next_key: Option<SecretKey>,
 }
 
-impl Prepared {
+impl PreparedNode {
     /// This node's record in the genesis, or `None` if it is not a founding node.
     #[must_use]
     pub fn founder(&self) -> Option<&Node> {
@@ -195,7 +195,7 @@ impl Prepared {
 ///
 /// # Errors
 /// A [`StartError`] that names the invalid file.
-pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartError> {
+pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, StartError> {
     let (config, extra) = config::read_all(dir)?;
     // Check the certificates now: a new node starts its HTTP API only after state sync, which may take hours.
     let served = [
@@ -227,7 +227,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
     } else {
         None
     };
-    Ok(Prepared {
+    Ok(PreparedNode {
         dir: dir.to_owned(),
         config,
         extra,
@@ -243,12 +243,16 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
 ///
 /// # Errors
 /// A [`StartError`] if the node fails to start or halts.
-pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
+pub async fn run(
+    prepared: PreparedNode,
+    logs: LogFilter,
+    stop: impl Future<Output = ()>,
+) -> Result<ExitReason, StartError> {
     let lock = lock_directory(&prepared.dir)?;
     let health = Health::default();
-    let supervised = Supervised::begin(health.clone());
+    let supervised = SystemdNotifier::begin(health.clone());
     let (config, credentials) = (&prepared.config.operations, prepared.credentials.operations.clone());
-    let _answers = Server::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
+    let _answers = AdminServer::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
     let stop = async {
         stop.await;
         supervised.stopping();
@@ -260,11 +264,11 @@ pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output =
 
 /// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.
 async fn start_and_serve(
-    prepared: &Prepared,
+    prepared: &PreparedNode,
     health: &Health,
-    supervised: &Supervised,
+    supervised: &SystemdNotifier,
     stop: impl Future<Output = ()>,
-) -> Result<Ended, StartError> {
+) -> Result<ExitReason, StartError> {
     let data = prepared.dir.join(DATA_DIR);
     let store = open_store(prepared, &data)?;
     let failed = |message: String| StartError::Store {
@@ -273,21 +277,21 @@ async fn start_and_serve(
     };
     let wrong = |error: StoreError| failed(error.to_string());
     let starts = store.starts().map_err(wrong)?;
-    let mut kept = Kept::read(prepared, starts)?;
+    let mut kept = LoadedWatermark::read(prepared, starts)?;
     repair_genesis_block(prepared, &store).map_err(wrong)?;
     let mut stop = std::pin::pin!(stop);
     let place = tokio::select! {
         place = identity::find(prepared, &store) => place?,
-        () = &mut stop => return Ok(Ended::Stopped),
+        () = &mut stop => return Ok(ExitReason::Stopped),
     };
     let store = tokio::select! {
         store = state_sync::run(prepared, &place, store) => store?,
-        () = &mut stop => return Ok(Ended::Stopped),
+        () = &mut stop => return Ok(ExitReason::Stopped),
     };
-    let workers = Workers::new(prepared.config.execution.threads).map_err(wrong)?;
+    let workers = ExecutionPool::new(prepared.config.execution.threads).map_err(wrong)?;
     let executor = Executor::open_with(&store, workers).map_err(wrong)?;
-    let ticks = Ticks::start();
-    let begins = load::Start {
+    let ticks = MonotonicClock::start();
+    let begins = load::LoadOptions {
         node: &place.node,
         keys: &place.keys,
         watermark: kept.watermark,
@@ -304,7 +308,7 @@ async fn start_and_serve(
         let changes: Vec<_> = cut.into_iter().chain([LogChange::Recover(restart.lacking)]).collect();
         store.write_log(&changes, true).map_err(wrong)?;
     }
-    let parts = Parts::start(prepared, &place, store.clone(), executor, restart, kept, ticks)?;
+    let parts = Components::start(prepared, &place, store.clone(), executor, restart, kept, ticks)?;
     health.set_running(parts.handles());
     supervised.ready(&place.node.name);
     let ended = parts.serve(stop).await;
@@ -316,7 +320,7 @@ async fn start_and_serve(
 }
 
 /// Rewrites block 0 if the stored copy is corrupt. It is derived from the genesis file, so no peer is needed.
-fn repair_genesis_block(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
+fn repair_genesis_block(prepared: &PreparedNode, store: &Store) -> Result<(), StoreError> {
     match store.block(Height::ZERO) {
         Ok(_) => return Ok(()),
         Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
@@ -348,7 +352,7 @@ fn lock_directory(dir: &Path) -> Result<File, StartError> {
 }
 
 /// Opens the store, or creates it at the first start.
-fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
+fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError> {
     let failed = |message: String| StartError::Store {
         data: data.to_owned(),
         message,

@@ -13,32 +13,32 @@ use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use quipu_consensus::message::{Append, Found, Message, VoteAnswer, VoteSignature};
+use quipu_consensus::message::{Append, Message, RepairResponse, VoteResponse, VoteSignature};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature::{self, Signature};
-use quipu_ledger::block::{Block, BlockError, Kind};
-use quipu_ledger::certificate::{Certificate, CertificateFault};
+use quipu_ledger::block::{Block, BlockError, BlockKind};
+use quipu_ledger::certificate::{Certificate, CertificateError};
 use quipu_ledger::codec;
 use quipu_ledger::evidence::SignedHeader;
 use quipu_ledger::membership::Membership;
-use quipu_ledger::rules::{self, Ancestors, ChainTip, Fault, ProposerClaims, signatures};
+use quipu_ledger::rules::{self, Ancestors, BlockValidationError, ChainTip, ProposerSignatures, signatures};
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
-use self::certificates::Earlier;
-pub use self::certificates::Signed;
-use crate::evidence::equivocation::{Suspicion, Witness};
-use crate::evidence::fork::{Contradiction, Others};
+use self::certificates::AncestorLookup;
+pub use self::certificates::CommitSignature;
+use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
+use crate::evidence::fork::{CertifiedFork, ForkTracker};
 use crate::limits::CACHED_BLOCKS;
 use crate::membership::keyring::voter_keys;
 use crate::protocol::block::{ChainBlock, clamp_commit, decode_vote_entries, take_blocks, with_blocks};
 use crate::protocol::peer::BlockBytes;
-use crate::validation::signature_cache::VerifiedMemory;
+use crate::validation::signature_cache::SignatureCache;
 
 /// The reason why a peer's message is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum Finding {
+pub enum ValidationError {
     /// The bytes do not decode as a block.
     #[error("cannot decode block: {0}")]
     Block(#[from] BlockError),
@@ -48,7 +48,7 @@ pub enum Finding {
         /// The height of the block.
         height: Height,
         /// The rule that the block breaks.
-        fault: Fault,
+        fault: BlockValidationError,
     },
     /// The block contains an invalid transaction.
     #[error(transparent)]
@@ -75,18 +75,18 @@ pub enum Finding {
     },
     /// A commit certificate is invalid.
     #[error("invalid certificate: {0}")]
-    Certificate(CertificateFault),
+    Certificate(CertificateError),
 }
 
 /// The cached summary of a valid block: enough to validate its children and to recognise it again.
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct ValidatedBlock {
     tip: Arc<ChainTip>,
     /// The proposer's signature, which the block hash does not cover.
     signature: Option<Signature>,
 }
 
-impl Known {
+impl ValidatedBlock {
     /// Returns the summary of `block`, or `None` if the block has no chain tip.
     #[must_use]
     pub fn of(block: &ChainBlock) -> Option<Self> {
@@ -99,20 +99,20 @@ impl Known {
 
 /// An update about the local chain, from the replica to the validator.
 #[derive(Clone, Debug)]
-pub enum ChainNews {
+pub enum TipUpdate {
     /// This block is the new local tip. It may have been built on this node.
-    Ends(Known),
+    Ends(ValidatedBlock),
     /// The leader's chain matches the local chain up to this block.
     Meets(Arc<ChainTip>),
 }
 
 /// Validates messages from peers.
-pub struct Inspector {
+pub struct MessageValidator {
     slot: Slot,
     network: NetworkId,
-    signatures: Arc<VerifiedMemory>,
+    signatures: Arc<SignatureCache>,
     /// Valid blocks by hash. `order` lists them oldest first, and the oldest are evicted at the cache limit.
-    cache: HashMap<Hash, Known>,
+    cache: HashMap<Hash, ValidatedBlock>,
     cache_limit: usize,
     order: VecDeque<Hash>,
     /// The tip of the committed chain at startup. It has no entry in the cache.
@@ -122,20 +122,20 @@ pub struct Inspector {
     /// The block at which the leader's chain was last found to match the local chain.
     match_point: Arc<ChainTip>,
     /// Headers of branches that compete with the local chain.
-    forks: Others,
+    forks: ForkTracker,
     /// The statements that each node has signed recently.
-    equivocations: Witness,
+    equivocations: EquivocationDetector,
     /// The last certificate that was verified.
     last_certificate: Option<Certificate>,
 }
 
-impl Inspector {
+impl MessageValidator {
     /// Creates a validator from the stored chain: `beginning` is the committed tip, and `stored` yields the blocks
     /// above it.
     #[must_use]
     pub fn new(
         slot: Slot,
-        verified: Arc<VerifiedMemory>,
+        verified: Arc<SignatureCache>,
         beginning: Arc<ChainTip>,
         stored: impl Iterator<Item = ChainBlock>,
     ) -> Self {
@@ -149,13 +149,13 @@ impl Inspector {
             local_tip: Arc::clone(&beginning),
             match_point: Arc::clone(&beginning),
             startup_tip: beginning,
-            forks: Others::default(),
-            equivocations: Witness::default(),
+            forks: ForkTracker::default(),
+            equivocations: EquivocationDetector::default(),
             last_certificate: None,
         };
         stored
-            .filter_map(|block| Known::of(&block))
-            .for_each(|known| inspector.on_tip_update(ChainNews::Ends(known)));
+            .filter_map(|block| ValidatedBlock::of(&block))
+            .for_each(|known| inspector.on_tip_update(TipUpdate::Ends(known)));
         inspector
     }
 
@@ -167,12 +167,12 @@ impl Inspector {
     }
 
     /// Returns the certified fork that messages have revealed since the last call, if any.
-    pub fn take_fork(&mut self) -> Option<Contradiction> {
+    pub fn take_fork(&mut self) -> Option<CertifiedFork> {
         self.forks.take()
     }
 
     /// Returns the possible misbehaviour that messages have revealed since the last call.
-    pub fn take_evidence_candidates(&mut self) -> Vec<Suspicion> {
+    pub fn take_evidence_candidates(&mut self) -> Vec<EvidenceCandidate> {
         self.equivocations.take()
     }
 
@@ -196,18 +196,18 @@ impl Inspector {
     }
 
     /// Records an update about the local chain, so that blocks that extend it can be validated.
-    pub fn on_tip_update(&mut self, news: ChainNews) {
+    pub fn on_tip_update(&mut self, news: TipUpdate) {
         match news {
-            ChainNews::Ends(known) => {
+            TipUpdate::Ends(known) => {
                 self.local_tip = Arc::clone(&known.tip);
                 self.cache_block(known);
             }
-            ChainNews::Meets(tip) => self.match_point = tip,
+            TipUpdate::Meets(tip) => self.match_point = tip,
         }
     }
 
     /// Caches a valid block, so that its children can be validated.
-    pub fn cache_block(&mut self, known: Known) {
+    pub fn cache_block(&mut self, known: ValidatedBlock) {
         let hash = known.tip.id().hash;
         self.equivocations.record_header(known.tip.header(), known.signature);
         if self.cache.insert(hash, known).is_none() {
@@ -229,7 +229,7 @@ impl Inspector {
         stored: &dyn Ancestors,
         from: Slot,
         message: Message<BlockBytes>,
-    ) -> Result<Message<ChainBlock>, Finding> {
+    ) -> Result<Message<ChainBlock>, ValidationError> {
         match message {
             Message::Append(append) => self.validate_append(stored, append).map(Message::Append),
             Message::VoteAnswer(mut answer) if answer.granted => {
@@ -256,11 +256,11 @@ impl Inspector {
         &mut self,
         stored: &dyn Ancestors,
         append: Append<BlockBytes>,
-    ) -> Result<Append<ChainBlock>, Finding> {
+    ) -> Result<Append<ChainBlock>, ValidationError> {
         let (mut append, encoded) = take_blocks(append);
         let mut parent = self.find_tip(&append.previous.hash);
         let mut blocks: Vec<ChainBlock> = Vec::new();
-        let (mut fresh, mut proposers) = (Vec::new(), ProposerClaims::default());
+        let (mut fresh, mut proposers) = (Vec::new(), ProposerSignatures::default());
         for bytes in encoded {
             let block = Block::decode(bytes.as_slice())?;
             if let Some(shown) = SignedHeader::of(&block) {
@@ -305,7 +305,7 @@ impl Inspector {
         self.verify_signatures(&fresh, &proposers)?;
         blocks
             .iter()
-            .filter_map(Known::of)
+            .filter_map(ValidatedBlock::of)
             .for_each(|known| self.cache_block(known));
         let beginning = self.startup_tip.id();
         if blocks.is_empty() && append.previous.height < beginning.height {
@@ -326,9 +326,9 @@ impl Inspector {
         parent: &ChainTip,
         blocks: &[ChainBlock],
         block: &Block,
-        proposers: &mut ProposerClaims,
-    ) -> Result<Option<Arc<ChainTip>>, Finding> {
-        let earlier = Earlier {
+        proposers: &mut ProposerSignatures,
+    ) -> Result<Option<Arc<ChainTip>>, ValidationError> {
+        let earlier = AncestorLookup {
             validator: self,
             stored,
             parent,
@@ -349,7 +349,7 @@ impl Inspector {
         match checked {
             Ok(next) => Ok(Some(Arc::new(next))),
             Err(_) if earlier.missed.get() => Ok(None),
-            Err(fault) => Err(Finding::Fault {
+            Err(fault) => Err(ValidationError::Fault {
                 height: block.header().height,
                 fault,
             }),
@@ -358,9 +358,9 @@ impl Inspector {
 
     /// Rejects a hello from a peer that has the right key but a different data directory. Such a peer is not bound by
     /// that node's earlier promises, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
-    fn validate_hello(&self, from: Slot, found: Incarnation) -> Result<(), Finding> {
+    fn validate_hello(&self, from: Slot, found: Incarnation) -> Result<(), ValidationError> {
         match self.local_tip.membership().in_slot(from).next() {
-            Some(node) if node.incarnation != found => Err(Finding::Incarnation {
+            Some(node) if node.incarnation != found => Err(ValidationError::Incarnation {
                 found,
                 expected: node.incarnation,
             }),
@@ -373,15 +373,15 @@ impl Inspector {
     fn validate_repair_response(
         &self,
         stored: &dyn Ancestors,
-        found: Found<BlockBytes>,
-    ) -> Result<Found<ChainBlock>, Finding> {
-        let Found { height, hash, block } = found;
+        found: RepairResponse<BlockBytes>,
+    ) -> Result<RepairResponse<ChainBlock>, ValidationError> {
+        let RepairResponse { height, hash, block } = found;
         let block = block.map(|bytes| Block::decode(bytes.as_slice())).transpose()?;
         let block = match block {
             Some(block) if block.header().height > Height::ZERO => match self.proposer_membership(stored, &block) {
                 Some(membership) => {
                     let checked = rules::check_proposer(&membership, &block);
-                    checked.map_err(|fault| Finding::Fault { height, fault })?;
+                    checked.map_err(|fault| ValidationError::Fault { height, fault })?;
                     Some(block)
                 }
                 // The block that holds the membership is corrupt too, and must be repaired first.
@@ -390,7 +390,7 @@ impl Inspector {
             block => block,
         };
         let block = block.map(ChainBlock::stored);
-        Ok(Found { height, hash, block })
+        Ok(RepairResponse { height, hash, block })
     }
 
     /// Returns the membership in force just before `block`, which contains its proposer's key. The block's hash must be
@@ -398,8 +398,8 @@ impl Inspector {
     fn proposer_membership(&self, stored: &dyn Ancestors, block: &Block) -> Option<Arc<Membership>> {
         let header = block.header();
         let height = match header.kind {
-            Kind::Membership => stored.header(header.height.previous()?)?.1.membership,
-            Kind::Opening | Kind::Transactions => header.membership,
+            BlockKind::Membership => stored.header(header.height.previous()?)?.1.membership,
+            BlockKind::Opening | BlockKind::Transactions => header.membership,
         };
         if height == self.local_tip.membership_height() {
             return Some(Arc::clone(self.local_tip.membership()));
@@ -408,7 +408,7 @@ impl Inspector {
     }
 
     /// Verifies all signatures in one batch. If that fails, verifies them again to find the invalid one.
-    fn verify_signatures(&self, blocks: &[Block], proposers: &ProposerClaims) -> Result<(), Finding> {
+    fn verify_signatures(&self, blocks: &[Block], proposers: &ProposerSignatures) -> Result<(), ValidationError> {
         let transactions: Vec<_> = blocks.iter().flat_map(Block::transactions).collect();
         let known = self.signatures.known(&transactions);
         let blocks: Vec<&Block> = blocks.iter().collect();
@@ -418,7 +418,7 @@ impl Inspector {
             return Ok(());
         }
         let mut verdicts = known.into_iter();
-        let bad = |(height, fault)| Finding::Fault { height, fault };
+        let bad = |(height, fault)| ValidationError::Fault { height, fault };
         proposers.check().map_err(bad)?;
         Ok(signatures::check_unverified(&blocks, |_| {
             verdicts.next().unwrap_or(false)
@@ -437,8 +437,8 @@ impl Inspector {
 
     /// Verifies a granted vote, and keeps only the signatures that count. The voter signs with all its keys, because it
     /// may not know the candidate's membership.
-    fn validate_vote(&mut self, from: Slot, answer: &mut VoteAnswer, last: &ChainTip) -> Result<(), Finding> {
-        let entries = decode_vote_entries(&answer.signature).ok_or(Finding::Vote)?;
+    fn validate_vote(&mut self, from: Slot, answer: &mut VoteResponse, last: &ChainTip) -> Result<(), ValidationError> {
+        let entries = decode_vote_entries(&answer.signature).ok_or(ValidationError::Vote)?;
         let statement = VoteStatement {
             network: self.network,
             engine: EngineId::Raft,
@@ -456,7 +456,7 @@ impl Inspector {
         let keys: Vec<_> = voter_keys(from, last.membership()).collect();
         let counting: Vec<_> = keys.iter().copied().filter_map(signed_by).collect();
         if counting.is_empty() && !keys.is_empty() {
-            return Err(Finding::Vote);
+            return Err(ValidationError::Vote);
         }
         if let Some(entry) = counting.first() {
             self.equivocations.record_vote((statement, entry.signature));

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use quipu_client::{Contact, protocol};
+use quipu_client::{SeedNode, protocol};
 use quipu_ledger::operation::Namespace;
 
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::output::format::{Contacts, read_contacts, read_duration, read_namespace};
 
 /// Options accepted by every subcommand.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Global {
+pub(crate) struct GlobalArgs {
     /// Output format. With json, errors are JSON objects too, on standard error.
     #[arg(
         long,
@@ -23,7 +23,7 @@ pub(crate) struct Global {
         env = "QUIPU_OUTPUT",
         hide_env_values = true
     )]
-    pub(crate) output: Format,
+    pub(crate) output: OutputFormat,
     /// The network to use: a directory created by `network up`, or a genesis file.
     #[arg(
         long,
@@ -51,16 +51,16 @@ pub(crate) struct Global {
     pub(crate) timeout: Option<Duration>,
 }
 
-impl Global {
+impl GlobalArgs {
     /// The seed nodes from all `--contact` options.
-    pub(crate) fn contacts(&self) -> Vec<Contact> {
+    pub(crate) fn contacts(&self) -> Vec<SeedNode> {
         self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
     }
 }
 
 /// The identity used to connect to the network.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Identity {
+pub(crate) struct IdentityArgs {
     /// The private key file of a member, used to connect and to sign transactions (default for a development network:
     /// its client.key).
     #[arg(
@@ -100,7 +100,7 @@ impl From<Consistency> for protocol::Consistency {
 
 /// Options shared by `get`, `scan` and `history`.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Reading {
+pub(crate) struct ReadArgs {
     /// The namespace to read from.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     pub(crate) namespace: Namespace,
@@ -111,5 +111,5 @@ pub(crate) struct Reading {
     #[arg(long, value_enum, default_value_t)]
     pub(crate) consistency: Consistency,
     #[command(flatten)]
-    pub(crate) identity: Identity,
+    pub(crate) identity: IdentityArgs,
 }

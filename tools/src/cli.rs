@@ -9,14 +9,14 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::args::Global;
+use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
 use crate::commands::data::{block, get, history, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
 use crate::commands::{bench, devnet, docs};
-use crate::error::Failure;
-use crate::output::{Format, Output};
+use crate::error::CliError;
+use crate::output::{Output, OutputFormat};
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
     5 unavailable or timed out, 6 rejected by the ledger.";
@@ -29,7 +29,7 @@ const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification f
 #[command(name = "quipu", version, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(flatten)]
-    pub(crate) global: Global,
+    pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -166,7 +166,7 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn run(self, global: &Global, output: &Output) -> Result<(), Failure> {
+    pub(crate) fn run(self, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
         match self {
             Self::Network(verb) => verb.run(global, *output),
             Self::Node(verb) => verb.run(global, *output),
@@ -213,7 +213,11 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
         }
         Err(error) => error,
     };
-    let output = Output::new(if wants_json(&words) { Format::Json } else { Format::Text });
+    let output = Output::new(if wants_json(&words) {
+        OutputFormat::Json
+    } else {
+        OutputFormat::Text
+    });
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore a closed output pipe.
@@ -228,7 +232,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
                 .unwrap_or_default()
                 .trim_start_matches("error: ");
             Err(output.report_error(
-                &Failure::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help"),
+                &CliError::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help"),
             ))
         }
         _ => {

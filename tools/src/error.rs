@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_client::ClientError;
 use quipu_client::change_request::RequestFileError;
-use quipu_client::protocol::{ChangeRefusal, CloseCode, Rejection, Unavailable};
+use quipu_client::protocol::{ChangeRejection, CloseCode, Rejection, Unavailable};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
 use quipu_genesis::ReadError;
@@ -29,7 +29,7 @@ pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not 
 
 /// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub(crate) enum ExitKind {
     /// The output pipe was closed. The process exits successfully and prints nothing.
     Quiet,
     /// Any error without a more specific category.
@@ -48,8 +48,8 @@ pub(crate) enum Exit {
 
 /// The error with which a subcommand ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) exit: Exit,
+pub(crate) struct CliError {
+    pub(crate) exit: ExitKind,
     /// A stable identifier for programs.
     pub(crate) code: Cow<'static, str>,
     /// What went wrong, and where.
@@ -58,8 +58,8 @@ pub(crate) struct Failure {
     pub(crate) hint: String,
 }
 
-impl Failure {
-    pub(crate) fn new(exit: Exit, code: impl Into<Cow<'static, str>>, message: impl Display) -> Self {
+impl CliError {
+    pub(crate) fn new(exit: ExitKind, code: impl Into<Cow<'static, str>>, message: impl Display) -> Self {
         Self {
             exit,
             code: code.into(),
@@ -69,11 +69,11 @@ impl Failure {
     }
 
     pub(crate) fn general(code: &'static str, message: impl Display) -> Self {
-        Self::new(Exit::Failure, code, message)
+        Self::new(ExitKind::Failure, code, message)
     }
 
     pub(crate) fn usage(message: impl Display) -> Self {
-        Self::new(Exit::Usage, "usage", message)
+        Self::new(ExitKind::Usage, "usage", message)
     }
 
     /// An I/O error on a file. `action` is the verb in "cannot ... it", such as "read".
@@ -99,13 +99,13 @@ impl Failure {
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         Self::general("io", format!("I/O error: {error}"))
     }
 }
 
-impl From<KeyFileError> for Failure {
+impl From<KeyFileError> for CliError {
     fn from(error: KeyFileError) -> Self {
         let failure = Self::general("key_file", &error);
         match error {
@@ -116,19 +116,19 @@ impl From<KeyFileError> for Failure {
     }
 }
 
-impl From<ReadError> for Failure {
+impl From<ReadError> for CliError {
     fn from(error: ReadError) -> Self {
         Self::general("genesis", error)
     }
 }
 
-impl From<FileError> for Failure {
+impl From<FileError> for CliError {
     fn from(error: FileError) -> Self {
         Self::general("file", error)
     }
 }
 
-impl From<RequestFileError> for Failure {
+impl From<RequestFileError> for CliError {
     fn from(error: RequestFileError) -> Self {
         match error {
             RequestFileError::File { path, action, source } => Self::file(&path, action, &source),
@@ -139,50 +139,52 @@ impl From<RequestFileError> for Failure {
     }
 }
 
-impl From<SignError> for Failure {
+impl From<SignError> for CliError {
     fn from(error: SignError) -> Self {
         Self::general("not_signed", error)
     }
 }
 
-impl From<DecodeError> for Failure {
+impl From<DecodeError> for CliError {
     fn from(error: DecodeError) -> Self {
         Self::usage(error)
     }
 }
 
-impl From<quipu_crypto::key::KeyError> for Failure {
+impl From<quipu_crypto::key::KeyError> for CliError {
     fn from(error: quipu_crypto::key::KeyError) -> Self {
         Self::general("key", error)
     }
 }
 
-impl From<quipu_crypto::random::RandomError> for Failure {
+impl From<quipu_crypto::random::RandomError> for CliError {
     fn from(error: quipu_crypto::random::RandomError) -> Self {
         Self::general("random", error)
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CliError {
     fn from(error: ClientError) -> Self {
         let message = error.to_string();
         match error {
             ClientError::Refused { code, key, .. } => match code {
-                CloseCode::Stranger => {
-                    Self::new(Exit::Rejected, "stranger", format!("{message}; the key used was {key}"))
-                        .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one")
-                }
+                CloseCode::Stranger => Self::new(
+                    ExitKind::Rejected,
+                    "stranger",
+                    format!("{message}; the key used was {key}"),
+                )
+                .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one"),
                 CloseCode::Protocol => Self::general("protocol", message)
                     .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
                 CloseCode::Stopping | CloseCode::Replaced | CloseCode::Full => {
-                    Self::new(Exit::Unavailable, "refused", message).hint("try again in a moment")
+                    Self::new(ExitKind::Unavailable, "refused", message).hint("try again in a moment")
                 }
             },
-            ClientError::Unreachable { .. } => Self::new(Exit::Unavailable, "unreachable", message).hint(
+            ClientError::Unreachable { .. } => Self::new(ExitKind::Unavailable, "unreachable", message).hint(
                 "check that the nodes are running (`quipu network status`), or increase --timeout; if they \
                      have moved or were replaced, specify one with --contact KEY@HOST:PORT",
             ),
-            ClientError::Unresolved { .. } => Self::new(Exit::Unavailable, "unresolved", message),
+            ClientError::Unresolved { .. } => Self::new(ExitKind::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message)
                 .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
             ClientError::Setup(_) => Self::general("client", message),
@@ -213,7 +215,7 @@ fn is_ahead(time: TimeMs) -> bool {
     Duration::from_millis(time.get()) > now.saturating_add(CLOCK_SKEW_TOLERANCE)
 }
 
-impl From<Rejection> for Failure {
+impl From<Rejection> for CliError {
     fn from(rejection: Rejection) -> Self {
         let hint = match &rejection {
             Rejection::Expired { now, .. } if is_ahead(*now) => {
@@ -234,40 +236,40 @@ impl From<Rejection> for Failure {
             Rejection::Busy { .. } => "try again at a lower rate",
             Rejection::Malformed(_) | Rejection::BadSignature => "sign it again with this version of quipu",
         };
-        Self::new(Exit::Rejected, rejection.code(), rejection_text(&rejection)).hint(hint)
+        Self::new(ExitKind::Rejected, rejection.code(), rejection_text(&rejection)).hint(hint)
     }
 }
 
-impl From<ChangeRefusal> for Failure {
-    fn from(refusal: ChangeRefusal) -> Self {
+impl From<ChangeRejection> for CliError {
+    fn from(refusal: ChangeRejection) -> Self {
         let (code, failure) = (refusal.code(), refusal.to_string());
         let hint = match refusal {
-            ChangeRefusal::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
-            ChangeRefusal::Invalid(_) => {
+            ChangeRejection::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
+            ChangeRejection::Invalid(_) => {
                 "check the current membership with `quipu node list` and `quipu member list`, then request the \
                  change again"
             }
             _ => "",
         };
-        Self::new(Exit::Rejected, code, failure).hint(hint)
+        Self::new(ExitKind::Rejected, code, failure).hint(hint)
     }
 }
 
-impl From<Unavailable> for Failure {
+impl From<Unavailable> for CliError {
     fn from(unavailable: Unavailable) -> Self {
         let (exit, code) = match &unavailable {
-            Unavailable::NoLeader => (Exit::Unavailable, "no_leader"),
-            Unavailable::Stopping => (Exit::Unavailable, "stopping"),
-            Unavailable::Busy => (Exit::Unavailable, "busy"),
-            Unavailable::DiskFull { .. } => (Exit::Unavailable, "disk_full"),
-            Unavailable::Store(_) => (Exit::Unavailable, "store"),
-            Unavailable::Invalid(_) => (Exit::Failure, "invalid"),
-            Unavailable::NotLeader => (Exit::Unavailable, "not_leader"),
-            Unavailable::NotAMember => (Exit::Unavailable, "not_a_member"),
-            Unavailable::NotAllowed => (Exit::Rejected, "not_allowed"),
-            Unavailable::NotANode => (Exit::Rejected, "not_a_node"),
-            Unavailable::NotKnownHere { .. } => (Exit::Unavailable, "not_known_here"),
-            Unavailable::NotAdministrator { .. } => (Exit::Rejected, "not_administrator"),
+            Unavailable::NoLeader => (ExitKind::Unavailable, "no_leader"),
+            Unavailable::Stopping => (ExitKind::Unavailable, "stopping"),
+            Unavailable::Busy => (ExitKind::Unavailable, "busy"),
+            Unavailable::DiskFull { .. } => (ExitKind::Unavailable, "disk_full"),
+            Unavailable::Store(_) => (ExitKind::Unavailable, "store"),
+            Unavailable::Invalid(_) => (ExitKind::Failure, "invalid"),
+            Unavailable::NotLeader => (ExitKind::Unavailable, "not_leader"),
+            Unavailable::NotAMember => (ExitKind::Unavailable, "not_a_member"),
+            Unavailable::NotAllowed => (ExitKind::Rejected, "not_allowed"),
+            Unavailable::NotANode => (ExitKind::Rejected, "not_a_node"),
+            Unavailable::NotKnownHere { .. } => (ExitKind::Unavailable, "not_known_here"),
+            Unavailable::NotAdministrator { .. } => (ExitKind::Rejected, "not_administrator"),
         };
         let failure = Self::new(exit, code, &unavailable);
         match unavailable {
@@ -297,7 +299,7 @@ mod tests {
     #[test]
     fn times_are_told_as_dates_and_a_network_ahead_is_noticed() {
         let expires_at = TimeMs(1_700_000_000_000);
-        let past = Failure::from(Rejection::Expired {
+        let past = CliError::from(Rejection::Expired {
             expires_at,
             now: TimeMs(1_700_000_001_000),
         });
@@ -307,7 +309,7 @@ mod tests {
             past.message
         );
         assert!(!past.hint.contains("ahead"), "{}", past.hint);
-        let future = Failure::from(Rejection::Expired {
+        let future = CliError::from(Rejection::Expired {
             expires_at,
             now: TimeMs(9_000_000_000_000),
         });
@@ -322,7 +324,7 @@ mod tests {
     #[test]
     fn a_stranger_is_told_its_key_once() {
         let key = quipu_crypto::key::PublicKey::from_bytes([7; 32]);
-        let failure = Failure::from(ClientError::Refused {
+        let failure = CliError::from(ClientError::Refused {
             node: "node1".to_owned(),
             code: CloseCode::Stranger,
             key,

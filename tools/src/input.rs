@@ -7,7 +7,7 @@ use std::path::Path;
 use quipu_client::file_hash;
 use quipu_ledger::display::escape_inline;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// The input as messages name it, with control characters escaped.
 pub(crate) fn name(path: &Path) -> String {
@@ -19,7 +19,7 @@ pub(crate) fn name(path: &Path) -> String {
 }
 
 /// Reads the whole input. Returns `None`, without reading the rest, if it has more than `max_bytes`.
-pub(crate) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
+pub(crate) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, CliError> {
     let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();
     consume(path, |input| input.take(limit).read_to_end(&mut bytes))?;
@@ -27,15 +27,15 @@ pub(crate) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Fai
 }
 
 /// The hash of the input, in the form that is stored in the ledger.
-pub(crate) fn hash(path: &Path) -> Result<String, Failure> {
+pub(crate) fn hash(path: &Path) -> Result<String, CliError> {
     consume(path, file_hash)
 }
 
-fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, Failure> {
+fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, CliError> {
     let result = if path == "-" {
         read(Box::new(io::stdin()))
     } else {
         File::open(path).and_then(|file| read(Box::new(file)))
     };
-    result.map_err(|error| Failure::file(path, "read", &error))
+    result.map_err(|error| CliError::file(path, "read", &error))
 }

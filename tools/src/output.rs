@@ -18,11 +18,11 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum OutputFormat {
     /// Human-readable text.
     #[default]
     Text,
@@ -33,16 +33,16 @@ pub(crate) enum Format {
 /// Writes a subcommand's output in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
-    format: Format,
+    format: OutputFormat,
 }
 
 impl Output {
-    pub(crate) const fn new(format: Format) -> Self {
+    pub(crate) const fn new(format: OutputFormat) -> Self {
         Self { format }
     }
 
     pub(crate) fn is_json(self) -> bool {
-        self.format == Format::Json
+        self.format == OutputFormat::Json
     }
 
     /// Whether to draw progress bars: the format is text and standard error is a terminal.
@@ -52,29 +52,29 @@ impl Output {
 
     /// Writes the result: `json` on one line, or `text`. A closed pipe is ignored, so that the exit code still reports
     /// the subcommand's result.
-    pub(crate) fn data(self, json: &Value, text: impl Display) -> Result<(), Failure> {
+    pub(crate) fn data(self, json: &Value, text: impl Display) -> Result<(), CliError> {
         let written = if self.is_json() {
             self.line(json)
         } else {
             self.line(text)
         };
         match written {
-            Err(failure) if failure.exit == Exit::Quiet => Ok(()),
+            Err(failure) if failure.exit == ExitKind::Quiet => Ok(()),
             written => written,
         }
     }
 
     /// Like [`Self::data`], for a subcommand with side effects. If the write fails, the error starts with `done`, so
     /// that the user knows that the work succeeded.
-    pub(crate) fn done(self, json: &Value, text: impl Display, done: impl Display) -> Result<(), Failure> {
-        self.data(json, text).map_err(|failure| Failure {
+    pub(crate) fn done(self, json: &Value, text: impl Display, done: impl Display) -> Result<(), CliError> {
+        self.data(json, text).map_err(|failure| CliError {
             message: format!("{done}, but {}", failure.message),
             ..failure
         })
     }
 
     /// Writes one line of data.
-    pub(crate) fn line(self, line: impl Display) -> Result<(), Failure> {
+    pub(crate) fn line(self, line: impl Display) -> Result<(), CliError> {
         let mut out = io::stdout().lock();
         writeln!(out, "{line}")
             .and_then(|()| out.flush())
@@ -82,7 +82,7 @@ impl Output {
     }
 
     /// Writes raw bytes to standard output.
-    pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), CliError> {
         let mut out = io::stdout().lock();
         out.write_all(bytes)
             .and_then(|()| out.flush())
@@ -99,12 +99,12 @@ impl Output {
 
     /// The exit code for a usage error that has already been printed.
     pub(crate) fn usage_exit(self) -> ExitCode {
-        ExitCode::from(exit_code(Exit::Usage))
+        ExitCode::from(exit_code(ExitKind::Usage))
     }
 
     /// Prints the error to standard error and returns its exit code.
-    pub(crate) fn report_error(self, failure: &Failure) -> ExitCode {
-        if failure.exit != Exit::Quiet {
+    pub(crate) fn report_error(self, failure: &CliError) -> ExitCode {
+        if failure.exit != ExitKind::Quiet {
             let mut err = io::stderr().lock();
             // If this write fails, the exit code still reports the error.
             let _ = if self.is_json() {
@@ -120,27 +120,27 @@ impl Output {
 }
 
 /// The error for a failed write to standard output. A closed pipe ends the program silently with exit code 0.
-pub(crate) fn stdout_error(error: &io::Error) -> Failure {
+pub(crate) fn stdout_error(error: &io::Error) -> CliError {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::new(Exit::Quiet, "closed", "the output pipe was closed"),
-        _ => Failure::general("io", format!("standard output cannot be written: {error}")),
+        io::ErrorKind::BrokenPipe => CliError::new(ExitKind::Quiet, "closed", "the output pipe was closed"),
+        _ => CliError::general("io", format!("standard output cannot be written: {error}")),
     }
 }
 
 /// The numeric exit code.
-const fn exit_code(exit: Exit) -> u8 {
+const fn exit_code(exit: ExitKind) -> u8 {
     match exit {
-        Exit::Quiet => 0,
-        Exit::Failure => 1,
-        Exit::Usage => 2,
-        Exit::Verification => 3,
-        Exit::NotFound => 4,
-        Exit::Unavailable => 5,
-        Exit::Rejected => 6,
+        ExitKind::Quiet => 0,
+        ExitKind::Failure => 1,
+        ExitKind::Usage => 2,
+        ExitKind::Verification => 3,
+        ExitKind::NotFound => 4,
+        ExitKind::Unavailable => 5,
+        ExitKind::Rejected => 6,
     }
 }
 
-fn error_object(failure: &Failure) -> Value {
+fn error_object(failure: &CliError) -> Value {
     let hint = (!failure.hint.is_empty()).then_some(&failure.hint);
     json!({"error": {"code": failure.code, "message": failure.message, "hint": hint}})
 }
@@ -151,12 +151,12 @@ mod tests {
 
     #[test]
     fn an_error_is_one_object() {
-        let failure = Failure::new(Exit::NotFound, "not_found", "no \"x\"").hint("look elsewhere");
+        let failure = CliError::new(ExitKind::NotFound, "not_found", "no \"x\"").hint("look elsewhere");
         insta::assert_snapshot!(
             error_object(&failure),
             @r#"{"error":{"code":"not_found","hint":"look elsewhere","message":"no \"x\""}}"#
         );
-        let bare = Failure::usage("nothing");
+        let bare = CliError::usage("nothing");
         insta::assert_snapshot!(error_object(&bare), @r#"{"error":{"code":"usage","hint":null,"message":"nothing"}}"#);
     }
 }

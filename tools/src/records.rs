@@ -23,15 +23,15 @@ mod unpack;
 
 use serde_json::{Value, json};
 
-pub(crate) use self::findings::{Findings, Problem, quoted};
-pub(crate) use self::input::Input;
-use self::json::Objects;
+pub(crate) use self::findings::{InputDiagnostics, InputError, quoted};
+pub(crate) use self::input::RecordInput;
+use self::json::JsonRecords;
 use self::lines::Lines;
-use self::options::Format;
-pub(crate) use self::options::ReadOptions;
+pub(crate) use self::options::RecordFileArgs;
+use self::options::RecordFormat;
 pub(crate) use self::row::Row;
-use self::table::Table;
-use crate::error::Failure;
+use self::table::CsvRecords;
+use crate::error::CliError;
 
 /// Longest line or record in bytes of UTF-8. It exceeds a transaction's limit because only one field may be stored.
 const MAX_RECORD_BYTES: usize = 16 << 20;
@@ -50,22 +50,22 @@ const GZIP_ALLOWANCE: u64 = 16 << 20;
 
 /// The rows of an input. After an error, the iterator ends.
 pub(crate) struct Rows {
-    input: Input,
-    source: Source,
-    detected: Detected,
-    findings: Findings,
+    input: RecordInput,
+    source: RowSource,
+    detected: DetectedFormat,
+    findings: InputDiagnostics,
     failed: bool,
 }
 
-enum Source {
-    Table(Box<Table>),
-    Objects(Objects),
+enum RowSource {
+    Table(Box<CsvRecords>),
+    Objects(JsonRecords),
 }
 
 /// How an input is read, whether guessed or given as an option.
 #[derive(Clone, Debug)]
-struct Detected {
-    format: Format,
+struct DetectedFormat {
+    format: RecordFormat,
     gzip: bool,
     encoding: &'static str,
     bom: bool,
@@ -73,19 +73,19 @@ struct Detected {
 
 impl Rows {
     /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
-    pub(crate) fn open(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Failure> {
+    pub(crate) fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, CliError> {
         Self::detect(input, options, key).map_err(|problem| input.to_cli_error(problem))
     }
 
-    fn detect(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Problem> {
-        let mut findings = Findings::default();
+    fn detect(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, InputError> {
+        let mut findings = InputDiagnostics::default();
         let open = || Lines::open(input, options);
         let lines = open()?;
         let format = match options.format {
             Some(format) => format,
             None => json::detect(open()?, input.is_named_csv())?,
         };
-        let detected = Detected {
+        let detected = DetectedFormat {
             format,
             gzip: lines.gzip,
             encoding: lines.text().encoding.name(),
@@ -98,8 +98,8 @@ impl Rows {
             ));
         }
         let source = match format {
-            Format::Csv => Source::Table(Box::new(Table::open(&open, options, key, &mut findings)?)),
-            Format::Ndjson | Format::Json => Source::Objects(Objects::new(lines, format)),
+            RecordFormat::Csv => RowSource::Table(Box::new(CsvRecords::open(&open, options, key, &mut findings)?)),
+            RecordFormat::Ndjson | RecordFormat::Json => RowSource::Objects(JsonRecords::new(lines, format)),
         };
         Ok(Self {
             input: input.clone(),
@@ -111,13 +111,13 @@ impl Rows {
     }
 
     /// The notes and warnings about the rows read so far. Show them to the user after the last row.
-    pub(crate) fn findings(&mut self) -> &mut Findings {
+    pub(crate) fn findings(&mut self) -> &mut InputDiagnostics {
         &mut self.findings
     }
 
     /// How the input is read, as pairs of a JSON field name and its value.
     pub(crate) fn detected(&self) -> Vec<(&'static str, Value)> {
-        let Detected {
+        let DetectedFormat {
             format,
             gzip,
             encoding,
@@ -129,7 +129,7 @@ impl Rows {
             ("encoding", json!(encoding)),
             ("byte_order_mark", json!(bom)),
         ];
-        if let Source::Table(table) = &self.source {
+        if let RowSource::Table(table) = &self.source {
             pairs.extend(table.detected());
         }
         pairs
@@ -137,15 +137,15 @@ impl Rows {
 }
 
 impl Iterator for Rows {
-    type Item = Result<Row, Failure>;
+    type Item = Result<Row, CliError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {
             return None;
         }
         let row = match &mut self.source {
-            Source::Table(table) => table.next(&mut self.findings),
-            Source::Objects(objects) => objects.next(),
+            RowSource::Table(table) => table.next(&mut self.findings),
+            RowSource::Objects(objects) => objects.next(),
         };
         self.failed = row.is_err();
         row.map_err(|problem| self.input.to_cli_error(problem)).transpose()

@@ -10,16 +10,16 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_client::protocol::{Answer, Call, Consistency, Rejection};
-use quipu_client::{Client, ClientSettings, Contact, Endpoint, KnownNetwork};
+use quipu_client::protocol::{Consistency, Rejection, RequestBody, ResponseBody};
+use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, SeedNode};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
 use tokio::runtime::Runtime;
 
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";
@@ -41,35 +41,39 @@ pub(crate) struct Session {
     pub(crate) client: Client,
     /// The value of `--timeout`, if given.
     pub(crate) timeout: Option<Duration>,
-    contacts: Vec<Contact>,
+    contacts: Vec<SeedNode>,
 }
 
 impl Session {
     /// Opens a session with the network and key given on the command line.
-    pub(crate) fn open(global: &Global, identity: &Identity) -> Result<Self, Failure> {
+    pub(crate) fn open(global: &GlobalArgs, identity: &IdentityArgs) -> Result<Self, CliError> {
         Self::open_as(global, identity, CLIENT_KEY_FILE)
     }
 
     /// Like [`Self::open`], but in a development network the default key file is `own_key`.
-    pub(crate) fn open_as(global: &Global, identity: &Identity, own_key: &str) -> Result<Self, Failure> {
+    pub(crate) fn open_as(global: &GlobalArgs, identity: &IdentityArgs, own_key: &str) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, own_key)?.ok_or_else(missing_key_error)?;
         Self::new(global, genesis, key)
     }
 
     /// Like [`Self::open`], but uses `other` if no key was given and the network has no default key.
-    pub(crate) fn open_or(global: &Global, identity: &Identity, other: Option<&SecretKey>) -> Result<Self, Failure> {
+    pub(crate) fn open_or(
+        global: &GlobalArgs,
+        identity: &IdentityArgs,
+        other: Option<&SecretKey>,
+    ) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| other.cloned());
         Self::new(global, genesis, key.ok_or_else(missing_key_error)?)
     }
 
     /// Opens a session with `key` to the network given on the command line.
-    pub(crate) fn with_key(global: &Global, key: SecretKey) -> Result<Self, Failure> {
+    pub(crate) fn with_key(global: &GlobalArgs, key: SecretKey) -> Result<Self, CliError> {
         Self::new(global, genesis_of(global)?, key)
     }
 
-    fn new(global: &Global, genesis: Genesis, key: SecretKey) -> Result<Self, Failure> {
+    fn new(global: &GlobalArgs, genesis: Genesis, key: SecretKey) -> Result<Self, CliError> {
         let contacts = global.contacts();
         let client = Client::for_network(
             known_network(genesis.block(), &contacts),
@@ -86,37 +90,37 @@ impl Session {
     }
 
     /// Fails if the network has certificates disabled, so that it cannot produce receipts or proofs.
-    pub(crate) fn expect_certificates(&self) -> Result<(), Failure> {
+    pub(crate) fn expect_certificates(&self) -> Result<(), CliError> {
         if self.genesis.membership().parameters.certificates {
             return Ok(());
         }
         let text = "this network has no certificates: they are disabled in its genesis";
-        Err(Failure::usage(text))
+        Err(CliError::usage(text))
     }
 
     /// Fails if the network cannot produce state proofs.
-    pub(crate) fn expect_state_proofs(&self) -> Result<(), Failure> {
+    pub(crate) fn expect_state_proofs(&self) -> Result<(), CliError> {
         self.expect_certificates()?;
         if self.genesis.membership().parameters.state_proofs {
             return Ok(());
         }
         let text = "this network has no state proofs: they are disabled in its genesis";
-        Err(Failure::usage(text))
+        Err(CliError::usage(text))
     }
 
     /// Creates another client with the same key, for the nodes of `membership`.
-    pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, Failure> {
+    pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, CliError> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
         Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
     /// node.
-    pub(crate) fn new_client(&self, node: Option<&str>) -> Result<Client, Failure> {
+    pub(crate) fn new_client(&self, node: Option<&str>) -> Result<Client, CliError> {
         let mut network = known_network(self.genesis.block(), &self.contacts);
         if let Some(name) = node {
             if self.genesis.membership().nodes.iter().all(|node| node.name != name) {
-                return Err(Failure::usage(format!("there is no node '{name}' in this network")));
+                return Err(CliError::usage(format!("there is no node '{name}' in this network")));
             }
             network = network.only(name);
         }
@@ -125,7 +129,7 @@ impl Session {
 
     /// Runs `work` on a new runtime, then closes the client. Call it once per session, because the connections belong
     /// to that runtime.
-    pub(crate) fn run<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    pub(crate) fn run<T>(&self, work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
         block_on(async {
             let result = work.await;
             self.client.close().await;
@@ -136,27 +140,27 @@ impl Session {
     /// The current membership, as a node reports it. Returns `None` if no node gives it in time.
     pub(crate) async fn membership(&self, consistency: Consistency, wait: Duration) -> Option<Membership> {
         let block = async |call| match self.call(call, wait).await {
-            Ok(Answer::Block { block, .. }) => Block::decode(&block?).ok(),
+            Ok(ResponseBody::Block { block, .. }) => Block::decode(&block?).ok(),
             _ => None,
         };
         let call = match consistency {
-            Consistency::Linearizable => Call::Membership,
+            Consistency::Linearizable => RequestBody::Membership,
             // `Call::Membership` needs a leader.
-            Consistency::Local => Call::Block {
-                height: Some(block(Call::Block { height: None }).await?.header().membership),
+            Consistency::Local => RequestBody::Block {
+                height: Some(block(RequestBody::Block { height: None }).await?.header().membership),
             },
         };
         block(call).await?.membership().cloned()
     }
 
     /// Sends a request to any node. "Unavailable" and "busy" responses become errors.
-    pub(crate) async fn call(&self, call: Call, wait: Duration) -> Result<Answer, Failure> {
+    pub(crate) async fn call(&self, call: RequestBody, wait: Duration) -> Result<ResponseBody, CliError> {
         match self.client.call(call, wait).await? {
-            Answer::Unavailable(unavailable) => Err(unavailable.into()),
-            Answer::Rejected(Rejection::Busy { retry_after_ms }) => {
-                let busy: Failure = Rejection::Busy { retry_after_ms }.into();
-                Err(Failure {
-                    exit: Exit::Unavailable,
+            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
+            ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
+                let busy: CliError = Rejection::Busy { retry_after_ms }.into();
+                Err(CliError {
+                    exit: ExitKind::Unavailable,
                     ..busy
                 })
             }
@@ -166,16 +170,16 @@ impl Session {
 }
 
 /// Reads the genesis given on the command line.
-fn genesis_of(global: &Global) -> Result<Genesis, Failure> {
+fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
 }
 
-pub(crate) fn missing_key_error() -> Failure {
-    Failure::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
+pub(crate) fn missing_key_error() -> CliError {
+    CliError::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
 }
 
 /// Loads the key given on the command line, or else the file `own_key` of a development network.
-fn key_of(global: &Global, identity: &Identity, own_key: &str) -> Result<Option<SecretKey>, Failure> {
+fn key_of(global: &GlobalArgs, identity: &IdentityArgs, own_key: &str) -> Result<Option<SecretKey>, CliError> {
     let (_, default) = locate(global, own_key)?;
     let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
     given
@@ -186,9 +190,9 @@ fn key_of(global: &Global, identity: &Identity, own_key: &str) -> Result<Option<
 
 /// Returns the path of the genesis given on the command line, and the path of `own_key` if the network directory has
 /// that file.
-fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), Failure> {
+fn locate(global: &GlobalArgs, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), CliError> {
     let Some(network) = &global.network else {
-        return Err(Failure::usage("no network was given")
+        return Err(CliError::usage("no network was given")
             .hint("give --network or QUIPU_NETWORK: the directory of `quipu network up`, or a genesis file"));
     };
     if !network.is_dir() {
@@ -196,7 +200,7 @@ fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), 
     }
     let genesis = network.join(GENESIS_FILE);
     if !genesis.is_file() {
-        return Err(Failure::general(
+        return Err(CliError::general(
             "no_network",
             format!("{}: the directory has no {GENESIS_FILE}", network.display()),
         )
@@ -210,12 +214,12 @@ fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), 
 }
 
 /// Reads a genesis, and fails unless it is valid and fully signed.
-pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {
+pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, CliError> {
     Ok(ceremony::read_complete(path)?)
 }
 
 /// The network of `genesis`, with the node keys that earlier commands of this user have learned.
-pub(crate) fn known_network(genesis: Block, contacts: &[Contact]) -> KnownNetwork {
+pub(crate) fn known_network(genesis: Block, contacts: &[SeedNode]) -> KnownNetwork {
     let absolute = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -235,13 +239,13 @@ pub(crate) fn endpoints(membership: &Membership) -> Vec<Endpoint> {
 }
 
 /// Creates the Tokio runtime for network I/O.
-pub(crate) fn runtime() -> Result<Runtime, Failure> {
+pub(crate) fn runtime() -> Result<Runtime, CliError> {
     quipu_client::transport::runtime()
-        .map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
+        .map_err(|error| CliError::general("system", format!("cannot start threads: {error}")))
 }
 
 /// Runs `work` to completion on a new runtime.
-pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = runtime()?;
     let result = runtime.block_on(work);
     // Do not wait long for background tasks.
@@ -250,9 +254,9 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Res
 }
 
 /// The error for a response whose type does not match the request.
-pub(crate) fn unexpected_response(answer: &Answer) -> Failure {
+pub(crate) fn unexpected_response(answer: &ResponseBody) -> CliError {
     let mut text = format!("{answer:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
-    Failure::general("protocol", format!("the node sent an unexpected response: {text}"))
+    CliError::general("protocol", format!("the node sent an unexpected response: {text}"))
         .hint("the node uses a different protocol version; use the quipu binary from the node's release")
 }

@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::safety::Rules;
-use super::startup::{Heard, Participation, Stand};
+use super::startup::{HandshakeResponses, ResponderState, StartupPhase};
 use super::state::Raft;
 use crate::block::Block;
 use crate::input::Tick;
-use crate::message::Promise;
+use crate::message::Watermark;
 use crate::output::LogOperation;
 
 /// The state of a node that is recovering from lost writes.
 #[derive(Clone, Debug)]
-pub(super) struct Recovery {
-    pub(super) responses: Heard,
+pub(super) struct AmnesiaRecovery {
+    pub(super) responses: HandshakeResponses,
     /// Promises that the local disk did not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    lost_promises: BTreeMap<Slot, Promise>,
+    lost_promises: BTreeMap<Slot, Watermark>,
     /// When to resend `Hello` to peers that have not responded or were not active.
     pub(super) resend_at: Tick,
     /// The block that is recorded on disk as the target of the recovery.
@@ -32,9 +32,9 @@ pub(super) struct Recovery {
 
 /// The field-wise maximum of two promises. The later block supersedes the earlier, because only uncommitted blocks are
 /// ever replaced.
-pub(super) fn max_promise(one: Promise, other: Promise) -> Promise {
+pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
     let place = |id: &BlockId| (id.term, id.height);
-    Promise {
+    Watermark {
         start: one.start.max(other.start),
         vote: one.vote.max(other.vote),
         accepted: std::cmp::max_by_key(one.accepted, other.accepted, place),
@@ -42,9 +42,9 @@ pub(super) fn max_promise(one: Promise, other: Promise) -> Promise {
     }
 }
 
-impl Recovery {
+impl AmnesiaRecovery {
     /// The maximum of all lost promises.
-    fn max_lost_promise(&self) -> Promise {
+    fn max_lost_promise(&self) -> Watermark {
         self.lost_promises
             .values()
             .copied()
@@ -63,7 +63,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     ///   ended there. That node still had, or had legitimately truncated, everything that it acknowledged in earlier
     ///   terms. Anything that it appended afterwards and lost was acknowledged in that term or later. Only the
     ///   watermark loaded at startup counts, because blocks appended during recovery prove nothing about what was lost.
-    pub(super) fn missing_vote_and_block(&self, promised: &Promise) -> (bool, bool) {
+    pub(super) fn missing_vote_and_block(&self, promised: &Watermark) -> (bool, bool) {
         let voted = promised.vote > self.vote.term;
         let sound_in = self.rules.sound_in(self.log.tip().term, self.watermark_term);
         // Having committed up to the block's height is as good as having the block. See `try_finish_recovery`.
@@ -74,11 +74,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Enters recovery, and forfeits this node's vote in every term in which it may have voted.
-    pub(super) fn begin_recovery(&mut self, heard: Heard, forgotten: BTreeMap<Slot, Promise>) {
+    pub(super) fn begin_recovery(&mut self, heard: HandshakeResponses, forgotten: BTreeMap<Slot, Watermark>) {
         let votes = forgotten.values().map(|promise| promise.vote);
         let terms = heard.values().map(|stand| stand.term);
         let spent = votes.chain(terms).max().unwrap_or(Term::ZERO);
-        self.startup = Participation::Recovering(Recovery {
+        self.startup = StartupPhase::Recovering(AmnesiaRecovery {
             responses: heard,
             lost_promises: forgotten,
             resend_at: self.now.plus(self.settings.election_max_ms),
@@ -90,8 +90,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded promise, if the local disk does not
     /// cover it.
-    pub(super) fn on_recovery_response(&mut self, from: Slot, stand: Stand, remembered: Option<Promise>) {
-        let Participation::Recovering(recovery) = &mut self.startup else {
+    pub(super) fn on_recovery_response(&mut self, from: Slot, stand: ResponderState, remembered: Option<Watermark>) {
+        let StartupPhase::Recovering(recovery) = &mut self.startup else {
             return;
         };
         recovery.responses.insert(from, stand);
@@ -104,7 +104,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Records the recovery target on disk if it has changed. After a restart, the disk might cover every promise
     /// reported then, and still lack a block that this process learned about.
     fn record_recovery_target(&mut self) {
-        let Participation::Recovering(recovery) = &mut self.startup else {
+        let StartupPhase::Recovering(recovery) = &mut self.startup else {
             return;
         };
         let lacking = recovery.max_lost_promise().accepted;
@@ -138,7 +138,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     ///   the peers that have a more up-to-date log or are not active. Having committed up to a block's height is as
     ///   good as having the block: if it is not in the committed chain, it was never committed.
     pub(super) fn try_finish_recovery(&mut self) {
-        let Participation::Recovering(recovery) = &self.startup else {
+        let StartupPhase::Recovering(recovery) = &self.startup else {
             return;
         };
         let (own, heard) = (self.slot, &recovery.responses);

@@ -11,27 +11,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::safety::Rules;
-use super::state::{Leadership, Raft, Redraw, Stage, Tally};
+use super::state::{LeaderState, Raft, RoleState, TimerReset, VoteTally};
 use crate::block::Block;
-use crate::engine::Settings;
+use crate::engine::EngineSettings;
 use crate::input::Entropy;
-use crate::message::{Message, VoteAnswer, VoteRequest};
-use crate::output::{Class, Output, RoleChange};
+use crate::message::{Message, VoteRequest, VoteResponse};
+use crate::output::{Output, RoleChange, StreamClass};
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Sets a new random election deadline, unless `redraw` asks for no reset.
-    pub(super) fn reset_election_timer(&mut self, redraw: Redraw, entropy: &mut dyn Entropy) {
-        let Settings {
+    pub(super) fn reset_election_timer(&mut self, redraw: TimerReset, entropy: &mut dyn Entropy) {
+        let EngineSettings {
             election_min_ms,
             election_max_ms,
             heartbeat_ms,
             ..
         } = self.settings;
         let (least, spread) = match redraw {
-            Redraw::Keep => return,
-            Redraw::Normal => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
-            Redraw::Short => (heartbeat_ms, election_min_ms),
-            Redraw::Long => (election_max_ms.saturating_mul(3), election_max_ms),
+            TimerReset::Keep => return,
+            TimerReset::Normal => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
+            TimerReset::Short => (heartbeat_ms, election_min_ms),
+            TimerReset::Long => (election_max_ms.saturating_mul(3), election_max_ms),
         };
         let drawn = entropy.below(spread.saturating_add(1));
         self.election_deadline = self.now.plus(self.rules.election_wait(least, drawn));
@@ -50,7 +50,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Abandons a running campaign if the disk is full or the host forbids campaigning. Otherwise the node could win
     /// and then be unable to propose its opening block.
     pub(super) fn abort_campaign_if_ineligible(&mut self) {
-        let stands = matches!(self.role_state, Stage::PreCandidate(_) | Stage::Candidate(_));
+        let stands = matches!(self.role_state, RoleState::PreCandidate(_) | RoleState::Candidate(_));
         if stands && !self.can_campaign() {
             self.become_follower(self.vote.term, None);
         }
@@ -58,11 +58,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Starts a pre-vote after the election timeout has expired (Raft thesis, section 9.6).
     pub(super) fn start_pre_vote(&mut self) {
-        self.timer_reset = Redraw::Normal;
+        self.timer_reset = TimerReset::Normal;
         if !self.can_campaign() {
             return;
         }
-        if self.leader.is_some() || matches!(self.role_state, Stage::Candidate(_)) {
+        if self.leader.is_some() || matches!(self.role_state, RoleState::Candidate(_)) {
             self.become_follower(self.vote.term, None);
         }
         if !self.rules.asks_before_standing() {
@@ -70,17 +70,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         let tally = self.new_tally(self.vote.term.next());
         let request = vote_request(&tally, self.membership.height(), false);
-        self.role_state = Stage::PreCandidate(tally);
+        self.role_state = RoleState::PreCandidate(tally);
         for peer in self.membership.other_voters(self.slot) {
-            self.send(peer, Class::Control, Message::PreVote(request.clone()));
+            self.send(peer, StreamClass::Control, Message::PreVote(request.clone()));
         }
         self.count_pre_votes(Some(self.slot));
     }
 
-    fn new_tally(&mut self, term: Term) -> Tally {
+    fn new_tally(&mut self, term: Term) -> VoteTally {
         self.round = self.round.saturating_add(1);
         let last = self.log.tip();
-        Tally {
+        VoteTally {
             round: self.round,
             term,
             last,
@@ -99,22 +99,22 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.set_vote(record);
         let tally = self.new_tally(term);
         let request = vote_request(&tally, self.membership.height(), transfer);
-        self.role_state = Stage::Candidate(tally);
+        self.role_state = RoleState::Candidate(tally);
         self.leader = None;
-        self.timer_reset = Redraw::Normal;
+        self.timer_reset = TimerReset::Normal;
         self.effects.push(Output::Role(RoleChange::Candidate { term }));
         for peer in self.membership.other_voters(self.slot) {
-            self.send(peer, Class::Control, Message::RequestVote(request.clone()));
+            self.send(peer, StreamClass::Control, Message::RequestVote(request.clone()));
         }
         self.count_own_vote();
     }
 
     /// Handles a pre-vote response. A grant for an earlier term or round is ignored (V-9).
-    pub(super) fn on_pre_vote_response(&mut self, from: Slot, answer: &VoteAnswer) {
+    pub(super) fn on_pre_vote_response(&mut self, from: Slot, answer: &VoteResponse) {
         if !answer.granted {
             return self.on_vote_rejected(answer);
         }
-        let Stage::PreCandidate(tally) = &self.role_state else {
+        let RoleState::PreCandidate(tally) = &self.role_state else {
             return;
         };
         let fits = self
@@ -126,7 +126,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn count_pre_votes(&mut self, from: Option<Slot>) {
-        let Stage::PreCandidate(tally) = &mut self.role_state else {
+        let RoleState::PreCandidate(tally) = &mut self.role_state else {
             return;
         };
         tally.granted.extend(from);
@@ -140,12 +140,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a response to this node's vote request.
-    pub(super) fn on_vote_response(&mut self, from: Slot, answer: VoteAnswer) {
+    pub(super) fn on_vote_response(&mut self, from: Slot, answer: VoteResponse) {
         if !answer.granted {
             return self.on_vote_rejected(&answer);
         }
         self.record_peer_vote(from, answer.term);
-        let Stage::Candidate(tally) = &mut self.role_state else {
+        let RoleState::Candidate(tally) = &mut self.role_state else {
             return;
         };
         let fits = self
@@ -162,7 +162,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Adopts a higher term from a rejected vote or pre-vote. Otherwise a node with a stale term might never learn the
     /// current one (V-7).
-    fn on_vote_rejected(&mut self, answer: &VoteAnswer) {
+    fn on_vote_rejected(&mut self, answer: &VoteResponse) {
         if self.rules.heeds_later_term(answer.term, self.vote.term) {
             self.become_follower(answer.term, None);
         }
@@ -173,14 +173,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if !self.rules.own_vote_counts(self.writes.is_vote_durable()) {
             return;
         }
-        if let Stage::Candidate(tally) = &mut self.role_state {
+        if let RoleState::Candidate(tally) = &mut self.role_state {
             tally.granted.insert(self.slot);
             self.count_votes();
         }
     }
 
     fn count_votes(&mut self) {
-        let Stage::Candidate(tally) = &mut self.role_state else {
+        let RoleState::Candidate(tally) = &mut self.role_state else {
             return;
         };
         let granted = &tally.granted;
@@ -191,8 +191,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         let votes = std::mem::take(&mut tally.votes).into_iter().collect();
-        let leadership = Leadership::new(self.now, self.settings.heartbeat_ms);
-        self.role_state = Stage::Leader(leadership);
+        let leadership = LeaderState::new(self.now, self.settings.heartbeat_ms);
+        self.role_state = RoleState::Leader(leadership);
         self.leader = Some(self.slot);
         self.effects.push(Output::Role(RoleChange::Leader {
             term: self.vote.term,
@@ -202,7 +202,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 }
 
-fn vote_request(tally: &Tally, membership: Height, transfer: bool) -> VoteRequest {
+fn vote_request(tally: &VoteTally, membership: Height, transfer: bool) -> VoteRequest {
     VoteRequest {
         term: tally.term,
         round: tally.round,
@@ -213,11 +213,11 @@ fn vote_request(tally: &Tally, membership: Height, transfer: bool) -> VoteReques
 }
 
 /// The campaign that a response refers to: its term, its round and the candidate's last block.
-fn campaign_of_response(answer: &VoteAnswer) -> (Term, u64, BlockId) {
+fn campaign_of_response(answer: &VoteResponse) -> (Term, u64, BlockId) {
     (answer.term, answer.round, answer.last)
 }
 
 /// The term, round and last block that identify the current campaign.
-fn campaign_of_tally(tally: &Tally) -> (Term, u64, BlockId) {
+fn campaign_of_tally(tally: &VoteTally) -> (Term, u64, BlockId) {
     (tally.term, tally.round, tally.last)
 }

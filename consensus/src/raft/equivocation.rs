@@ -10,7 +10,7 @@ use quipu_crypto::id::Slot;
 
 use super::safety::Rules;
 use crate::input::Tick;
-use crate::output::Evidence;
+use crate::output::ConflictEvidence;
 
 /// The peers that are temporarily denied votes.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Suspects(BTreeMap<Slot, Suspect>);
 
 #[derive(Clone, Debug)]
 struct Suspect {
-    latest: Evidence,
+    latest: ConflictEvidence,
     until: Tick,
     penalty_ms: u64,
 }
@@ -26,7 +26,7 @@ struct Suspect {
 impl Suspects {
     /// Records an offence and returns whether it is new. The first penalty lasts `first_ms`, and each new offence
     /// doubles it.
-    pub(crate) fn record(&mut self, rules: &impl Rules, evidence: &Evidence, now: Tick, first_ms: u64) -> bool {
+    pub(crate) fn record(&mut self, rules: &impl Rules, evidence: &ConflictEvidence, now: Tick, first_ms: u64) -> bool {
         let penalty_ms = match self.0.get(&evidence.by) {
             Some(suspect) if !rules.keeps_evidence(suspect.latest == *evidence, now < suspect.until) => return false,
             Some(suspect) => suspect.penalty_ms.saturating_mul(2),

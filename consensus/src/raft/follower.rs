@@ -10,13 +10,13 @@ use quipu_crypto::id::{BlockId, Height, Slot};
 
 use super::log;
 use super::safety::Rules;
-use super::state::{Raft, Redraw, Stage};
+use super::state::{Raft, RoleState, TimerReset};
 use crate::block::Block;
-use crate::message::{Accepted, Append, Message, Rejected};
-use crate::output::Class;
+use crate::message::{Append, AppendAck, AppendRejection, Message};
+use crate::output::StreamClass;
 
 /// The result of comparing an `Append` with the local log.
-enum Fit {
+enum LogMatch {
     /// The consistency check passed. `first_difference` is the first height at which the local block differs or is
     /// missing.
     Matches { first_difference: Option<Height> },
@@ -39,12 +39,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         match self.match_log(append) {
-            Fit::Mismatch => self.send_rejection(from, append, self.log.tip()),
-            Fit::Conflicts(shown) => {
+            LogMatch::Mismatch => self.send_rejection(from, append, self.log.tip()),
+            LogMatch::Conflicts(shown) => {
                 self.detect_conflict(from, shown);
                 self.distrust_leader(from);
             }
-            Fit::Matches { first_difference } => {
+            LogMatch::Matches { first_difference } => {
                 let last = match first_difference {
                     Some(first) if !self.rules.takes_blocks(self.may_append) => {
                         let last = self.last_stored_block(first, append);
@@ -73,28 +73,28 @@ impl<B: Block, R: Rules> Raft<B, R> {
     fn try_follow_sender(&mut self, from: Slot, append: &Append<B>) -> bool {
         let newer = append.term > self.vote.term;
         let other_leader = self.leader.is_some_and(|leader| leader != from);
-        if !newer && (other_leader || matches!(self.role_state, Stage::Leader(_))) {
+        if !newer && (other_leader || matches!(self.role_state, RoleState::Leader(_))) {
             return false;
         }
-        if newer || self.leader.is_none() || !matches!(self.role_state, Stage::Follower) {
+        if newer || self.leader.is_none() || !matches!(self.role_state, RoleState::Follower) {
             // V-3: in the same term the vote record stays as it is.
             self.become_follower(append.term, Some(from));
         }
         self.leader_heard = self.now;
-        self.timer_reset = Redraw::Normal;
+        self.timer_reset = TimerReset::Normal;
         true
     }
 
-    fn match_log(&self, append: &Append<B>) -> Fit {
+    fn match_log(&self, append: &Append<B>) -> LogMatch {
         let previous = append.previous;
         let base = self.log.base();
         if previous.height >= base.height {
             match self.log.id(previous.height) {
                 Some(held) if self.rules.same_block(held, previous) => {}
                 Some(held) if self.rules.contradicts(held, previous, self.commit.height) => {
-                    return Fit::Conflicts(previous);
+                    return LogMatch::Conflicts(previous);
                 }
-                _ => return Fit::Mismatch,
+                _ => return LogMatch::Mismatch,
             }
         }
         // Blocks below the base are committed, so they are not compared. A matching base implies that they match.
@@ -107,16 +107,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
             match self.log.id(id.height) {
                 Some(held) if self.rules.same_block(held, id) => {}
                 Some(held) if self.rules.contradicts(held, id, self.commit.height) => {
-                    return Fit::Conflicts(id);
+                    return LogMatch::Conflicts(id);
                 }
                 _ => {
-                    return Fit::Matches {
+                    return LogMatch::Matches {
                         first_difference: Some(id.height),
                     };
                 }
             }
         }
-        Fit::Matches { first_difference: None }
+        LogMatch::Matches { first_difference: None }
     }
 
     fn store_blocks(&mut self, append: &Append<B>, first_difference: Option<Height>) {
@@ -168,13 +168,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         let upto = self.rules.acknowledged(last, self.log.tip());
-        let accepted = Accepted {
+        let accepted = AppendAck {
             term: self.vote.term,
             upto,
             executed: self.executed,
             read_token: append.read_token,
         };
-        self.send_after(to, Class::Control, Message::Accepted(accepted), Some(upto.height));
+        self.send_after(to, StreamClass::Control, Message::Accepted(accepted), Some(upto.height));
     }
 
     /// Rejects a message that passed the consistency check, and tells the leader where to continue: after `last` or
@@ -189,7 +189,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let at = append.previous.height.min(tip.height);
         let (conflict_term, conflict_first) = self.log.term_start(at).unwrap_or((tip.term, tip.height));
         let echoes = self.rules.echoes(append.term, self.vote.term, self.is_active());
-        let rejected = Rejected {
+        let rejected = AppendRejection {
             term: self.vote.term,
             previous: append.previous.height,
             conflict_term,
@@ -197,6 +197,6 @@ impl<B: Block, R: Rules> Raft<B, R> {
             tip,
             read_token: if echoes { append.read_token } else { 0 },
         };
-        self.send(to, Class::Control, Message::Rejected(rejected));
+        self.send(to, StreamClass::Control, Message::Rejected(rejected));
     }
 }

@@ -15,18 +15,18 @@ use quipu_crypto::id::{Height, Slot};
 use super::safety::Rules;
 use super::state::Raft;
 use crate::block::{Block, Configuration};
-use crate::engine::Change;
+use crate::engine::AllowedChange;
 
 /// The last committed configuration and the uncommitted ones after it.
 #[derive(Clone, Debug)]
-pub(crate) struct Membership {
+pub(crate) struct MembershipTracker {
     committed: (Height, Configuration),
     uncommitted: Vec<(Height, Configuration)>,
     /// The height of the committed block that removed this node.
     retired: Option<Height>,
 }
 
-impl Membership {
+impl MembershipTracker {
     pub(crate) fn new((height, configuration): (Height, Configuration), retired: Option<Height>) -> Self {
         Self {
             committed: (height, configuration),
@@ -126,29 +126,29 @@ impl Membership {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// The kind of membership block that this leader may propose now.
-    pub(super) fn allowed_change(&self) -> Change {
+    pub(super) fn allowed_change(&self) -> AllowedChange {
         let joint = self.membership.configuration().is_joint();
         let settled = self.membership.is_committed();
         let pending = joint || !settled;
         if self.rules.ends_change(joint, settled) {
-            Change::Final
+            AllowedChange::Final
         } else if self.rules.begins_change(self.commit.term, self.vote.term, pending) {
-            Change::Joint
+            AllowedChange::Joint
         } else {
-            Change::None
+            AllowedChange::None
         }
     }
 
     /// Whether `next` is a valid next configuration for the given kind of change.
-    pub(super) fn is_valid_change(&self, change: Change, next: &Configuration) -> bool {
+    pub(super) fn is_valid_change(&self, change: AllowedChange, next: &Configuration) -> bool {
         let now = self.membership.configuration();
         match change {
-            Change::None => false,
-            Change::Joint => {
+            AllowedChange::None => false,
+            AllowedChange::Joint => {
                 let apart = next.voters.is_disjoint(&next.learners);
                 apart && !next.voters.is_empty() && next.outgoing == now.voters
             }
-            Change::Final => !next.is_joint() && next.voters == now.voters && next.learners == now.learners,
+            AllowedChange::Final => !next.is_joint() && next.voters == now.voters && next.learners == now.learners,
         }
     }
 }

@@ -9,27 +9,27 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{Slot, Term};
 
 use super::safety::Rules;
-use super::state::{Raft, Stage};
+use super::state::{Raft, RoleState};
 use crate::block::Block;
-use crate::message::{Accepted, Hello, Promise};
+use crate::message::{AppendAck, Hello, Watermark};
 
 /// The promise recorded for each peer.
 #[derive(Clone, Debug)]
-pub(super) struct Memory {
-    promises: BTreeMap<Slot, Promise>,
+pub(super) struct PeerWatermarks {
+    promises: BTreeMap<Slot, Watermark>,
     /// The nonce in each peer's latest `Hello`, which identifies its process.
     nonces: BTreeMap<Slot, u64>,
 }
 
-impl Memory {
-    pub(super) fn new(promises: BTreeMap<Slot, Promise>) -> Self {
+impl PeerWatermarks {
+    pub(super) fn new(promises: BTreeMap<Slot, Watermark>) -> Self {
         Self {
             promises,
             nonces: BTreeMap::new(),
         }
     }
 
-    pub(super) fn get(&self, peer: Slot) -> Promise {
+    pub(super) fn get(&self, peer: Slot) -> Watermark {
         self.promises.get(&peer).copied().unwrap_or_default()
     }
 
@@ -40,7 +40,7 @@ impl Memory {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    fn record_promise(&mut self, peer: Slot, promise: Promise) {
+    fn record_promise(&mut self, peer: Slot, promise: Watermark) {
         self.peer_promises.promises.insert(peer, promise);
         self.writes.piggyback_promise(peer, promise, self.now);
     }
@@ -50,7 +50,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let known = self.peer_promises.get(peer);
         if hello.start > known.start {
             let start = hello.start;
-            self.record_promise(peer, Promise { start, ..known });
+            self.record_promise(peer, Watermark { start, ..known });
         }
     }
 
@@ -58,13 +58,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn record_peer_vote(&mut self, peer: Slot, term: Term) {
         let known = self.peer_promises.get(peer);
         if term > known.vote {
-            self.record_promise(peer, Promise { vote: term, ..known });
+            self.record_promise(peer, Watermark { vote: term, ..known });
         }
     }
 
     /// Records a peer's acknowledgement, if this node is the leader of its term and has the block.
-    pub(super) fn record_peer_ack(&mut self, peer: Slot, accepted: &Accepted) {
-        let leads = matches!(self.role_state, Stage::Leader(_)) && accepted.term == self.vote.term;
+    pub(super) fn record_peer_ack(&mut self, peer: Slot, accepted: &AppendAck) {
+        let leads = matches!(self.role_state, RoleState::Leader(_)) && accepted.term == self.vote.term;
         if !leads || !self.log.contains(accepted.upto) {
             return;
         }
@@ -73,7 +73,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         // that both logs have.
         let further = !self.log.contains(known.accepted) || accepted.upto.height > known.accepted.height;
         let shown = further || self.rules.still_holds(accepted.upto.height, known.accepted.height);
-        let promise = Promise {
+        let promise = Watermark {
             vote: known.vote.max(accepted.term),
             accepted: if further { accepted.upto } else { known.accepted },
             accepted_in: if shown { accepted.term } else { known.accepted_in },

@@ -11,12 +11,12 @@ use quipu_crypto::id::{BlockId, Height, Slot};
 
 use super::safety::Rules;
 use crate::input::{PersistSeq, Tick};
-use crate::message::Promise;
+use crate::message::Watermark;
 use crate::output::{Halt, LogOperation, Output};
 
 /// The log writes that an engine has staged or requested.
 #[derive(Clone, Debug)]
-pub(crate) struct Writes<B> {
+pub(crate) struct WriteTracker<B> {
     /// The last write requested.
     requested: PersistSeq,
     /// The last write reported as complete. Invariant: `completed <= requested`.
@@ -31,11 +31,11 @@ pub(crate) struct Writes<B> {
     staged: Vec<LogOperation<B>>,
     /// A commit hint to piggyback on the next write.
     hint: Option<Height>,
-    promises: BTreeMap<Slot, Promise>,
+    promises: BTreeMap<Slot, Watermark>,
     piggybacked_since: Option<Tick>,
 }
 
-impl<B> Writes<B> {
+impl<B> WriteTracker<B> {
     /// Creates a tracker for a log that was loaded from disk up to `durable`.
     pub(crate) fn new(durable: BlockId) -> Self {
         Self {
@@ -108,7 +108,7 @@ impl<B> Writes<B> {
     }
 
     /// Piggybacks a peer's promise on the next write.
-    pub(crate) fn piggyback_promise(&mut self, peer: Slot, promise: Promise, now: Tick) {
+    pub(crate) fn piggyback_promise(&mut self, peer: Slot, promise: Watermark, now: Tick) {
         self.promises.insert(peer, promise);
         self.piggybacked_since.get_or_insert(now);
     }
@@ -123,7 +123,7 @@ impl<B> Writes<B> {
         rules: &impl Rules,
         now: Tick,
         patience_ms: u64,
-        watermark: Option<Promise>,
+        watermark: Option<Watermark>,
     ) -> Option<Output<B>> {
         let waited = self
             .piggybacked_since

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use quipu_crypto::id::{BlockId, Height};
 
 use crate::input::{FetchId, Tick};
-use crate::message::Report;
+use crate::message::ExecutionReport;
 
 /// How many stall timeouts a busy link can postpone (see [`PeerProgress::on_link_busy`]). By default this is one
 /// minute, enough for the largest message to cross a 0.5 Mbit/s link.
@@ -19,13 +19,13 @@ const MAX_BUSY_STALLS: u64 = 20;
 
 /// The leader's replication state for one peer.
 #[derive(Clone, Debug)]
-pub(crate) struct Progress {
+pub(crate) struct PeerProgress {
     /// The last block known to be durable on the peer, or `None` before its first acknowledgement.
     pub(crate) matched: Option<BlockId>,
     /// The next height to send.
     pub(crate) next: Height,
     /// Whether the leader is probing or streaming.
-    pub(crate) mode: Flow,
+    pub(crate) mode: ReplicationMode,
     /// The last height and the size in bytes of each unacknowledged message.
     in_flight: VecDeque<(Height, u64)>,
     bytes_in_flight: u64,
@@ -48,14 +48,14 @@ pub(crate) struct Progress {
     /// The highest block whose commit the peer's clients are waiting for.
     pub(crate) awaited_height: Height,
     /// The peer's latest execution report.
-    pub(crate) executed: Report,
+    pub(crate) executed: ExecutionReport,
     /// The pending request to load blocks from the store for this peer.
     pub(crate) fetch: Option<FetchId>,
 }
 
 /// The mode of replication to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub(crate) enum ReplicationMode {
     /// Searching for the last common block, one message at a time.
     Probe {
         /// Whether a probe is outstanding.
@@ -65,13 +65,13 @@ pub(crate) enum Flow {
     Stream,
 }
 
-impl Progress {
+impl PeerProgress {
     /// The progress of a peer whose log is unknown. Probing starts at `next`.
     pub(crate) fn new(next: Height, now: Tick) -> Self {
         Self {
             matched: None,
             next,
-            mode: Flow::Probe { sent: false },
+            mode: ReplicationMode::Probe { sent: false },
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
             last_activity: now,
@@ -83,7 +83,7 @@ impl Progress {
             token: 0,
             sent_commit: Height::ZERO,
             awaited_height: Height::ZERO,
-            executed: Report::default(),
+            executed: ExecutionReport::default(),
             fetch: None,
         }
     }
@@ -103,7 +103,7 @@ impl Progress {
     /// blocks also keeps the link busy, so without an acknowledgement this lasts at most [`MAX_BUSY_STALLS`] times
     /// `stall_ms`.
     pub(crate) fn on_link_busy(&mut self, now: Tick, stall_ms: u64) {
-        if self.mode == Flow::Stream && self.in_flight.is_empty() {
+        if self.mode == ReplicationMode::Stream && self.in_flight.is_empty() {
             self.busy = None;
             return;
         }
@@ -136,22 +136,22 @@ impl Progress {
     /// How many more bytes may be sent now, or `None` if nothing may be sent.
     pub(crate) fn available_window(&self, window: u64) -> Option<u64> {
         match self.mode {
-            Flow::Probe { sent } => (!sent).then_some(window),
-            Flow::Stream if self.in_flight.is_empty() => Some(window),
-            Flow::Stream => window.checked_sub(self.bytes_in_flight).filter(|room| *room > 0),
+            ReplicationMode::Probe { sent } => (!sent).then_some(window),
+            ReplicationMode::Stream if self.in_flight.is_empty() => Some(window),
+            ReplicationMode::Stream => window.checked_sub(self.bytes_in_flight).filter(|room| *room > 0),
         }
     }
 
     /// Records that blocks up to `last` were sent.
     pub(crate) fn on_sent(&mut self, last: Height, bytes: u64, now: Tick) {
         match &mut self.mode {
-            Flow::Probe { sent } => {
+            ReplicationMode::Probe { sent } => {
                 *sent = true;
                 if bytes > 0 {
                     self.last_probe = Some(now);
                 }
             }
-            Flow::Stream => {
+            ReplicationMode::Stream => {
                 if self.in_flight.is_empty() {
                     self.last_activity = now;
                 }
@@ -170,7 +170,7 @@ impl Progress {
     /// because the peer might skip the first message again if it were sent alone.
     pub(crate) fn on_ack(&mut self, upto: BlockId, owed: Height, now: Tick, patience_ms: u64) {
         let further = self.matched.is_none_or(|matched| upto.height > matched.height);
-        let probes = matches!(self.mode, Flow::Probe { .. });
+        let probes = matches!(self.mode, ReplicationMode::Probe { .. });
         if probes && !further && self.matched_height() < owed {
             if !self.can_probe_again(now, patience_ms) {
                 return;
@@ -191,12 +191,12 @@ impl Progress {
         }
         let after = self.matched_height().next();
         match self.mode {
-            Flow::Probe { .. } => {
-                self.mode = Flow::Stream;
+            ReplicationMode::Probe { .. } => {
+                self.mode = ReplicationMode::Stream;
                 self.last_activity = now;
                 self.next = after;
             }
-            Flow::Stream => self.next = self.next.max(after),
+            ReplicationMode::Stream => self.next = self.next.max(after),
         }
     }
 
@@ -207,7 +207,7 @@ impl Progress {
 
     /// Returns to probing from `next`, after a rejection or a lost message.
     pub(crate) fn become_probe(&mut self, next: Height) {
-        self.mode = Flow::Probe { sent: false };
+        self.mode = ReplicationMode::Probe { sent: false };
         self.in_flight.clear();
         self.bytes_in_flight = 0;
         self.fetch = None;
@@ -222,7 +222,9 @@ impl Progress {
 
     /// Whether the blocks in flight seem lost, because none was acknowledged for `patience_ms`.
     pub(crate) fn is_stuck(&self, now: Tick, patience_ms: u64) -> bool {
-        self.mode == Flow::Stream && !self.in_flight.is_empty() && now.since(self.last_activity) >= patience_ms
+        self.mode == ReplicationMode::Stream
+            && !self.in_flight.is_empty()
+            && now.since(self.last_activity) >= patience_ms
     }
 }
 
@@ -232,8 +234,8 @@ mod tests {
 
     #[test]
     fn a_busy_link_postpones_timeouts_for_a_minute_and_only_while_blocks_are_in_flight() {
-        let mut peer = Progress::new(Height(1), Tick(0));
-        peer.mode = Flow::Stream;
+        let mut peer = PeerProgress::new(Height(1), Tick(0));
+        peer.mode = ReplicationMode::Stream;
         // Hints go on for a moment after the last acknowledgement. They must not use up the minute.
         peer.on_link_busy(Tick(0), 3_000);
         peer.on_sent(Height(1), 1 << 20, Tick(100_000));

@@ -13,29 +13,29 @@ use std::collections::VecDeque;
 use quipu_crypto::id::Height;
 
 use super::safety::Rules;
-use super::state::{Raft, Stage};
+use super::state::{Raft, RoleState};
 use crate::block::Block;
 use crate::input::ReadTicket;
 use crate::output::Output;
 
 /// The leader's unconfirmed reads.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct PendingReads {
     /// Reads that arrived since the last broadcast, and have no round yet.
     waiting: Vec<ReadTicket>,
     /// The rounds awaiting confirmation, oldest first.
-    rounds: VecDeque<Round>,
+    rounds: VecDeque<ReadRound>,
 }
 
 /// Reads that are confirmed by the same token.
 #[derive(Clone, Debug)]
-struct Round {
+struct ReadRound {
     token: u64,
     height: Height,
     tickets: Vec<ReadTicket>,
 }
 
-impl Reads {
+impl PendingReads {
     /// Returns all unconfirmed reads, so that they can be failed when the leader steps down.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = ReadTicket> {
         self.rounds
@@ -49,7 +49,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Queues a linearizable read, or fails it if this node is not the leader.
     pub(super) fn on_read(&mut self, ticket: ReadTicket) {
         match &mut self.role_state {
-            Stage::Leader(lead) => {
+            RoleState::Leader(lead) => {
                 match lead.reads.rounds.back_mut() {
                     Some(round) if self.rules.joins_round() => round.tickets.push(ticket),
                     _ => lead.reads.waiting.push(ticket),
@@ -63,7 +63,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Begins a round for the waiting reads, if the leader has committed a block of its term. Called just before a
     /// broadcast, which carries the round's token.
     pub(super) fn begin_read_round(&mut self) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let early = !self.rules.reads_at(self.commit.term, self.vote.term);
@@ -76,7 +76,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             peer.awaited_height = peer.awaited_height.max(seen);
         }
         lead.token = lead.token.saturating_add(1);
-        lead.reads.rounds.push_back(Round {
+        lead.reads.rounds.push_back(ReadRound {
             token: lead.token,
             height: self.commit.height,
             tickets: std::mem::take(&mut lead.reads.waiting),
@@ -87,7 +87,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// uncommitted block leads to one: the next block, this check after its commit, or at the latest the next regular
     /// heartbeat. A leader that is a quorum by itself does not wait.
     fn send_read_heartbeat(&mut self) {
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         let own = self.slot;
         let alone = self.rules.quorum(self.membership.configuration(), &|slot| slot == own);
         let soon = self.log.tip().height > self.commit.height && !alone;
@@ -102,7 +104,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn confirm_reads(&mut self) {
         loop {
             self.send_read_heartbeat();
-            let Stage::Leader(lead) = &mut self.role_state else {
+            let RoleState::Leader(lead) = &mut self.role_state else {
                 return;
             };
             let Some(round) = lead.reads.rounds.front() else { return };
@@ -117,7 +119,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             if !confirmed && self.rules.read_needs_round() {
                 return;
             }
-            if let Some(Round { height, tickets, .. }) = lead.reads.rounds.pop_front() {
+            if let Some(ReadRound { height, tickets, .. }) = lead.reads.rounds.pop_front() {
                 let ready = |ticket| Output::ReadReady { ticket, height };
                 self.effects.extend(tickets.into_iter().map(ready));
             }

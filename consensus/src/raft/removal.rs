@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::Slot;
 
 use super::safety::Rules;
-use super::state::{Raft, Stage};
+use super::state::{Raft, RoleState};
 use crate::block::Block;
-use crate::message::{Accepted, Message, TimeoutNow, VoteRequest};
-use crate::output::Class;
+use crate::message::{AppendAck, Message, TimeoutNow, VoteRequest};
+use crate::output::StreamClass;
 
 /// The leader's state for a membership change that removes nodes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Departure {
+pub(super) struct RemovalState {
     /// Removed nodes that may not know of their removal yet.
     leaving: BTreeSet<Slot>,
     /// The token of the first heartbeat that announced the commit. A peer knows of the commit once it echoes this or a
@@ -31,7 +31,7 @@ pub(super) struct Departure {
     informed: BTreeSet<Slot>,
 }
 
-impl Departure {
+impl RemovalState {
     /// Removed nodes to which the leader still replicates.
     pub(super) fn leaving(&self) -> impl Iterator<Item = Slot> {
         self.leaving.iter().copied()
@@ -42,13 +42,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Updates the replication targets after the leader has appended a membership block.
     pub(super) fn on_membership_appended(&mut self) {
         let members = self.membership.peers(self.slot);
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let known = lead.progress.keys().copied();
-        lead.removal = Departure {
+        lead.removal = RemovalState {
             leaving: known.filter(|slot| !members.contains(slot)).collect(),
-            ..Departure::default()
+            ..RemovalState::default()
         };
         self.refresh_peers();
     }
@@ -56,7 +56,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// If a vote request comes from a node that is unaware of its removal, replicates to it so that it finds out.
     pub(super) fn notify_removed_candidate(&mut self, from: Slot, request: &VoteRequest) {
         let gone = request.membership <= self.membership.height() && !self.membership.configuration().contains(from);
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         if gone && lead.removal.leaving.insert(from) {
@@ -70,7 +70,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn announce_removal(&mut self) {
         let settled = self.membership.is_committed();
         let leaves = !self.membership.is_voter(self.slot);
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let departure = &mut lead.removal;
@@ -83,9 +83,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Records whether an acknowledgement shows that its sender knows of the committed change. If so, and the sender
     /// was removed, stops replicating to it.
-    pub(super) fn record_removal_ack(&mut self, from: Slot, accepted: &Accepted) {
+    pub(super) fn record_removal_ack(&mut self, from: Slot, accepted: &AppendAck) {
         let block = self.membership.height();
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let departure = &mut lead.removal;
@@ -103,7 +103,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Stops replicating to removed nodes that have not responded within the stall timeout.
     pub(super) fn drop_unresponsive_removed_peers(&mut self) {
         let (now, patience) = (self.now, self.settings.stall_ms);
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let progress = &mut lead.progress;
@@ -121,7 +121,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Transfers leadership and steps down if this leader is no longer a voter and can leave safely.
     pub(super) fn step_down_if_removed(&mut self) {
         let (tip, term) = (self.log.tip(), self.vote.term);
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         if self.rules.proposes(self.membership.is_voter(self.slot)) {
             return;
         }
@@ -137,7 +139,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .max_by_key(|(_, peer)| peer.last_response);
         let target = best.map(|(slot, _)| *slot);
         if let Some(target) = target.filter(|_| inherited || self.rules.leaves(known)) {
-            self.send(target, Class::Control, Message::TimeoutNow(TimeoutNow { term, target }));
+            self.send(
+                target,
+                StreamClass::Control,
+                Message::TimeoutNow(TimeoutNow { term, target }),
+            );
             self.become_follower(term, None);
         }
     }

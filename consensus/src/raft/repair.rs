@@ -13,23 +13,23 @@ use super::safety::Rules;
 use super::state::Raft;
 use crate::block::Block;
 use crate::input::{FetchId, Tick};
-use crate::message::{Found, Message, Want};
-use crate::output::{Class, LogOperation, Output};
+use crate::message::{Message, RepairRequest, RepairResponse};
+use crate::output::{LogOperation, Output, StreamClass};
 
 /// The maximum number of blocks under repair at once. The host reports any others again when it next reads them.
 const MAX_PENDING_REPAIRS: usize = 64;
 
 /// The local blocks under repair, and the repair requests from peers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Repairs {
-    pending: BTreeMap<Height, Wanted>,
+pub(crate) struct RepairState {
+    pending: BTreeMap<Height, PendingRepair>,
     /// Peer requests that wait for the store. Limited to one per peer, to bound the disk reads that a peer can cause.
-    peer_requests: BTreeMap<Slot, (FetchId, Want)>,
+    peer_requests: BTreeMap<Slot, (FetchId, RepairRequest)>,
 }
 
 /// A corrupt local block that is being requested from peers.
 #[derive(Clone, Debug)]
-struct Wanted {
+struct PendingRepair {
     hash: Hash,
     /// The peer that was asked last.
     last_peer: Option<Slot>,
@@ -37,7 +37,7 @@ struct Wanted {
     due: Tick,
 }
 
-impl Repairs {
+impl RepairState {
     /// Cancels the repair of the truncated blocks, at `from` and above.
     pub(crate) fn on_truncate(&mut self, from: Height) {
         self.pending.retain(|height, _| *height < from);
@@ -56,7 +56,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         if self.repairs.pending.len() < MAX_PENDING_REPAIRS {
             let (asked, due) = (None, self.now);
-            self.repairs.pending.entry(height).or_insert(Wanted {
+            self.repairs.pending.entry(height).or_insert(PendingRepair {
                 hash,
                 last_peer: asked,
                 due,
@@ -81,15 +81,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
             wanted.last_peer = Some(next);
             wanted.due = self.now.plus(self.settings.election_min_ms);
             let (height, hash) = (*height, wanted.hash);
-            questions.push((next, Want { height, hash }));
+            questions.push((next, RepairRequest { height, hash }));
         }
         for (peer, want) in questions {
-            self.send(peer, Class::Control, Message::Want(want));
+            self.send(peer, StreamClass::Control, Message::Want(want));
         }
     }
 
     /// Serves a peer's repair request from memory, or loads the block from the store.
-    pub(super) fn on_repair_request(&mut self, from: Slot, want: Want) {
+    pub(super) fn on_repair_request(&mut self, from: Slot, want: RepairRequest) {
         let held = self.log.block(want.height).filter(|block| block.id().hash == want.hash);
         if let Some(block) = held.cloned() {
             return self.send_repair_response(from, want, Some(block));
@@ -126,13 +126,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
         true
     }
 
-    fn send_repair_response(&mut self, to: Slot, Want { height, hash }: Want, block: Option<B>) {
-        self.send(to, Class::Bulk, Message::Found(Found { height, hash, block }));
+    fn send_repair_response(&mut self, to: Slot, RepairRequest { height, hash }: RepairRequest, block: Option<B>) {
+        self.send(
+            to,
+            StreamClass::Bulk,
+            Message::Found(RepairResponse { height, hash, block }),
+        );
     }
 
     /// Rewrites the corrupt block if the response has a matching copy. Otherwise the next peer is asked after the
     /// timeout.
-    pub(super) fn on_repair_response(&mut self, found: Found<B>) {
+    pub(super) fn on_repair_response(&mut self, found: RepairResponse<B>) {
         let Some(wanted) = self.repairs.pending.get(&found.height) else {
             return;
         };

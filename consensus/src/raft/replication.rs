@@ -12,32 +12,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::log;
-use super::progress::{Flow, Progress};
-use super::read_index::Reads;
-use super::removal::Departure;
+use super::progress::{PeerProgress, ReplicationMode};
+use super::read_index::PendingReads;
+use super::removal::RemovalState;
 use super::safety::Rules;
-use super::signing::Request;
-use super::stall_detector::Pace;
-use super::state::{Leadership, Raft, Stage};
+use super::signing::SignatureRequest;
+use super::stall_detector::StallDetector;
+use super::state::{LeaderState, Raft, RoleState};
 use crate::block::Block;
 use crate::engine::Engine;
 use crate::input::{FetchId, Tick};
-use crate::message::{Accepted, Append, Message, Rejected};
-use crate::output::{Class, Halt, Output};
+use crate::message::{Append, AppendAck, AppendRejection, Message};
+use crate::output::{Halt, Output, StreamClass};
 
-impl Leadership {
+impl LeaderState {
     pub(super) fn new(now: Tick, contact_ms: u64) -> Self {
         Self {
             progress: BTreeMap::new(),
             opened: false,
             token: 0,
-            reads: Reads::default(),
+            reads: PendingReads::default(),
             transfer: None,
             failed_transfers: BTreeSet::new(),
             heartbeat_due: now.plus(contact_ms),
-            removal: Departure::default(),
-            signature_request: Request::default(),
-            stall_detector: Pace::new(now),
+            removal: RemovalState::default(),
+            signature_request: SignatureRequest::default(),
+            stall_detector: StallDetector::new(now),
         }
     }
 }
@@ -45,7 +45,7 @@ impl Leadership {
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts tracking every member or removed node that has no progress entry yet. Probing begins at the leader's tip.
     pub(super) fn refresh_peers(&mut self) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let next = self.log.tip().height.next();
@@ -53,14 +53,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         for peer in members.into_iter().chain(lead.removal.leaving()) {
             lead.progress
                 .entry(peer)
-                .or_insert_with(|| Progress::new(next, self.now));
+                .or_insert_with(|| PeerProgress::new(next, self.now));
         }
     }
 
     /// All peers to which the leader replicates.
     fn replication_targets(&self) -> Vec<Slot> {
         match &self.role_state {
-            Stage::Leader(lead) => lead.progress.keys().copied().collect(),
+            RoleState::Leader(lead) => lead.progress.keys().copied().collect(),
             _ => Vec::new(),
         }
     }
@@ -87,7 +87,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 "a proposed membership block must be allowed at its position",
             ));
         }
-        if let Stage::Leader(lead) = &mut self.role_state {
+        if let RoleState::Leader(lead) = &mut self.role_state {
             lead.opened = true;
             let awaiting = lead.progress.iter_mut().filter(|(peer, _)| awaited_by.contains(peer));
             awaiting.for_each(|(_, peer)| peer.awaited_height = block.id().height);
@@ -105,7 +105,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// The leader's periodic work: check-quorum, transfer timeout, stall detection, retransmission and heartbeats.
     pub(super) fn tick_leader(&mut self) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let (own, now, patience) = (self.slot, self.now, self.settings.election_max_ms);
@@ -124,7 +124,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if !self.check_leader_progress() {
             return;
         }
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let retry = self.settings.election_min_ms;
@@ -142,7 +142,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         self.drop_unresponsive_removed_peers();
         self.request_tip_signatures_if_due();
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         if self.rules.contacts(now >= lead.heartbeat_due) {
@@ -156,7 +156,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends a heartbeat to every peer, even if blocks are in flight to it.
     pub(super) fn broadcast_heartbeat(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let Stage::Leader(lead) = &mut self.role_state {
+        if let RoleState::Leader(lead) = &mut self.role_state {
             lead.heartbeat_due = due;
         }
         self.begin_read_round();
@@ -168,7 +168,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends an `Append` without blocks. Its `previous` is the matched block, so it is not rejected if it overtakes
     /// blocks in flight. For a peer that is being probed, the heartbeat doubles as the probe.
     fn send_heartbeat(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -176,30 +176,32 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let retry = self.rules.sends_again_after(self.settings.election_min_ms);
         let mut fetch = false;
         let previous = match peer.mode {
-            Flow::Stream => peer.matched.unwrap_or(base),
-            Flow::Probe { .. } => match peer.next.previous().and_then(|height| self.log.id(height)) {
+            ReplicationMode::Stream => peer.matched.unwrap_or(base),
+            ReplicationMode::Probe { .. } => match peer.next.previous().and_then(|height| self.log.id(height)) {
                 Some(id) => {
-                    peer.mode = Flow::Probe { sent: true };
+                    peer.mode = ReplicationMode::Probe { sent: true };
                     id
                 }
                 None => {
                     fetch = peer.fetch.is_none() && peer.can_probe_again(self.now, retry);
                     if fetch {
-                        peer.mode = Flow::Probe { sent: false };
+                        peer.mode = ReplicationMode::Probe { sent: false };
                     }
                     base
                 }
             },
         };
         peer.sent_commit = self.commit.height.min(previous.height);
-        self.send_append(to, Class::Control, previous, Vec::new());
+        self.send_append(to, StreamClass::Control, previous, Vec::new());
         if fetch {
             self.replicate(to);
         }
     }
 
-    fn send_append(&mut self, to: Slot, class: Class, previous: BlockId, blocks: Vec<B>) {
-        let Stage::Leader(lead) = &self.role_state else { return };
+    fn send_append(&mut self, to: Slot, class: StreamClass, previous: BlockId, blocks: Vec<B>) {
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         let append = Append {
             term: self.vote.term,
             previous,
@@ -214,7 +216,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends as many pending blocks to the peer as the send window allows.
     pub(super) fn replicate(&mut self, to: Slot) {
         loop {
-            let Stage::Leader(lead) = &mut self.role_state else {
+            let RoleState::Leader(lead) = &mut self.role_state else {
                 return;
             };
             let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -222,7 +224,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 return;
             };
             let tip = self.log.tip().height;
-            let streamed = peer.mode == Flow::Stream && peer.next > tip;
+            let streamed = peer.mode == ReplicationMode::Stream && peer.next > tip;
             if streamed || peer.fetch.is_some() || !self.sessions.contains_key(&to) {
                 return;
             }
@@ -233,20 +235,20 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 return;
             };
             let (blocks, bytes) = self.log.batch(peer.next, self.settings.append_bytes.min(room));
-            if peer.mode == Flow::Stream && !peer.is_idle() && bytes > room {
+            if peer.mode == ReplicationMode::Stream && !peer.is_idle() && bytes > room {
                 return;
             }
             let last = blocks.last().map_or(previous, Block::id);
             peer.on_sent(last.height, bytes, self.now);
             peer.sent_commit = self.commit.height.min(last.height);
-            self.send_append(to, Class::Log, previous, blocks);
+            self.send_append(to, StreamClass::Log, previous, blocks);
         }
     }
 
     /// Asks the host to load the blocks that a peer needs next, which are no longer in memory.
     fn fetch_blocks_for(&mut self, to: Slot, room: u64) {
         let fetch = self.next_fetch();
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -264,7 +266,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if self.try_serve_repair(fetch, &blocks) {
             return;
         }
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some((to, peer)) = lead.progress.iter_mut().find(|(_, peer)| peer.fetch == Some(fetch)) else {
@@ -285,12 +287,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let bytes = blocks.iter().fold(0_u64, |sum, block| sum.saturating_add(block.size()));
         peer.on_sent(last.height, bytes, self.now);
         peer.sent_commit = self.commit.height.min(last.height);
-        self.send_append(to, Class::Bulk, previous, blocks);
+        self.send_append(to, StreamClass::Bulk, previous, blocks);
         self.replicate(to);
     }
 
     /// Handles a follower's acknowledgement.
-    pub(super) fn on_append_ack(&mut self, from: Slot, accepted: &Accepted) {
+    pub(super) fn on_append_ack(&mut self, from: Slot, accepted: &AppendAck) {
         self.record_peer_ack(from, accepted);
         let contained = self.log.contains(accepted.upto);
         let owed = self.rules.owed(self.log.tip().height);
@@ -308,7 +310,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a rejection: steps down if it has a higher term, and otherwise probes for the last common block.
-    pub(super) fn on_append_rejection(&mut self, from: Slot, rejected: &Rejected) {
+    pub(super) fn on_append_rejection(&mut self, from: Slot, rejected: &AppendRejection) {
         if self.rules.heeds_later_term(rejected.term, self.vote.term) {
             return self.become_follower(rejected.term, None);
         }
@@ -323,7 +325,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         };
         let matched = peer.matched_height();
         match peer.mode {
-            Flow::Probe { .. } if Some(rejected.previous) == peer.next.previous() || (held && next > peer.next) => {
+            ReplicationMode::Probe { .. }
+                if Some(rejected.previous) == peer.next.previous() || (held && next > peer.next) =>
+            {
                 let again = peer.next != next || (next <= tip && peer.can_probe_again(peer.last_response, retry));
                 if heeds_news && next > peer.next {
                     peer.clear_probe_backoff();
@@ -332,15 +336,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 if !again || (next > tip && rejected.tip.height == tip) {
                     // The same probe would get the same rejection, for example from a recovering node that has every
                     // block but may not acknowledge. Leave the retry to the next heartbeat.
-                    peer.mode = Flow::Probe { sent: true };
+                    peer.mode = ReplicationMode::Probe { sent: true };
                 }
             }
             // Blocks were lost in transit, which does not affect the match index. Resend them immediately, but
             // rate-limited: a follower that silently defers them would otherwise receive them endlessly.
-            Flow::Stream if rejected.previous > matched => {
+            ReplicationMode::Stream if rejected.previous > matched => {
                 let again = peer.can_probe_again(peer.last_response, retry);
                 peer.become_probe(matched.next());
-                peer.mode = Flow::Probe { sent: !again };
+                peer.mode = ReplicationMode::Probe { sent: !again };
             }
             _ => {}
         }
@@ -350,7 +354,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn update_match_on_rejection(&mut self, from: Slot, tip: BlockId) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some(peer) = lead.progress.get_mut(&from) else {
@@ -363,9 +367,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// The height from which to probe after a rejection.
-    fn next_probe(&self, from: Slot, rejected: &Rejected) -> Height {
+    fn next_probe(&self, from: Slot, rejected: &AppendRejection) -> Height {
         let matched = match &self.role_state {
-            Stage::Leader(lead) => lead.progress.get(&from).map_or(Height::ZERO, Progress::matched_height),
+            RoleState::Leader(lead) => lead
+                .progress
+                .get(&from)
+                .map_or(Height::ZERO, PeerProgress::matched_height),
             _ => Height::ZERO,
         };
         self.rules
@@ -374,7 +381,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// The height after the last block at which the logs can still match, judging by a rejection. Each round trip skips
     /// at least one term of one of the logs.
-    fn next_height_from_hint(&self, rejected: &Rejected) -> Height {
+    fn next_height_from_hint(&self, rejected: &AppendRejection) -> Height {
         if rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip) {
             // The follower has the probed block, and its reported tip says where to continue.
             return rejected.tip.height.next();
@@ -403,8 +410,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Records a response and its echoed token, and returns the sender's progress. Returns `None` unless this node
     /// leads the response's term.
-    fn record_response(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut Progress> {
-        let Stage::Leader(lead) = &mut self.role_state else {
+    fn record_response(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut PeerProgress> {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return None;
         };
         if !self.rules.answers_leadership(term, self.vote.term) {
@@ -428,7 +435,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Commits the highest block that is durable on a quorum, if it is of the leader's term.
     pub(super) fn try_commit(&mut self) {
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         let own = self
             .rules
             .own_height(self.writes.durable().height, self.log.tip().height);
@@ -455,7 +464,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Announces the commit height immediately if the follower's clients may be waiting for it.
     fn announce_awaited_commit(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         if lead
             .progress
             .get(&to)
@@ -467,17 +478,19 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Announces a new commit height to an idle follower. A busy follower learns it with the next blocks.
     fn announce_commit(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         let Some(peer) = lead.progress.get(&to) else { return };
         let useful = self.commit.height.min(peer.matched_height());
-        if peer.mode == Flow::Stream && peer.is_idle() && peer.sent_commit < useful {
+        if peer.mode == ReplicationMode::Stream && peer.is_idle() && peer.sent_commit < useful {
             self.send_heartbeat(to);
         }
     }
 
     /// Restarts replication on a new session, because everything in flight on the old one is lost.
     pub(super) fn restart_replication(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -492,7 +505,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Resets the progress of a peer that has restarted, since it may have lost blocks that it acknowledged.
     pub(super) fn reset_progress(&mut self, of: Slot) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         if let Some(peer) = lead
@@ -500,7 +513,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .get_mut(&of)
             .filter(|_| self.rules.asks_again_after_restart())
         {
-            let fresh = Progress::new(self.log.tip().height.next(), peer.last_response);
+            let fresh = PeerProgress::new(self.log.tip().height.next(), peer.last_response);
             *peer = fresh;
         }
     }

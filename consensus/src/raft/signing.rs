@@ -8,14 +8,14 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
 
 use super::safety::Rules;
-use super::state::{Raft, Stage};
+use super::state::{Raft, RoleState};
 use crate::block::Block;
 use crate::input::{PersistSeq, Tick};
 use crate::output::{LogOperation, Output};
 
 /// The record of this node's last commit signature.
 #[derive(Clone, Debug)]
-pub(super) struct Signatures {
+pub(super) struct SigningState {
     /// The term and block of the last signature.
     last: Option<(Term, BlockId)>,
     /// When this process last output that signature, and the write that contains its record.
@@ -24,7 +24,7 @@ pub(super) struct Signatures {
 
 /// The leader's request for commit signatures.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Request {
+pub(super) struct SignatureRequest {
     /// The height of the block to sign, or zero for none.
     pub(super) height: Height,
     /// Set if the host wants a new certificate. The next proposed block is used, or the tip if none is proposed by this
@@ -32,7 +32,7 @@ pub(super) struct Request {
     next_due: Option<Tick>,
 }
 
-impl Signatures {
+impl SigningState {
     pub(super) fn new(last: Option<(Term, BlockId)>) -> Self {
         Self {
             last,
@@ -45,7 +45,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Schedules a request for signatures because the host wants a certificate.
     pub(super) fn on_certify(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let Stage::Leader(lead) = &mut self.role_state {
+        if let RoleState::Leader(lead) = &mut self.role_state {
             lead.signature_request.next_due.get_or_insert(due);
         }
     }
@@ -53,7 +53,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Stops requesting signatures once the block at `height` is certified, unless a higher block has been requested
     /// since.
     pub(super) fn on_certified(&mut self, height: Height) {
-        if let Stage::Leader(lead) = &mut self.role_state
+        if let RoleState::Leader(lead) = &mut self.role_state
             && lead.signature_request.height <= height
         {
             lead.signature_request.height = Height::ZERO;
@@ -63,7 +63,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Selects the tip as the block to sign, if the host wants a certificate.
     pub(super) fn request_signatures(&mut self) {
         let tip = self.log.tip().height;
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         if lead.signature_request.next_due.take().is_some() {
@@ -75,7 +75,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Requests signatures for the tip if no block was proposed in time. The tip must be of the current term.
     pub(super) fn request_tip_signatures_if_due(&mut self) {
         let tip = self.log.tip();
-        let Stage::Leader(lead) = &self.role_state else { return };
+        let RoleState::Leader(lead) = &self.role_state else {
+            return;
+        };
         let due = lead.signature_request.next_due.is_some_and(|due| self.now >= due);
         if due && tip.term == self.vote.term {
             self.request_signatures();

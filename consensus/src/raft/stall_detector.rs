@@ -4,13 +4,13 @@
 //! if its own disk persistently lags behind the commit height (D-9) or is full (D-8).
 
 use super::safety::Rules;
-use super::state::{Raft, Redraw, Stage};
+use super::state::{Raft, RoleState, TimerReset};
 use crate::block::Block;
 use crate::input::Tick;
 
 /// The leader's measurements of commit progress and of its own disk lag.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct StallDetector {
     /// Since when uncommitted blocks have waited without the commit height advancing.
     waiting_since: Option<Tick>,
     /// How long the commit height has been ahead of the local disk in the current measurement window, in ms.
@@ -19,7 +19,7 @@ pub(crate) struct Pace {
     last_check: Tick,
 }
 
-impl Pace {
+impl StallDetector {
     pub(crate) fn new(now: Tick) -> Self {
         Self {
             waiting_since: None,
@@ -44,7 +44,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let commit = self.commit.height;
         let uncommitted = self.log.tip().height > commit;
         let behind = self.writes.durable().height < commit;
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return false;
         };
         let pace = &mut lead.stall_detector;
@@ -70,10 +70,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
         };
         if self.rules.gives_way(waited, stall, self.is_quorum_progressing()) {
             self.become_follower(self.vote.term, None);
-            self.timer_reset = Redraw::Long;
+            self.timer_reset = TimerReset::Long;
             return false;
         }
-        let transfers = matches!(&self.role_state, Stage::Leader(lead) if lead.transfer.is_some());
+        let transfers = matches!(&self.role_state, RoleState::Leader(lead) if lead.transfer.is_some());
         if (slow || !self.rules.takes_blocks(self.may_append)) && !transfers {
             self.begin_transfer(None);
         }
@@ -82,7 +82,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Whether a quorum is up to date or catching up. A quorum that lags far needs time before anything can commit.
     fn is_quorum_progressing(&self) -> bool {
-        let Stage::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(lead) = &self.role_state else {
             return false;
         };
         let (own, now, tip) = (self.slot, self.now, self.log.tip().height);

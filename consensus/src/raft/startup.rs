@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::amnesia::{Recovery, max_promise};
+use super::amnesia::{AmnesiaRecovery, max_promise};
 use super::safety::Rules;
-use super::state::{Raft, Redraw};
+use super::state::{Raft, TimerReset};
 use crate::block::{Block, Configuration};
 use crate::input::{Entropy, PersistSeq, Tick};
-use crate::message::Promise;
+use crate::message::Watermark;
 use crate::output::{LogOperation, Output, RoleChange};
 
 /// A node's progress towards being active, that is, voting and acknowledging blocks.
 #[derive(Clone, Debug)]
-pub(super) enum Participation {
+pub(super) enum StartupPhase {
     /// Waiting for enough peers to respond to the startup handshake.
-    Waiting(Greeting),
+    Waiting(StartupHandshake),
     /// Recovering from lost writes: the disk lacks something that the node promised.
-    Recovering(Recovery),
+    Recovering(AmnesiaRecovery),
     /// The disk is complete. The node becomes active once `write`, which records the start number, is durable.
     RecordingStart {
         write: PersistSeq,
@@ -35,13 +35,13 @@ pub(super) enum Participation {
 
 /// The state of the startup handshake.
 #[derive(Clone, Debug)]
-pub(super) struct Greeting {
+pub(super) struct StartupHandshake {
     pub(super) since: Tick,
     pub(super) resend_at: Tick,
-    pub(super) responses: Heard,
+    pub(super) responses: HandshakeResponses,
     /// Promises that the local disk does not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    pub(super) lost_promises: BTreeMap<Slot, Promise>,
+    pub(super) lost_promises: BTreeMap<Slot, Watermark>,
     /// The latest membership reported by a peer, if it is newer than the local one. Voters of the local membership may
     /// have been removed since, and would never respond.
     pub(super) newer_membership: Option<(Height, Configuration)>,
@@ -49,7 +49,7 @@ pub(super) struct Greeting {
 
 /// A peer's state, as reported in its `Welcome`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stand {
+pub(super) struct ResponderState {
     pub(super) term: Term,
     pub(super) tip: BlockId,
     /// Whether the peer is active, that is, neither waiting nor recovering.
@@ -57,14 +57,14 @@ pub(super) struct Stand {
 }
 
 /// The peers that have responded to the handshake, and their reported state.
-pub(super) type Heard = BTreeMap<Slot, Stand>;
+pub(super) type HandshakeResponses = BTreeMap<Slot, ResponderState>;
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Enters the initial state, which is waiting unless there are no other voters. `watermark` is this node's own
     /// stored promise, and `unfinished` is the block that an interrupted recovery still needed.
     pub(super) fn begin_startup(
         &mut self,
-        watermark: Option<Promise>,
+        watermark: Option<Watermark>,
         unfinished: Option<BlockId>,
         entropy: &mut dyn Entropy,
     ) {
@@ -74,31 +74,31 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let lost = self.rules.has_lost_its_end(held).then_some(noted);
         let unfinished = unfinished
             .filter(|_| self.rules.goes_on_recovering())
-            .map(|accepted| Promise {
+            .map(|accepted| Watermark {
                 accepted,
-                ..Promise::default()
+                ..Watermark::default()
             });
         let own = lost.into_iter().chain(unfinished).reduce(max_promise);
-        let forgotten: BTreeMap<Slot, Promise> = own.map(|own| (self.slot, own)).into_iter().collect();
+        let forgotten: BTreeMap<Slot, Watermark> = own.map(|own| (self.slot, own)).into_iter().collect();
         if self.membership.other_voters(self.slot).is_empty() {
             if forgotten.is_empty() {
                 return self.record_start(false);
             }
             // A sole voter has no peer to recover from, so it stays in recovery. Continuing without the lost writes
             // would break its promises.
-            return self.begin_recovery(Heard::new(), forgotten);
+            return self.begin_recovery(HandshakeResponses::new(), forgotten);
         }
         if self.rules.takes_part(true, false) {
-            self.startup = Participation::Active;
-            return self.reset_election_timer(Redraw::Short, entropy);
+            self.startup = StartupPhase::Active;
+            return self.reset_election_timer(TimerReset::Short, entropy);
         }
         if self.rules.claims_while_it_asks() {
             self.writes.stage(LogOperation::Start(self.start));
         }
-        self.startup = Participation::Waiting(Greeting {
+        self.startup = StartupPhase::Waiting(StartupHandshake {
             since: self.now,
             resend_at: self.now.plus(self.settings.heartbeat_ms),
-            responses: Heard::new(),
+            responses: HandshakeResponses::new(),
             lost_promises: forgotten,
             newer_membership: None,
         });
@@ -106,18 +106,18 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Whether this node votes and acknowledges blocks.
     pub(super) fn is_active(&self) -> bool {
-        let recovering = matches!(self.startup, Participation::Recovering(_));
-        let full = matches!(self.startup, Participation::Active);
+        let recovering = matches!(self.startup, StartupPhase::Recovering(_));
+        let full = matches!(self.startup, StartupPhase::Active);
         full || self.rules.takes_part(!recovering, recovering)
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.startup, Participation::Waiting(_))
+        matches!(self.startup, StartupPhase::Waiting(_))
     }
 
     /// Ends the handshake if enough peers have responded, then records the start number or begins recovery.
     pub(super) fn try_finish_handshake(&mut self) {
-        let Participation::Waiting(greeting) = &mut self.startup else {
+        let StartupPhase::Waiting(greeting) = &mut self.startup else {
             return;
         };
         let own = self.slot;
@@ -148,22 +148,26 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// number.
     pub(super) fn record_start(&mut self, recovered: bool) {
         let write = self.writes.stage(LogOperation::Start(self.start));
-        self.startup = Participation::RecordingStart { write, recovered };
+        self.startup = StartupPhase::RecordingStart { write, recovered };
     }
 
     /// Becomes active if the start number is now durable, and announces it to all peers.
     pub(super) fn try_activate(&mut self) {
-        let Participation::RecordingStart { write, recovered } = self.startup else {
+        let StartupPhase::RecordingStart { write, recovered } = self.startup else {
             return;
         };
         if !self.writes.is_done(write) {
             return;
         }
-        self.startup = Participation::Active;
+        self.startup = StartupPhase::Active;
         if self.membership.other_voters(self.slot).is_empty() {
             self.election_deadline = self.now;
         } else {
-            self.timer_reset = if recovered { Redraw::Normal } else { Redraw::Short };
+            self.timer_reset = if recovered {
+                TimerReset::Normal
+            } else {
+                TimerReset::Short
+            };
         }
         for peer in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.send_hello(peer);

@@ -9,28 +9,28 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::Slot;
 
 use super::safety::Rules;
-use super::startup::{Heard, Participation, Stand};
+use super::startup::{HandshakeResponses, ResponderState, StartupPhase};
 use super::state::Raft;
 use crate::block::Block;
-use crate::message::{Hello, Message, Promise, Welcome};
-use crate::output::Class;
+use crate::message::{Hello, Message, Watermark, Welcome};
+use crate::output::StreamClass;
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends a `Hello`: a handshake request while this node waits or recovers, or an announcement of its start number
     /// once it is active.
     pub(super) fn send_hello(&mut self, peer: Slot) {
-        if matches!(self.startup, Participation::RecordingStart { .. }) {
+        if matches!(self.startup, StartupPhase::RecordingStart { .. }) {
             return;
         }
         let hello = Hello {
             incarnation: self.incarnation,
             nonce: self.nonce,
             start: self.start,
-            claimed: matches!(self.startup, Participation::Active),
+            claimed: matches!(self.startup, StartupPhase::Active),
             term: self.vote.term,
             tip: self.log.tip(),
         };
-        self.send(peer, Class::Control, Message::Hello(hello));
+        self.send(peer, StreamClass::Control, Message::Hello(hello));
     }
 
     /// Handles a peer's handshake request, or the announcement of its start number.
@@ -49,7 +49,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             remembered: self.peer_promises.get(from),
             membership: (self.membership.height(), self.membership.configuration().clone()),
         };
-        self.send(from, Class::Control, Message::Welcome(welcome));
+        self.send(from, StreamClass::Control, Message::Welcome(welcome));
     }
 
     /// Handles a peer's report of the promise that it has recorded for this node.
@@ -63,14 +63,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         {
             return;
         }
-        let stand = Stand {
+        let stand = ResponderState {
             term: welcome.term,
             tip: welcome.tip,
             is_active: welcome.takes_part,
         };
         let forgotten = Some(welcome.remembered).filter(|remembered| self.has_lost_writes(remembered));
         match &mut self.startup {
-            Participation::Waiting(greeting) => {
+            StartupPhase::Waiting(greeting) => {
                 greeting.responses.insert(from, stand);
                 greeting.lost_promises.extend(forgotten.map(|promise| (from, promise)));
                 let told = greeting.newer_membership.as_ref().map(|(height, _)| *height);
@@ -79,18 +79,18 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 }
                 self.try_finish_handshake();
             }
-            Participation::Recovering(_) => self.on_recovery_response(from, stand, forgotten),
-            Participation::RecordingStart { .. } => {
+            StartupPhase::Recovering(_) => self.on_recovery_response(from, stand, forgotten),
+            StartupPhase::RecordingStart { .. } => {
                 if let Some(promise) = forgotten {
-                    self.begin_recovery(Heard::from([(from, stand)]), [(from, promise)].into());
+                    self.begin_recovery(HandshakeResponses::from([(from, stand)]), [(from, promise)].into());
                 }
             }
-            Participation::Active => {}
+            StartupPhase::Active => {}
         }
     }
 
     /// Whether `remembered` shows that this node's disk has lost writes.
-    fn has_lost_writes(&self, remembered: &Promise) -> bool {
+    fn has_lost_writes(&self, remembered: &Watermark) -> bool {
         let started = self.rules.is_old_start(self.start, remembered.start);
         let (voted, accepted) = self.missing_vote_and_block(remembered);
         self.rules.has_forgotten(started, voted, accepted)
@@ -100,11 +100,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn tick_handshake(&mut self) {
         let (now, settings) = (self.now, self.settings);
         let answered: BTreeSet<Slot> = match &mut self.startup {
-            Participation::Waiting(greeting) if now >= greeting.resend_at => {
+            StartupPhase::Waiting(greeting) if now >= greeting.resend_at => {
                 greeting.resend_at = now.plus(settings.heartbeat_ms);
                 greeting.responses.keys().copied().collect()
             }
-            Participation::Recovering(recovery) if now >= recovery.resend_at => {
+            StartupPhase::Recovering(recovery) if now >= recovery.resend_at => {
                 recovery.resend_at = now.plus(settings.election_max_ms);
                 let sound = recovery.responses.iter().filter(|(_, stand)| stand.is_active);
                 sound.map(|(slot, _)| *slot).collect()

@@ -10,30 +10,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
 use super::equivocation::Suspects;
-use super::log::{self, Log};
-use super::membership::Membership;
-use super::peer_watermarks::Memory;
-use super::persistence::Writes;
-use super::progress::Progress;
-use super::read_index::Reads;
-use super::removal::Departure;
-use super::repair::Repairs;
+use super::log::{self, RaftLog};
+use super::membership::MembershipTracker;
+use super::peer_watermarks::PeerWatermarks;
+use super::persistence::WriteTracker;
+use super::progress::PeerProgress;
+use super::read_index::PendingReads;
+use super::removal::RemovalState;
+use super::repair::RepairState;
 use super::safety::Rules;
-use super::signing::{Request, Signatures};
-use super::stall_detector::Pace;
-use super::startup::Participation;
-use super::term_limit::Horizon;
+use super::signing::{SignatureRequest, SigningState};
+use super::stall_detector::StallDetector;
+use super::startup::StartupPhase;
+use super::term_limit::TermLimiter;
 use crate::block::Block;
-use crate::engine::{Restored, Settings};
+use crate::engine::{EngineSettings, RestoredState};
 use crate::input::{Entropy, FetchId, SessionId, Tick};
-use crate::message::{Message, Promise, Report, VoteSignature};
-use crate::output::{Class, Halt, LogOperation, Output, RoleChange, VoteRecord};
+use crate::message::{ExecutionReport, Message, VoteSignature, Watermark};
+use crate::output::{Halt, LogOperation, Output, RoleChange, StreamClass, VoteRecord};
 
 /// The Raft engine. See the crate's documentation for how to drive it.
 #[derive(Clone, Debug)]
 pub struct Raft<B, R> {
     pub(super) rules: R,
-    pub(super) settings: Settings,
+    pub(super) settings: EngineSettings,
     pub(super) slot: Slot,
     pub(super) incarnation: Incarnation,
     /// The start number of this process. It is recorded on disk and announced to peers when the node becomes active.
@@ -45,8 +45,8 @@ pub struct Raft<B, R> {
     /// The current term and vote. They are on disk once `writes.is_vote_durable()`.
     pub(super) vote: VoteRecord,
     /// The in-memory log, including blocks that are not durable yet.
-    pub(super) log: Log<B>,
-    pub(super) writes: Writes<B>,
+    pub(super) log: RaftLog<B>,
+    pub(super) writes: WriteTracker<B>,
     /// The last block known to be committed. Invariant: commit <= tip.
     pub(super) commit: BlockId,
     /// The term in which this node accepted its current tip. After a start without a matching watermark, it is the
@@ -55,11 +55,11 @@ pub struct Raft<B, R> {
     pub(super) accepted_in: Term,
     /// The `accepted_in` term of the watermark loaded at startup, if its block was exactly the tip. Zero otherwise.
     pub(super) watermark_term: Term,
-    pub(super) membership: Membership,
-    pub(super) role_state: Stage,
-    pub(super) startup: Participation,
-    pub(super) peer_promises: Memory,
-    pub(super) signatures: Signatures,
+    pub(super) membership: MembershipTracker,
+    pub(super) role_state: RoleState,
+    pub(super) startup: StartupPhase,
+    pub(super) peer_promises: PeerWatermarks,
+    pub(super) signatures: SigningState,
     /// The current session of each connected peer.
     pub(super) sessions: BTreeMap<Slot, SessionId>,
     /// The leader of the current term, if known.
@@ -69,20 +69,20 @@ pub struct Raft<B, R> {
     /// A leader that is treated as failed for a term.
     pub(super) distrusted: Option<(Term, Slot)>,
     pub(super) suspects: Suspects,
-    pub(super) term_limiter: Horizon,
+    pub(super) term_limiter: TermLimiter,
     pub(super) may_campaign: bool,
     /// Whether the disk has space for more blocks.
     pub(super) may_append: bool,
-    pub(super) repairs: Repairs,
+    pub(super) repairs: RepairState,
     /// The number of the latest `Output::Fetch`.
     pub(super) fetches: u64,
     /// When the election timeout expires.
     pub(super) election_deadline: Tick,
     /// How to reset `election_deadline` at the end of this step.
-    pub(super) timer_reset: Redraw,
+    pub(super) timer_reset: TimerReset,
     /// The number of the latest campaign or pre-vote of this process.
     pub(super) round: u64,
-    pub(super) executed: Report,
+    pub(super) executed: ExecutionReport,
     /// The outputs of the current step, except the write, which is output before them.
     pub(super) effects: Vec<Output<B>>,
     pub(super) pending_halt: Option<Halt>,
@@ -91,16 +91,16 @@ pub struct Raft<B, R> {
 
 /// The Raft role, with the state that only this role needs.
 #[derive(Clone, Debug)]
-pub(super) enum Stage {
+pub(super) enum RoleState {
     Follower,
-    PreCandidate(Tally),
-    Candidate(Tally),
-    Leader(Leadership),
+    PreCandidate(VoteTally),
+    Candidate(VoteTally),
+    Leader(LeaderState),
 }
 
 /// How to reset the election timer at the end of a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Redraw {
+pub(super) enum TimerReset {
     /// Keep the current deadline.
     #[default]
     Keep,
@@ -115,7 +115,7 @@ pub(super) enum Redraw {
 
 /// The votes received in one campaign or pre-vote.
 #[derive(Clone, Debug)]
-pub(super) struct Tally {
+pub(super) struct VoteTally {
     pub(super) round: u64,
     pub(super) term: Term,
     pub(super) last: BlockId,
@@ -125,32 +125,36 @@ pub(super) struct Tally {
 
 /// The state that only a leader has.
 #[derive(Clone, Debug)]
-pub(super) struct Leadership {
-    pub(super) progress: BTreeMap<Slot, Progress>,
+pub(super) struct LeaderState {
+    pub(super) progress: BTreeMap<Slot, PeerProgress>,
     /// Whether the term's opening block has been appended.
     pub(super) opened: bool,
     /// The read token: the number of the latest confirmation round. Every `Append` carries it.
     pub(super) token: u64,
-    pub(super) reads: Reads,
-    pub(super) transfer: Option<Transfer>,
+    pub(super) reads: PendingReads,
+    pub(super) transfer: Option<LeadershipTransfer>,
     /// The targets of transfers that failed; empty again once every live voter is among them.
     pub(super) failed_transfers: BTreeSet<Slot>,
     pub(super) heartbeat_due: Tick,
-    pub(super) removal: Departure,
-    pub(super) signature_request: Request,
-    pub(super) stall_detector: Pace,
+    pub(super) removal: RemovalState,
+    pub(super) signature_request: SignatureRequest,
+    pub(super) stall_detector: StallDetector,
 }
 
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Transfer {
+pub(super) struct LeadershipTransfer {
     pub(super) target: Slot,
     pub(super) until: Tick,
     pub(super) timeout_now_sent: bool,
 }
 
 /// Loads the restored blocks into the in-memory log and applies their configurations.
-fn restore_blocks<B: Block>(log: &mut Log<B>, membership: &mut Membership, blocks: Vec<B>) -> Result<(), Halt> {
+fn restore_blocks<B: Block>(
+    log: &mut RaftLog<B>,
+    membership: &mut MembershipTracker,
+    blocks: Vec<B>,
+) -> Result<(), Halt> {
     if !log::is_chain(log.base(), &blocks) {
         return Err(Halt::Invariant(
             "the restored blocks must form a chain on the restored base",
@@ -165,8 +169,14 @@ fn restore_blocks<B: Block>(log: &mut Log<B>, membership: &mut Membership, block
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Creates an engine from the state that the host loaded from disk.
-    pub fn new(settings: Settings, restored: Restored<B>, rules: R, now: Tick, entropy: &mut dyn Entropy) -> Self {
-        let Restored {
+    pub fn new(
+        settings: EngineSettings,
+        restored: RestoredState<B>,
+        rules: R,
+        now: Tick,
+        entropy: &mut dyn Entropy,
+    ) -> Self {
+        let RestoredState {
             slot,
             incarnation,
             starts,
@@ -182,8 +192,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             signed,
             retired,
         } = restored;
-        let mut log = Log::new(base, &terms);
-        let mut membership = Membership::new(configuration, retired);
+        let mut log = RaftLog::new(base, &terms);
+        let mut membership = MembershipTracker::new(configuration, retired);
         let mut broken = restore_blocks(&mut log, &mut membership, blocks).err();
         let committed = rules.restored_commit(commit_hint, log.tip().height);
         let commit = log.id(committed).unwrap_or_else(|| {
@@ -202,30 +212,30 @@ impl<B: Block, R: Rules> Raft<B, R> {
             nonce: entropy.below(u64::MAX),
             now,
             vote,
-            writes: Writes::new(log.tip()),
+            writes: WriteTracker::new(log.tip()),
             accepted_in: log.tip().term.max(noted_in),
             watermark_term: noted_in,
             log,
             commit,
             membership,
-            role_state: Stage::Follower,
-            startup: Participation::Active,
-            peer_promises: Memory::new(promises),
-            signatures: Signatures::new(signed),
+            role_state: RoleState::Follower,
+            startup: StartupPhase::Active,
+            peer_promises: PeerWatermarks::new(promises),
+            signatures: SigningState::new(signed),
             sessions: BTreeMap::new(),
             leader: None,
             leader_heard: Tick(0),
             distrusted: None,
             suspects: Suspects::default(),
-            term_limiter: Horizon::default(),
+            term_limiter: TermLimiter::default(),
             may_campaign: true,
             may_append: true,
-            repairs: Repairs::default(),
+            repairs: RepairState::default(),
             fetches: 0,
             election_deadline: now,
-            timer_reset: Redraw::Keep,
+            timer_reset: TimerReset::Keep,
             round: 0,
-            executed: Report::default(),
+            executed: ExecutionReport::default(),
             effects: Vec::new(),
             pending_halt: broken,
             halted: false,
@@ -272,7 +282,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return self.halt(Halt::Invariant("a committed block must be in the log"));
         }
         self.commit = id;
-        if let Stage::Leader(lead) = &mut self.role_state {
+        if let RoleState::Leader(lead) = &mut self.role_state {
             lead.stall_detector.on_commit();
         }
         self.membership.on_commit(id.height, self.slot);
@@ -293,13 +303,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if record != self.vote {
             self.set_vote(record);
         }
-        if let Stage::Leader(lead) = std::mem::replace(&mut self.role_state, Stage::Follower) {
+        if let RoleState::Leader(lead) = std::mem::replace(&mut self.role_state, RoleState::Follower) {
             let tickets = lead.reads.into_tickets().filter(|_| self.rules.tells_lost_reads());
             let lost = tickets.map(|ticket| Output::ReadLost { ticket });
             self.effects.extend(lost);
         }
         self.leader = leader;
-        self.timer_reset = Redraw::Normal;
+        self.timer_reset = TimerReset::Normal;
         self.effects.push(Output::Role(RoleChange::Follower { term, leader }));
     }
 
@@ -313,12 +323,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Outputs `message`, to be sent once the vote record is durable (P1). Drops it if the peer is not connected.
-    pub(super) fn send(&mut self, to: Slot, class: Class, message: Message<B>) {
+    pub(super) fn send(&mut self, to: Slot, class: StreamClass, message: Message<B>) {
         self.send_after(to, class, message, None);
     }
 
     /// Like [`Self::send`], but waits for the block at `height` as well (P2).
-    pub(super) fn send_after(&mut self, to: Slot, class: Class, message: Message<B>, height: Option<Height>) {
+    pub(super) fn send_after(&mut self, to: Slot, class: StreamClass, message: Message<B>, height: Option<Height>) {
         let Some(session) = self.sessions.get(&to).copied() else {
             return;
         };
@@ -340,12 +350,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// This node's promise once the current write is durable. Returns `None` while it is waiting or recovering, when it
     /// may have promised more than its disk has. The write of the start number already carries it, because a recovered
     /// node acknowledges its existing blocks without another write.
-    pub(super) fn watermark(&self) -> Option<Promise> {
-        let sound = matches!(
-            self.startup,
-            Participation::RecordingStart { .. } | Participation::Active
-        );
-        sound.then(|| Promise {
+    pub(super) fn watermark(&self) -> Option<Watermark> {
+        let sound = matches!(self.startup, StartupPhase::RecordingStart { .. } | StartupPhase::Active);
+        sound.then(|| Watermark {
             start: self.start,
             vote: self.vote.term,
             accepted: self.log.tip(),

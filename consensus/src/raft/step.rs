@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::progress::Progress;
+use super::progress::PeerProgress;
 use super::safety::Rules;
-use super::startup::Participation;
-use super::state::{Raft, Stage};
+use super::startup::StartupPhase;
+use super::state::{Raft, RoleState};
 use crate::block::Block;
-use crate::engine::{Change, Engine, PeerStatus, Proposal, Role, Status};
+use crate::engine::{AllowedChange, Engine, EngineStatus, PeerStatus, Proposal, Role};
 use crate::input::{Entropy, Input, PersistSeq, SessionId, Tick};
 use crate::message::Message;
 use crate::output::{Halt, Output};
@@ -44,15 +44,15 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
     }
 
     fn link_is_busy(&mut self, now: Tick, peer: Slot) {
-        if let Stage::Leader(lead) = &mut self.role_state
+        if let RoleState::Leader(lead) = &mut self.role_state
             && let Some(peer) = lead.progress.get_mut(&peer)
         {
             peer.on_link_busy(now, self.settings.stall_ms);
         }
     }
 
-    fn status(&self) -> Status {
-        Status {
+    fn status(&self) -> EngineStatus {
+        EngineStatus {
             slot: self.slot,
             role: self.role(),
             term: self.vote.term,
@@ -67,7 +67,7 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
     }
 
     fn proposal(&self) -> Option<Proposal> {
-        let Stage::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(lead) = &self.role_state else {
             return None;
         };
         let uncommitted = self.log.bytes_above(self.commit.height);
@@ -83,7 +83,11 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
             parent: self.log.tip(),
             opening,
             membership: self.membership.height(),
-            change: if opening { Change::None } else { self.allowed_change() },
+            change: if opening {
+                AllowedChange::None
+            } else {
+                self.allowed_change()
+            },
         })
     }
 
@@ -95,21 +99,21 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
 impl<B: Block, R: Rules> Raft<B, R> {
     fn role(&self) -> Role {
         match (&self.startup, &self.role_state) {
-            (Participation::Waiting(_) | Participation::RecordingStart { recovered: false, .. }, _) => Role::Waiting,
-            (Participation::Recovering(_) | Participation::RecordingStart { .. }, _) => Role::Recovering,
-            (Participation::Active, Stage::Follower) if self.membership.retired().is_some() => Role::Retired,
-            (Participation::Active, Stage::Follower) => Role::Follower,
-            (Participation::Active, Stage::PreCandidate(_)) => Role::PreCandidate,
-            (Participation::Active, Stage::Candidate(_)) => Role::Candidate,
-            (Participation::Active, Stage::Leader(_)) => Role::Leader,
+            (StartupPhase::Waiting(_) | StartupPhase::RecordingStart { recovered: false, .. }, _) => Role::Waiting,
+            (StartupPhase::Recovering(_) | StartupPhase::RecordingStart { .. }, _) => Role::Recovering,
+            (StartupPhase::Active, RoleState::Follower) if self.membership.retired().is_some() => Role::Retired,
+            (StartupPhase::Active, RoleState::Follower) => Role::Follower,
+            (StartupPhase::Active, RoleState::PreCandidate(_)) => Role::PreCandidate,
+            (StartupPhase::Active, RoleState::Candidate(_)) => Role::Candidate,
+            (StartupPhase::Active, RoleState::Leader(_)) => Role::Leader,
         }
     }
 
     fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
-        let Stage::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(lead) = &self.role_state else {
             return BTreeMap::new();
         };
-        let status = |peer: &Progress| PeerStatus {
+        let status = |peer: &PeerProgress| PeerStatus {
             matched: peer.matched_height(),
             next: peer.next,
             in_flight: peer.bytes_in_flight(),
@@ -186,8 +190,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.request_repairs();
         self.tick_handshake();
         match &self.role_state {
-            Stage::Leader(_) => self.tick_leader(),
-            Stage::Follower | Stage::PreCandidate(_) | Stage::Candidate(_) => {
+            RoleState::Leader(_) => self.tick_leader(),
+            RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
                 if self.now >= self.election_deadline && !self.is_waiting() {
                     self.start_pre_vote();
                 }

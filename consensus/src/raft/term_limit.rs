@@ -20,7 +20,7 @@ const MAX_JUMP: u64 = 1 << 32;
 
 /// The highest values beyond the jump limit that each peer has reported: its own term, and this node's start number.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Horizon {
+pub(crate) struct TermLimiter {
     terms: BTreeMap<Slot, Term>,
     starts: BTreeMap<Slot, u64>,
 }

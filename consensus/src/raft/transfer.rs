@@ -6,16 +6,16 @@
 use quipu_crypto::id::{Height, Slot};
 
 use super::safety::Rules;
-use super::state::{Raft, Stage, Transfer};
+use super::state::{LeadershipTransfer, Raft, RoleState};
 use crate::block::Block;
 use crate::message::{Message, TimeoutNow};
-use crate::output::Class;
+use crate::output::StreamClass;
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts a transfer to `to`, or to the most up-to-date voter that is responding. Does nothing if a transfer is
     /// running: restarting it on every request could block proposals forever (V-12).
     pub(super) fn begin_transfer(&mut self, to: Option<Slot>) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         // The requested target is already the leader.
@@ -42,7 +42,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .map(|(slot, _)| slot);
         let target = to.filter(|slot| self.membership.is_voter(*slot)).or(best);
         if let Some(target) = target {
-            lead.transfer = Some(Transfer {
+            lead.transfer = Some(LeadershipTransfer {
                 target,
                 until: self.now.plus(patience),
                 timeout_now_sent: false,
@@ -53,11 +53,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Abandons a transfer that has timed out. Later transfers try all other targets first.
     pub(super) fn expire_transfer(&mut self) {
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let (now, rules) = (self.now, &self.rules);
-        let expired = |transfer: &mut Transfer| rules.gives_up_transfer(now >= transfer.until);
+        let expired = |transfer: &mut LeadershipTransfer| rules.gives_up_transfer(now >= transfer.until);
         if let Some(transfer) = lead.transfer.take_if(expired) {
             if !rules.remembers_targets() {
                 lead.failed_transfers.clear();
@@ -69,7 +69,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends `TimeoutNow` once the transfer's target has the whole log.
     pub(super) fn try_send_timeout_now(&mut self) {
         let term = self.vote.term;
-        let Stage::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(lead) = &mut self.role_state else {
             return;
         };
         let Some(transfer) = lead.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else {
@@ -82,7 +82,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .is_some_and(|peer| peer.matched == Some(self.log.tip()));
         if caught_up {
             transfer.timeout_now_sent = true;
-            self.send(target, Class::Control, Message::TimeoutNow(TimeoutNow { term, target }));
+            self.send(
+                target,
+                StreamClass::Control,
+                Message::TimeoutNow(TimeoutNow { term, target }),
+            );
         }
     }
 
@@ -90,7 +94,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn on_timeout_now(&mut self, from: Slot, order: &TimeoutNow) {
         let by_leader = self.leader == Some(from);
         let valid = self.rules.obeys_order(order.term, self.vote.term, by_leader) && order.target == self.slot;
-        if valid && matches!(self.role_state, Stage::Follower) {
+        if valid && matches!(self.role_state, RoleState::Follower) {
             self.campaign(true);
         }
     }

@@ -9,10 +9,10 @@
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::safety::Rules;
-use super::state::{Raft, Redraw, Stage};
+use super::state::{Raft, RoleState, TimerReset};
 use crate::block::Block;
-use crate::message::{Message, VoteAnswer, VoteRequest, VoteSignature};
-use crate::output::{Class, Evidence, Output, VoteRecord};
+use crate::message::{Message, VoteRequest, VoteResponse, VoteSignature};
+use crate::output::{ConflictEvidence, Output, StreamClass, VoteRecord};
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Responds to a pre-vote without changing this node's term or vote.
@@ -24,7 +24,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let term = if granted { request.term } else { refusal };
         self.send(
             from,
-            Class::Control,
+            StreamClass::Control,
             Message::PreVoteAnswer(vote_response(request, term, granted)),
         );
     }
@@ -48,14 +48,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
             if record != self.vote {
                 self.set_vote(record);
             }
-            self.timer_reset = Redraw::Normal;
+            self.timer_reset = TimerReset::Normal;
         }
         self.send_vote_response(from, request, granted);
     }
 
     fn send_vote_response(&mut self, to: Slot, request: &VoteRequest, granted: bool) {
         let answer = vote_response(request, self.vote.term, granted);
-        self.send(to, Class::Control, Message::VoteAnswer(answer));
+        self.send(to, StreamClass::Control, Message::VoteAnswer(answer));
     }
 
     /// The conditions that a vote and a pre-vote share.
@@ -74,7 +74,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// which has stepped down (V-8).
     fn has_live_leader(&self, from: Slot, request: &VoteRequest) -> bool {
         let silence = match (&self.role_state, self.leader) {
-            (Stage::Leader(_), _) => 0,
+            (RoleState::Leader(_), _) => 0,
             (_, Some(leader)) if leader != from => self.now.since(self.leader_heard),
             _ => return false,
         };
@@ -89,7 +89,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if held.term != shown.term || held.hash == shown.hash {
             return;
         }
-        let evidence = Evidence { held, shown, by };
+        let evidence = ConflictEvidence { held, shown, by };
         let first_ms = self.settings.election_max_ms;
         if self.suspects.record(&self.rules, &evidence, self.now, first_ms) {
             self.effects.push(Output::Evidence(evidence));
@@ -97,8 +97,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 }
 
-fn vote_response(request: &VoteRequest, term: Term, granted: bool) -> VoteAnswer {
-    VoteAnswer {
+fn vote_response(request: &VoteRequest, term: Term, granted: bool) -> VoteResponse {
+    VoteResponse {
         term,
         round: request.round,
         granted,

@@ -9,7 +9,7 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::engine_disk::{EngineDisk, height_index};
 use crate::block::Configuration;
-use crate::engine::{Change, Proposal};
+use crate::engine::{AllowedChange, Proposal};
 use crate::input::PersistSeq;
 use crate::quorum;
 
@@ -18,7 +18,7 @@ const MAX_STATEMENTS: usize = 16;
 
 /// The content of a commit signature: the voter has stored this block durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Statement {
+pub struct SimCommitStatement {
     /// The term in which the voter accepted the block.
     pub view: Term,
     /// The signed block.
@@ -29,23 +29,23 @@ pub struct Statement {
 
 /// The signatures that a host has collected, and the membership change that it was asked to make.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Certificates {
+pub(super) struct SimCertificates {
     wanted: Option<Configuration>,
-    signed: BTreeMap<Statement, BTreeSet<Slot>>,
+    signed: BTreeMap<SimCommitStatement, BTreeSet<Slot>>,
     /// This node's own signatures whose writes are not complete yet.
-    own: Vec<(PersistSeq, Statement)>,
+    own: Vec<(PersistSeq, SimCommitStatement)>,
     /// The highest certified height that has been reported to the engine.
     reported_height: Height,
 }
 
-impl Certificates {
+impl SimCertificates {
     /// Records a request to change the membership to `next`.
     pub(super) fn request_change(&mut self, next: Configuration) {
         self.wanted = Some(next);
     }
 
     /// Adds this node's own signature, which counts once the write `after` is complete.
-    pub(super) fn sign(&mut self, own: Slot, after: Option<PersistSeq>, statement: Statement) {
+    pub(super) fn sign(&mut self, own: Slot, after: Option<PersistSeq>, statement: SimCommitStatement) {
         match after {
             Some(seq) => self.own.push((seq, statement)),
             None => self.add_signature(own, statement),
@@ -60,7 +60,7 @@ impl Certificates {
     }
 
     /// Records a signature by `from`.
-    pub(super) fn add_signature(&mut self, from: Slot, statement: Statement) {
+    pub(super) fn add_signature(&mut self, from: Slot, statement: SimCommitStatement) {
         self.signed.entry(statement).or_default().insert(from);
         while self.signed.len() > MAX_STATEMENTS {
             self.signed.pop_first();
@@ -92,12 +92,12 @@ impl Certificates {
     ) -> Option<Configuration> {
         let now = disk.configuration(place.membership).unwrap_or(founders);
         match place.change {
-            Change::None => None,
-            Change::Joint => self.wanted.take().map(|next| Configuration {
+            AllowedChange::None => None,
+            AllowedChange::Joint => self.wanted.take().map(|next| Configuration {
                 outgoing: now.voters.clone(),
                 ..next
             }),
-            Change::Final => self
+            AllowedChange::Final => self
                 .is_joint_certified(place.membership, now, disk)
                 .then(|| Configuration {
                     outgoing: BTreeSet::new(),
@@ -115,7 +115,12 @@ impl Certificates {
 }
 
 /// Whether `signers` are a quorum of `members`, and signed a block of the local log in that block's own term.
-fn is_certified(statement: &Statement, signers: &BTreeSet<Slot>, members: &Configuration, disk: &EngineDisk) -> bool {
+fn is_certified(
+    statement: &SimCommitStatement,
+    signers: &BTreeSet<Slot>,
+    members: &Configuration,
+    disk: &EngineDisk,
+) -> bool {
     let block = statement.block;
     let stands = disk
         .links

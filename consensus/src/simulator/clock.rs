@@ -4,14 +4,14 @@ use crate::input::Tick;
 
 /// The clock of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Clock {
+pub(super) struct SimClock {
     /// The simulation time at which the clock read `shown`. Since then it has run at `rate` thousandths of real speed.
     since: u64,
     shown: u64,
     rate: u64,
 }
 
-impl Default for Clock {
+impl Default for SimClock {
     fn default() -> Self {
         Self {
             since: 0,
@@ -21,7 +21,7 @@ impl Default for Clock {
     }
 }
 
-impl Clock {
+impl SimClock {
     /// The clock's reading at simulation time `now`.
     pub(super) fn read(&self, now: u64) -> Tick {
         let passed = now.saturating_sub(self.since).saturating_mul(self.rate);

@@ -16,19 +16,19 @@ use std::fmt;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::block::SimulatedBlock;
-use super::checkers::{Verdict, Violation};
+use super::checkers::{InvariantResult, Violation};
 use super::engine_disk::EngineDisk;
-use super::process::Event;
+use super::process::ProcessEvent;
 use crate::block::{Block, Configuration};
-use crate::engine::{Engine, Proposal, Settings, Status};
+use crate::engine::{Engine, EngineSettings, EngineStatus, Proposal};
 use crate::input::{Input, SessionId, Tick};
-use crate::message::{Message, Rejected, TimeoutNow, VoteRequest};
+use crate::message::{AppendRejection, Message, TimeoutNow, VoteRequest};
 use crate::output::{LogOperation, Output};
 
 /// The contract checks for one process, with the history that they need.
 #[derive(Clone)]
-pub(super) struct Duties {
-    settings: Settings,
+pub(super) struct EngineContracts {
+    settings: EngineSettings,
     /// The configurations in the engine's log. The last is in effect.
     members: Vec<(Height, Configuration)>,
     /// The current session of each peer.
@@ -38,19 +38,19 @@ pub(super) struct Duties {
     /// Whether the engine has taken a step. The first step also outputs the writes staged at startup.
     begun: bool,
     /// The engine's status after the last step.
-    status: Status,
-    host: io::Host,
-    votes: votes::Votes,
-    starts: startup::Starts,
-    leading: leader::Leading,
-    stored: storage::Stored,
+    status: EngineStatus,
+    host: io::IoContract,
+    votes: votes::VotingContract,
+    starts: startup::StartupContract,
+    leading: leader::LeaderContract,
+    stored: storage::StorageContract,
     /// The first violation found.
     first_violation: Option<Violation>,
 }
 
 /// Omits the state that only observes the engine. The model checker compares hosts by their `Debug` output, and must
 /// not distinguish two that behave identically.
-impl fmt::Debug for Duties {
+impl fmt::Debug for EngineContracts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.host.fmt(out)
     }
@@ -58,14 +58,14 @@ impl fmt::Debug for Duties {
 
 /// A summary of a step's input, as far as the checks need it.
 #[derive(Clone, Debug)]
-pub(super) enum Cause {
+pub(super) enum StepInput {
     Tick,
     /// An input that must have no effect, with the code of the rule that requires this.
     Void(&'static str),
-    Append(Contact),
+    Append(AppendSummary),
     Accepted(Slot, Term),
     /// A rejection, and whether the engine has the tip that it reports.
-    Rejected(Slot, Rejected, bool),
+    Rejected(Slot, AppendRejection, bool),
     /// A request for a vote or a pre-vote.
     Request(Slot, VoteRequest),
     Order(Slot, TimeoutNow),
@@ -78,7 +78,7 @@ pub(super) enum Cause {
 
 /// A summary of an `Append`, without its blocks.
 #[derive(Clone, Debug)]
-pub(super) struct Contact {
+pub(super) struct AppendSummary {
     from: Slot,
     term: Term,
     previous: BlockId,
@@ -88,19 +88,19 @@ pub(super) struct Contact {
 }
 
 /// One step of an engine.
-struct Step<'a> {
+struct EngineStep<'a> {
     now: Tick,
-    settings: &'a Settings,
-    cause: &'a Cause,
+    settings: &'a EngineSettings,
+    cause: &'a StepInput,
     first: bool,
-    before: &'a Status,
-    after: &'a Status,
+    before: &'a EngineStatus,
+    after: &'a EngineStatus,
     outputs: &'a [Output<SimulatedBlock>],
     members: &'a Configuration,
     sessions: &'a BTreeMap<Slot, SessionId>,
 }
 
-impl Step<'_> {
+impl EngineStep<'_> {
     /// The log operations that the step writes, in order.
     fn log_operations(&self) -> impl Iterator<Item = &LogOperation<SimulatedBlock>> {
         let writes = self.outputs.iter().filter_map(|output| match output {
@@ -119,9 +119,14 @@ impl Step<'_> {
     }
 }
 
-impl Duties {
+impl EngineContracts {
     /// Creates the checks for a process that starts on `disk`. `founders` is the genesis configuration.
-    pub(super) fn new(settings: Settings, status: Status, disk: &EngineDisk, founders: &Configuration) -> Self {
+    pub(super) fn new(
+        settings: EngineSettings,
+        status: EngineStatus,
+        disk: &EngineDisk,
+        founders: &Configuration,
+    ) -> Self {
         let mut members = vec![(Height::ZERO, founders.clone())];
         for link in &disk.links {
             members.extend(link.configuration.clone().map(|found| (link.id.height, found)));
@@ -133,17 +138,17 @@ impl Duties {
             nonce: None,
             begun: false,
             status,
-            host: io::Host::default(),
-            votes: votes::Votes::default(),
-            starts: startup::Starts::new(disk.recovering.is_some()),
-            leading: leader::Leading::default(),
-            stored: storage::Stored::new(disk.signed),
+            host: io::IoContract::default(),
+            votes: votes::VotingContract::default(),
+            starts: startup::StartupContract::new(disk.recovering.is_some()),
+            leading: leader::LeaderContract::default(),
+            stored: storage::StorageContract::new(disk.signed),
             first_violation: None,
         }
     }
 
     /// Records an event before the host processes it.
-    pub(super) fn on_event<M>(&mut self, event: &Event<M>) {
+    pub(super) fn on_event<M>(&mut self, event: &ProcessEvent<M>) {
         self.host.on_event(event);
     }
 
@@ -158,48 +163,48 @@ impl Duties {
         &mut self,
         input: &Input<SimulatedBlock>,
         engine: &impl Engine<Block = SimulatedBlock>,
-    ) -> Cause {
+    ) -> StepInput {
         let id = |height| engine.block(height).map(Block::id);
         match input {
-            Input::Tick => Cause::Tick,
+            Input::Tick => StepInput::Tick,
             Input::PeerUp { peer, session } => {
                 let live = self.sessions.entry(*peer).or_insert(*session);
                 *live = (*live).max(*session);
-                Cause::Other
+                StepInput::Other
             }
             Input::PeerDown { peer, session } => {
                 self.sessions.retain(|slot, live| slot != peer || live != session);
-                Cause::Other
+                StepInput::Other
             }
             Input::Loaded { blocks, .. } => {
                 self.host.record_block_sizes(blocks);
-                Cause::Loaded
+                StepInput::Loaded
             }
             Input::Damaged { height, hash } => {
                 self.stored.damaged(*height, *hash);
-                Cause::Other
+                StepInput::Other
             }
-            Input::Receive { from, session, .. } if self.sessions.get(from) != Some(session) => Cause::Void("H-9"),
+            Input::Receive { from, session, .. } if self.sessions.get(from) != Some(session) => StepInput::Void("H-9"),
             Input::Receive { from, message, .. } => match message {
-                Message::Append(append) => Cause::Append(Contact {
+                Message::Append(append) => StepInput::Append(AppendSummary {
                     from: *from,
                     term: append.term,
                     previous: append.previous,
                     last: append.blocks.last().map_or(append.previous, Block::id),
                     held: id(append.previous.height),
                 }),
-                Message::Accepted(accepted) => Cause::Accepted(*from, accepted.term),
+                Message::Accepted(accepted) => StepInput::Accepted(*from, accepted.term),
                 Message::Rejected(refusal) => {
                     let held = id(refusal.tip.height) == Some(refusal.tip);
-                    Cause::Rejected(*from, refusal.clone(), held)
+                    StepInput::Rejected(*from, refusal.clone(), held)
                 }
-                Message::PreVote(request) | Message::RequestVote(request) => Cause::Request(*from, request.clone()),
-                Message::TimeoutNow(order) => Cause::Order(*from, order.clone()),
-                Message::Welcome(welcome) if Some(welcome.nonce) != self.nonce => Cause::Void("D-10"),
-                Message::Welcome(welcome) => Cause::Welcome(*from, welcome.takes_part),
-                _ => Cause::Other,
+                Message::PreVote(request) | Message::RequestVote(request) => StepInput::Request(*from, request.clone()),
+                Message::TimeoutNow(order) => StepInput::Order(*from, order.clone()),
+                Message::Welcome(welcome) if Some(welcome.nonce) != self.nonce => StepInput::Void("D-10"),
+                Message::Welcome(welcome) => StepInput::Welcome(*from, welcome.takes_part),
+                _ => StepInput::Other,
             },
-            _ => Cause::Other,
+            _ => StepInput::Other,
         }
     }
 
@@ -207,9 +212,9 @@ impl Duties {
     pub(super) fn on_step(
         &mut self,
         now: Tick,
-        cause: &Cause,
+        cause: &StepInput,
         outputs: &[Output<SimulatedBlock>],
-        after: Status,
+        after: EngineStatus,
         takes: bool,
     ) {
         let before = std::mem::replace(&mut self.status, after);
@@ -228,7 +233,7 @@ impl Duties {
         let Some((_, members)) = self.members.last() else {
             return;
         };
-        let step = Step {
+        let step = EngineStep {
             now,
             settings: &self.settings,
             cause,
@@ -266,13 +271,13 @@ impl Duties {
         self.first_violation.take()
     }
 
-    fn record_result(&mut self, verdict: Verdict) {
+    fn record_result(&mut self, verdict: InvariantResult) {
         if let Err(violation) = verdict {
             self.first_violation.get_or_insert(violation);
         }
     }
 }
 
-fn contract_violation(invariant: &'static str, detail: String) -> Verdict {
+fn contract_violation(invariant: &'static str, detail: String) -> InvariantResult {
     Err(Violation { invariant, detail })
 }

@@ -28,7 +28,7 @@ pub(super) fn role_number(role: Role) -> u64 {
 
 /// A situation that only some runs reach, and that the test suite must cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sight {
+pub enum CoverageMark {
     /// A node truncated its log.
     Truncation,
     /// Blocks of an earlier term were committed through a block of the leader's term (figure 8 of the Raft paper).
@@ -71,7 +71,7 @@ pub enum Sight {
     LeaderLeft,
 }
 
-impl Sight {
+impl CoverageMark {
     /// Every coverage mark.
     pub const ALL: &[Self] = &[
         Self::Truncation,
@@ -126,7 +126,7 @@ impl Sight {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     faults: BTreeMap<Fault, [u64; 8]>,
-    marks: BTreeMap<Sight, u64>,
+    marks: BTreeMap<CoverageMark, u64>,
 }
 
 impl Coverage {
@@ -140,7 +140,7 @@ impl Coverage {
     }
 
     /// Counts one occurrence of a situation.
-    pub fn record_mark(&mut self, sight: Sight) {
+    pub fn record_mark(&mut self, sight: CoverageMark) {
         let count = self.marks.entry(sight).or_default();
         *count = count.saturating_add(1);
     }
@@ -161,14 +161,14 @@ impl Coverage {
 
     /// How often the situation occurred.
     #[must_use]
-    pub fn seen(&self, sight: Sight) -> u64 {
+    pub fn seen(&self, sight: CoverageMark) -> u64 {
         self.marks.get(&sight).copied().unwrap_or_default()
     }
 
     /// Lists the coverage gaps: every possible pair of fault and role that never occurred, and every situation that
     /// never occurred except `impossible_sights`.
     #[must_use]
-    pub fn missing(&self, impossible_sights: &[Sight]) -> Vec<String> {
+    pub fn missing(&self, impossible_sights: &[CoverageMark]) -> Vec<String> {
         let mut missing = Vec::new();
         for fault in Fault::ALL {
             let counts = self.faults.get(fault).copied().unwrap_or_default();
@@ -184,7 +184,7 @@ impl Coverage {
 
     /// Like [`Self::missing`], but ignores roles. Suitable for a small number of runs.
     #[must_use]
-    pub fn absent(&self, impossible_faults: &[Fault], impossible_sights: &[Sight]) -> Vec<&'static str> {
+    pub fn absent(&self, impossible_faults: &[Fault], impossible_sights: &[CoverageMark]) -> Vec<&'static str> {
         let strikes = |fault: &Fault| {
             self.faults
                 .get(fault)
@@ -199,8 +199,8 @@ impl Coverage {
             .collect()
     }
 
-    fn unseen(&self, impossible: &[Sight]) -> impl Iterator<Item = &'static str> {
-        let sights = Sight::ALL.iter();
+    fn unseen(&self, impossible: &[CoverageMark]) -> impl Iterator<Item = &'static str> {
+        let sights = CoverageMark::ALL.iter();
         let unseen = sights.filter(|sight| self.seen(**sight) == 0 && !impossible.contains(sight));
         unseen.map(|sight| sight.name())
     }
@@ -259,7 +259,7 @@ impl fmt::Display for Coverage {
             }
             writeln!(out)?;
         }
-        for sight in Sight::ALL {
+        for sight in CoverageMark::ALL {
             writeln!(out, "{:<44}{:>12}", sight.name(), self.seen(*sight))?;
         }
         Ok(())

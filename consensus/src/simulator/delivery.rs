@@ -6,13 +6,13 @@
 
 use quipu_crypto::id::Slot;
 
-use super::checkers::{Verdict, Violation};
-use super::coverage::Sight;
+use super::checkers::{InvariantResult, Violation};
+use super::coverage::CoverageMark;
 use super::faults::Fault;
-use super::process::{Effect, Event, Participant};
-use super::trace::Kind;
-use super::world::{Chore, Happening, Node, World, node_view};
-use crate::engine::{Role, Status};
+use super::process::{ProcessEvent, SimEffect, SimProcess};
+use super::trace::TraceLineKind;
+use super::world::{DriverTask, SimEvent, SimNode, World, node_view};
+use crate::engine::{EngineStatus, Role};
 use crate::input::{Entropy, PersistSeq, SessionId};
 
 /// How many old messages are kept for replay faults.
@@ -21,27 +21,27 @@ const REPLAY_ARCHIVE_LEN: usize = 64;
 /// The backlog that violates L4. A correct process stays far below it in every simulated configuration.
 const MAX_BACKLOG: u64 = 5_000;
 
-impl<P: Participant> World<P> {
+impl<P: SimProcess> World<P> {
     /// Delivers an event, or postpones it if the process is paused.
-    pub(super) fn deliver_event(&mut self, slot: Slot, life: Option<u64>, event: Event<P::Message>) {
+    pub(super) fn deliver_event(&mut self, slot: Slot, life: Option<u64>, event: ProcessEvent<P::Message>) {
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         if life.is_some_and(|life| life != node.life) || node.process.is_none() {
             return;
         }
         if node.paused_until > self.now {
             let wait = node.paused_until.saturating_sub(self.now);
-            if !matches!(event, Event::Tick) {
-                self.schedule(wait, Happening::Event { slot, life, event });
+            if !matches!(event, ProcessEvent::Tick) {
+                self.schedule(wait, SimEvent::Event { slot, life, event });
             }
             return;
         }
         let now = node.clock.read(self.now);
         // The event may have been postponed by a pause, so report the disk's current state.
         let event = match event {
-            Event::DiskFull(_) => Event::DiskFull(node.full_until > self.now),
+            ProcessEvent::DiskFull(_) => ProcessEvent::DiskFull(node.full_until > self.now),
             other => other,
         };
-        self.trace.record(self.now, slot, Kind::Event, "<-", &event);
+        self.trace.record(self.now, slot, TraceLineKind::Event, "<-", &event);
         let mut effects = Vec::new();
         let life = node.life;
         let mut before = None;
@@ -60,11 +60,11 @@ impl<P: Participant> World<P> {
             self.record_result(verdict);
         }
         self.observe_step(slot, before.as_ref());
-        let writes = effects.iter().any(|effect| matches!(effect, Effect::Write { .. }));
+        let writes = effects.iter().any(|effect| matches!(effect, SimEffect::Write { .. }));
         for effect in effects {
             let verdict = self.apply_effect(slot, effect);
             self.record_result(verdict);
-            let lives = |node: &Node<P>| node.life == life && node.process.is_some();
+            let lives = |node: &SimNode<P>| node.life == life && node.process.is_some();
             if !self.nodes.get(&slot).is_some_and(lives) {
                 return;
             }
@@ -74,13 +74,13 @@ impl<P: Participant> World<P> {
         let ambush = self.nodes.get(&slot).and_then(|node| node.armed_fault);
         match ambush.filter(|_| writes) {
             Some(Fault::CrashInWrite) => self.trigger_crash(slot, Fault::CrashInWrite),
-            Some(Fault::WriteError) => self.schedule(0, Happening::Task(Chore::FailWrite(slot))),
+            Some(Fault::WriteError) => self.schedule(0, SimEvent::Task(DriverTask::FailWrite(slot))),
             _ => {}
         }
     }
 
     /// Checks the backlog and any recovery after a step, and counts role changes for coverage.
-    fn observe_step(&mut self, slot: Slot, before: Option<&Status>) {
+    fn observe_step(&mut self, slot: Slot, before: Option<&EngineStatus>) {
         let Some(status) = self.nodes.get(&slot).and_then(|node| node.status.as_ref()) else {
             return;
         };
@@ -103,16 +103,16 @@ impl<P: Participant> World<P> {
         }
         let sight = match (was, status.role) {
             (Some(Role::Recovering), Role::Recovering) => None,
-            (_, Role::Recovering) => Some(Sight::RecoveryEntered),
-            (Some(Role::Recovering), _) => Some(Sight::RecoveryLeft),
-            (Some(Role::Leader), Role::Retired) => Some(Sight::LeaderLeft),
-            (Some(_), Role::Retired) => Some(Sight::Left),
-            (Some(Role::Candidate), Role::Candidate | Role::PreCandidate) => Some(Sight::SplitVote),
-            (Some(Role::Leader), Role::Follower) => Some(Sight::Deposed),
+            (_, Role::Recovering) => Some(CoverageMark::RecoveryEntered),
+            (Some(Role::Recovering), _) => Some(CoverageMark::RecoveryLeft),
+            (Some(Role::Leader), Role::Retired) => Some(CoverageMark::LeaderLeft),
+            (Some(_), Role::Retired) => Some(CoverageMark::Left),
+            (Some(Role::Candidate), Role::Candidate | Role::PreCandidate) => Some(CoverageMark::SplitVote),
+            (Some(Role::Leader), Role::Follower) => Some(CoverageMark::Deposed),
             (_, Role::Leader) => self
                 .requested_transfer
                 .take_if(|(term, old, until)| *old != slot && *term < status.term && *until > self.now)
-                .map(|_| Sight::Transferred),
+                .map(|_| CoverageMark::Transferred),
             _ => None,
         };
         if let Some(sight) = sight {
@@ -120,11 +120,11 @@ impl<P: Participant> World<P> {
         }
     }
 
-    fn apply_effect(&mut self, slot: Slot, effect: Effect<P::Message, P::Write>) -> Verdict {
-        self.trace.record(self.now, slot, Kind::Effect, "->", &effect);
+    fn apply_effect(&mut self, slot: Slot, effect: SimEffect<P::Message, P::Write>) -> InvariantResult {
+        self.trace.record(self.now, slot, TraceLineKind::Effect, "->", &effect);
         match effect {
-            Effect::Write { seq, write, sync } => return self.write(slot, seq, write, sync),
-            Effect::Send {
+            SimEffect::Write { seq, write, sync } => return self.write(slot, seq, write, sync),
+            SimEffect::Send {
                 to,
                 session,
                 message,
@@ -138,7 +138,7 @@ impl<P: Participant> World<P> {
                     None => return self.transmit(slot, to, session, &message),
                 }
             }
-            Effect::Commit(upto) => {
+            SimEffect::Commit(upto) => {
                 let Some(node) = node_view(&self.nodes, slot) else {
                     return Ok(());
                 };
@@ -146,32 +146,32 @@ impl<P: Participant> World<P> {
                     .oracle
                     .committed(node, upto, &|slot| node_view(&self.nodes, slot))?;
                 if older {
-                    self.coverage.record_mark(Sight::OlderTermCommitted);
+                    self.coverage.record_mark(CoverageMark::OlderTermCommitted);
                 }
             }
-            Effect::Acknowledge(request, id) => {
+            SimEffect::Acknowledge(request, id) => {
                 self.stats.acknowledged = self.stats.acknowledged.saturating_add(1);
-                self.coverage.record_mark(Sight::Acknowledged);
+                self.coverage.record_mark(CoverageMark::Acknowledged);
                 return self.oracle.acknowledged(slot, request, id);
             }
-            Effect::ReadReady(ticket, height) => {
+            SimEffect::ReadReady(ticket, height) => {
                 self.stats.reads = self.stats.reads.saturating_add(1);
-                self.coverage.record_mark(Sight::ReadConfirmed);
+                self.coverage.record_mark(CoverageMark::ReadConfirmed);
                 return self.oracle.read_answered(slot, ticket, height);
             }
-            Effect::Wake(after_ms) => {
+            SimEffect::Wake(after_ms) => {
                 let life = self.nodes.get(&slot).map(|node| node.life);
-                let event = Event::Wake;
-                self.schedule(after_ms, Happening::Event { slot, life, event });
+                let event = ProcessEvent::Wake;
+                self.schedule(after_ms, SimEvent::Event { slot, life, event });
             }
-            Effect::Broken(violation) => return Err(violation),
-            Effect::See(sight) => self.coverage.record_mark(sight),
-            Effect::Halt(_, true) => self.crash(slot),
-            Effect::Restart(after_ms) => {
+            SimEffect::Broken(violation) => return Err(violation),
+            SimEffect::See(sight) => self.coverage.record_mark(sight),
+            SimEffect::Halt(_, true) => self.crash(slot),
+            SimEffect::Restart(after_ms) => {
                 self.crash(slot);
-                self.schedule(after_ms, Happening::Start(slot));
+                self.schedule(after_ms, SimEvent::Start(slot));
             }
-            Effect::Halt(reason, false) => {
+            SimEffect::Halt(reason, false) => {
                 return Err(Violation {
                     invariant: "halt",
                     detail: format!("{slot}: {reason}"),
@@ -181,7 +181,7 @@ impl<P: Participant> World<P> {
         Ok(())
     }
 
-    fn write(&mut self, slot: Slot, seq: PersistSeq, write: P::Write, sync: bool) -> Verdict {
+    fn write(&mut self, slot: Slot, seq: PersistSeq, write: P::Write, sync: bool) -> InvariantResult {
         let Some(node) = self.nodes.get_mut(&slot) else {
             return Ok(());
         };
@@ -192,7 +192,7 @@ impl<P: Participant> World<P> {
         };
         let term = P::vote(&node.disk.view).term;
         if self.oracle.after_write(slot, term, P::chain(&node.disk.view))? {
-            self.coverage.record_mark(Sight::Truncation);
+            self.coverage.record_mark(CoverageMark::Truncation);
             if let Some(node) = self.nodes.get_mut(&slot).filter(|_| self.faults.cuts_kill) {
                 node.armed_fault = Some(Fault::CrashAfterWrite);
             }
@@ -209,7 +209,7 @@ impl<P: Participant> World<P> {
             wait = wait.max(1).saturating_mul(100);
         }
         if let Some(sync) = node.disk.begin() {
-            self.schedule(if sync { wait } else { 0 }, Happening::Written { slot, life });
+            self.schedule(if sync { wait } else { 0 }, SimEvent::Written { slot, life });
         }
     }
 
@@ -222,7 +222,7 @@ impl<P: Participant> World<P> {
         }
         if node.paused_until > self.now {
             let wait = node.paused_until.saturating_sub(self.now);
-            return self.schedule(wait, Happening::Written { slot, life });
+            return self.schedule(wait, SimEvent::Written { slot, life });
         }
         let Some(seq) = node.disk.complete() else { return };
         if node.armed_fault == Some(Fault::CrashAfterWrite) {
@@ -240,14 +240,14 @@ impl<P: Participant> World<P> {
             self.record_result(verdict);
         }
         self.start_disk_batch(slot);
-        self.deliver_event(slot, Some(life), Event::Written(seq));
+        self.deliver_event(slot, Some(life), ProcessEvent::Written(seq));
         if self.nodes.get(&slot).is_some_and(|node| node.mute) {
             self.trigger_crash(slot, Fault::CrashBeforeSend);
         }
     }
 
     /// Checks an outgoing message and passes it to the network.
-    fn transmit(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) -> Verdict {
+    fn transmit(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) -> InvariantResult {
         if self.nodes.get(&slot).is_some_and(|node| node.mute) {
             return Ok(());
         }
@@ -255,12 +255,12 @@ impl<P: Participant> World<P> {
             self.oracle.on_send(node, to, P::claim(message))?;
         }
         let passage = self.network.route(slot, to, self.now, &self.faults, &mut self.random);
-        let role = self.nodes.get(&to).and_then(Node::role);
+        let role = self.nodes.get(&to).and_then(SimNode::role);
         for fault in passage.struck {
             self.coverage.record_fault(fault, role);
         }
         for at in passage.arrivals {
-            let event = Event::Receive(slot, session, message.clone());
+            let event = ProcessEvent::Receive(slot, session, message.clone());
             self.schedule_event(at.saturating_sub(self.now), to, event);
         }
         self.replay(slot, to, session, message);
@@ -285,15 +285,15 @@ impl<P: Participant> World<P> {
             let count = u64::try_from(self.archive.len()).unwrap_or(0);
             let place = usize::try_from(self.random.below(count)).unwrap_or(0);
             if let Some((from, to, session, message)) = self.archive.get(place).cloned() {
-                let role = self.nodes.get(&to).and_then(Node::role);
+                let role = self.nodes.get(&to).and_then(SimNode::role);
                 self.coverage.record_fault(Fault::Replay, role);
                 let wait = self.random.below(50);
-                self.schedule_event(wait, to, Event::Receive(from, session, message));
+                self.schedule_event(wait, to, ProcessEvent::Receive(from, session, message));
             }
         }
     }
 
-    fn check_invariants(&mut self, slot: Slot) -> Verdict {
+    fn check_invariants(&mut self, slot: Slot) -> InvariantResult {
         let Some(node) = node_view(&self.nodes, slot) else {
             return Ok(());
         };

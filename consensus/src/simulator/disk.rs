@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use super::faults::Fault;
-use super::process::Participant;
-use super::random::Random;
+use super::process::SimProcess;
+use super::random::SimRng;
 use crate::input::{Entropy, PersistSeq};
 
 /// The disk of one node.
-pub struct Disk<P: Participant> {
+pub struct SimDisk<P: SimProcess> {
     /// The contents that are certain to survive a crash.
     pub durable: P::Image,
     /// The contents as the process reads them, including all submitted writes.
@@ -24,7 +24,7 @@ pub struct Disk<P: Participant> {
     draining: usize,
 }
 
-impl<P: Participant> Disk<P> {
+impl<P: SimProcess> SimDisk<P> {
     /// A disk that holds `image`.
     pub fn new(image: P::Image) -> Self {
         Self {
@@ -86,7 +86,7 @@ impl<P: Participant> Disk<P> {
 
     /// Simulates a power failure. With a probability of `all_lost` per thousand, all unsynced writes are lost.
     /// Otherwise a random prefix survives. Returns the fault that occurred if any write was lost.
-    pub fn crash(&mut self, all_lost: u64, random: &mut Random) -> Option<Fault> {
+    pub fn crash(&mut self, all_lost: u64, random: &mut SimRng) -> Option<Fault> {
         let mut on_the_way: Vec<P::Write> = std::mem::take(&mut self.cached);
         on_the_way.extend(self.queue.drain(..).map(|(_, write, _)| write));
         self.draining = 0;

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::block::SimulatedBlock;
-use super::process::{Damage, Link};
+use super::process::{ChainLink, DiskFault};
 use crate::block::Configuration;
 use crate::input::{FetchId, Input};
-use crate::message::Promise;
+use crate::message::Watermark;
 use crate::output::{LogOperation, VoteRecord};
 
 /// A request from the engine to load blocks from the store.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(super) struct SimFetchRequest {
     pub(super) fetch: FetchId,
     pub(super) first: Height,
     pub(super) last: Height,
@@ -34,10 +34,10 @@ pub struct EngineDisk {
     /// The height that currently fails to read, if any.
     unreadable: Option<Height>,
     /// The header records, which identify the correct block at each height.
-    pub(super) links: Vec<Link>,
+    pub(super) links: Vec<ChainLink>,
     pub(super) hint: Height,
-    pub(super) promises: BTreeMap<Slot, Promise>,
-    pub(super) watermark: Option<Promise>,
+    pub(super) promises: BTreeMap<Slot, Watermark>,
+    pub(super) watermark: Option<Watermark>,
     pub(super) signed: Option<(Term, BlockId)>,
 }
 
@@ -89,17 +89,17 @@ impl EngineDisk {
     }
 
     /// Applies a disk fault at height `at`, and returns whether it had any effect.
-    pub(super) fn damage(&mut self, damage: Damage, at: Height) -> bool {
+    pub(super) fn damage(&mut self, damage: DiskFault, at: Height) -> bool {
         match damage {
-            Damage::Readable => return self.unreadable.take().is_some(),
+            DiskFault::Readable => return self.unreadable.take().is_some(),
             _ if at == Height::ZERO || at > self.tip() => return false,
-            Damage::Rot => {
+            DiskFault::Rot => {
                 if let Some(block) = self.blocks.get_mut(height_index(at)) {
                     block.payload ^= 1 << 40;
                 }
             }
-            Damage::Unreadable => self.unreadable = Some(at),
-            Damage::Misdirected => {
+            DiskFault::Unreadable => self.unreadable = Some(at),
+            DiskFault::Misdirected => {
                 let other = at
                     .previous()
                     .and_then(|below| self.blocks.get(height_index(below)).cloned());
@@ -107,13 +107,13 @@ impl EngineDisk {
                     *block = other;
                 }
             }
-            Damage::LostTail => self.lose_tail(at),
-            Damage::LostTailAndOldWatermark => {
+            DiskFault::LostTail => self.lose_tail(at),
+            DiskFault::LostTailAndOldWatermark => {
                 let first = self
                     .links
                     .get(height_index(at))
                     .map_or(BlockId::default(), |link| link.id);
-                self.watermark = self.watermark.map(|noted| Promise {
+                self.watermark = self.watermark.map(|noted| Watermark {
                     vote: first.term,
                     accepted: first,
                     accepted_in: first.term,
@@ -121,7 +121,7 @@ impl EngineDisk {
                 });
                 self.lose_tail(at);
             }
-            Damage::LostTailAndWatermark => {
+            DiskFault::LostTailAndWatermark => {
                 self.watermark = None;
                 self.lose_tail(at);
             }
@@ -165,7 +165,7 @@ impl EngineDisk {
     }
 
     /// Loads blocks for the engine. Stops at the first corrupt block and reports it.
-    pub(super) fn serve_fetch(&self, load: Load, inputs: &mut Vec<Input<SimulatedBlock>>) {
+    pub(super) fn serve_fetch(&self, load: SimFetchRequest, inputs: &mut Vec<Input<SimulatedBlock>>) {
         let below = load
             .first
             .previous()
@@ -202,8 +202,8 @@ impl EngineDisk {
     }
 }
 
-fn to_link(block: &SimulatedBlock) -> Link {
-    Link {
+fn to_link(block: &SimulatedBlock) -> ChainLink {
+    ChainLink {
         id: block.id,
         previous: block.previous,
         requests: (block.payload != 0).then_some(block.payload).into_iter().collect(),

@@ -10,16 +10,16 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot};
 
 use super::block::SimulatedBlock;
-use super::certificates::{Certificates, Statement};
-use super::contracts::Duties;
-use super::coverage::Sight;
+use super::certificates::{SimCertificates, SimCommitStatement};
+use super::contracts::EngineContracts;
+use super::coverage::CoverageMark;
 pub use super::engine_disk::EngineDisk;
-use super::engine_disk::{Load, height_index};
-use super::process::{Claim, Damage, Effect, Event, Link, Participant};
+use super::engine_disk::{SimFetchRequest, height_index};
+use super::process::{ChainLink, DiskFault, DurabilityClaim, ProcessEvent, SimEffect, SimProcess};
 use crate::block::Configuration;
-use crate::engine::{Engine, Restored, Settings, Status};
+use crate::engine::{Engine, EngineSettings, EngineStatus, RestoredState};
 use crate::input::{Entropy, Input, PersistSeq, ReadTicket, SessionId, Tick};
-use crate::message::{Message, Report};
+use crate::message::{ExecutionReport, Message};
 use crate::output::{Halt, LogOperation, Output, VoteRecord};
 use crate::raft::{Raft, Rules};
 
@@ -38,9 +38,9 @@ pub struct EngineHost<R> {
     executed: Height,
     /// The state digest at the executed height.
     state: Hash,
-    loads: Vec<Load>,
-    contracts: Duties,
-    certificates: Certificates,
+    loads: Vec<SimFetchRequest>,
+    contracts: EngineContracts,
+    certificates: SimCertificates,
     /// The latest session with each peer.
     sessions: BTreeMap<Slot, SessionId>,
     /// The genesis configuration.
@@ -54,7 +54,7 @@ pub struct EngineHost<R> {
 #[derive(Clone, Debug)]
 pub struct EngineSetup<R> {
     /// The timeouts and limits of every engine.
-    pub settings: Settings,
+    pub settings: EngineSettings,
     /// The rules of every engine: the production rules or a mutant.
     pub rules: R,
     /// The genesis configuration.
@@ -69,7 +69,7 @@ pub enum HostMessage {
     /// A message for the receiver's engine.
     Engine(Message<SimulatedBlock>),
     /// The sender's commit signature.
-    Signed(Statement),
+    Signed(SimCommitStatement),
 }
 
 impl From<Message<SimulatedBlock>> for HostMessage {
@@ -78,9 +78,9 @@ impl From<Message<SimulatedBlock>> for HostMessage {
     }
 }
 
-type Effects = Vec<Effect<HostMessage, Vec<LogOperation<SimulatedBlock>>>>;
+type HostEffects = Vec<SimEffect<HostMessage, Vec<LogOperation<SimulatedBlock>>>>;
 
-impl<R: Rules + Clone> Participant for EngineHost<R> {
+impl<R: Rules + Clone> SimProcess for EngineHost<R> {
     type Message = HostMessage;
     type Write = Vec<LogOperation<SimulatedBlock>>;
     type Image = EngineDisk;
@@ -96,7 +96,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         disk.write(write);
     }
 
-    fn damage(disk: &mut EngineDisk, damage: Damage, at: Height) -> bool {
+    fn damage(disk: &mut EngineDisk, damage: DiskFault, at: Height) -> bool {
         disk.damage(damage, at)
     }
 
@@ -128,7 +128,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
                 configuration = (link.id.height, found.clone());
             }
         }
-        let restored = Restored {
+        let restored = RestoredState {
             slot,
             incarnation: Incarnation::default(),
             starts: disk.starts,
@@ -146,7 +146,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         };
         let engine = Raft::new(setup.settings, restored, setup.rules.clone(), now, entropy);
         Self {
-            contracts: Duties::new(setup.settings, engine.status(), disk, &setup.configuration),
+            contracts: EngineContracts::new(setup.settings, engine.status(), disk, &setup.configuration),
             engine,
             waiting: Vec::new(),
             proposed: BTreeMap::new(),
@@ -156,7 +156,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
             window_bytes: setup.settings.window_bytes,
             large_one_of: setup.large_one_of,
             loads: Vec::new(),
-            certificates: Certificates::default(),
+            certificates: SimCertificates::default(),
             sessions: BTreeMap::new(),
             genesis_configuration: setup.configuration.clone(),
             scrub: Height::ZERO,
@@ -169,8 +169,8 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         now: Tick,
         entropy: &mut dyn Entropy,
         disk: &EngineDisk,
-        event: Event<Self::Message>,
-        effects: &mut Effects,
+        event: ProcessEvent<Self::Message>,
+        effects: &mut HostEffects,
     ) {
         if self.halted {
             return;
@@ -181,26 +181,26 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         for load in std::mem::take(&mut self.loads) {
             disk.serve_fetch(load, &mut inputs);
         }
-        if matches!(event, Event::Tick) {
+        if matches!(event, ProcessEvent::Tick) {
             self.scrub(disk, &mut inputs);
         }
         inputs.extend(match event {
-            Event::Tick => Some(Input::Tick),
-            Event::PeerUp(peer, session) => Some(Input::PeerUp { peer, session }),
-            Event::PeerDown(peer, session) => Some(Input::PeerDown { peer, session }),
-            Event::Receive(from, session, HostMessage::Engine(message)) => {
+            ProcessEvent::Tick => Some(Input::Tick),
+            ProcessEvent::PeerUp(peer, session) => Some(Input::PeerUp { peer, session }),
+            ProcessEvent::PeerDown(peer, session) => Some(Input::PeerDown { peer, session }),
+            ProcessEvent::Receive(from, session, HostMessage::Engine(message)) => {
                 Some(Input::Receive { from, session, message })
             }
-            Event::Written(seq) => Some(Input::Persisted { seq }),
-            Event::WriteFailed(seq) => Some(Input::PersistFailed { seq }),
-            Event::Read(ticket) => Some(Input::Read {
+            ProcessEvent::Written(seq) => Some(Input::Persisted { seq }),
+            ProcessEvent::WriteFailed(seq) => Some(Input::PersistFailed { seq }),
+            ProcessEvent::Read(ticket) => Some(Input::Read {
                 ticket: ReadTicket(ticket),
             }),
-            Event::Transfer(to) => Some(Input::Transfer { to }),
-            Event::DiskFull(full) => Some(Input::MayAppend(!full)),
-            Event::Certify => Some(Input::Certify),
-            Event::Wake | Event::Change(_) | Event::Receive(..) => None,
-            Event::Submit(request) => {
+            ProcessEvent::Transfer(to) => Some(Input::Transfer { to }),
+            ProcessEvent::DiskFull(full) => Some(Input::MayAppend(!full)),
+            ProcessEvent::Certify => Some(Input::Certify),
+            ProcessEvent::Wake | ProcessEvent::Change(_) | ProcessEvent::Receive(..) => None,
+            ProcessEvent::Submit(request) => {
                 self.waiting.push(request);
                 None
             }
@@ -212,22 +212,22 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
             .certificates
             .take_certified_height(disk, &self.genesis_configuration)
         {
-            effects.push(Effect::See(Sight::Certified));
+            effects.push(SimEffect::See(CoverageMark::Certified));
             self.step(now, entropy, Input::Certified { height }, effects);
         }
         self.execute(now, entropy, disk, effects);
         self.propose(now, entropy, disk, effects);
         if !self.halted {
             let broken = self.contracts.first_violation();
-            effects.extend(broken.map(Effect::Broken));
+            effects.extend(broken.map(SimEffect::Broken));
         }
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> EngineStatus {
         self.engine.status()
     }
 
-    fn chain(disk: &EngineDisk) -> &[Link] {
+    fn chain(disk: &EngineDisk) -> &[ChainLink] {
         &disk.links
     }
 
@@ -252,10 +252,10 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         disk.vote
     }
 
-    fn claim(message: &Self::Message) -> Claim {
+    fn claim(message: &Self::Message) -> DurabilityClaim {
         match message {
-            HostMessage::Engine(message) => Claim::of(message),
-            HostMessage::Signed(statement) => Claim::Signed(statement.view, statement.block),
+            HostMessage::Engine(message) => DurabilityClaim::of(message),
+            HostMessage::Signed(statement) => DurabilityClaim::Signed(statement.view, statement.block),
         }
     }
 }
@@ -275,22 +275,22 @@ impl<R: Rules + Clone> EngineHost<R> {
     }
 
     /// Handles the part of an event that concerns the host and not the engine.
-    fn on_host_event(&mut self, event: &Event<HostMessage>) {
+    fn on_host_event(&mut self, event: &ProcessEvent<HostMessage>) {
         let own = self.engine.status().slot;
         match event {
-            Event::PeerUp(peer, session) => _ = self.sessions.insert(*peer, *session),
-            Event::Written(seq) => self.certificates.on_written(own, *seq),
-            Event::Receive(from, _, HostMessage::Signed(statement)) => {
+            ProcessEvent::PeerUp(peer, session) => _ = self.sessions.insert(*peer, *session),
+            ProcessEvent::Written(seq) => self.certificates.on_written(own, *seq),
+            ProcessEvent::Receive(from, _, HostMessage::Signed(statement)) => {
                 self.certificates.add_signature(*from, *statement)
             }
-            Event::Change(next) => self.certificates.request_change(next.clone()),
+            ProcessEvent::Change(next) => self.certificates.request_change(next.clone()),
             _ => {}
         }
     }
 
-    fn step(&mut self, now: Tick, entropy: &mut dyn Entropy, input: Input<SimulatedBlock>, effects: &mut Effects) {
+    fn step(&mut self, now: Tick, entropy: &mut dyn Entropy, input: Input<SimulatedBlock>, effects: &mut HostEffects) {
         if matches!(input, Input::Damaged { .. }) {
-            effects.push(Effect::See(Sight::DamageFound));
+            effects.push(SimEffect::See(CoverageMark::DamageFound));
         }
         let cause = self.contracts.on_input(&input, &self.engine);
         let mut outputs = Vec::new();
@@ -302,14 +302,14 @@ impl<R: Rules + Clone> EngineHost<R> {
         }
     }
 
-    fn on_engine_output(&mut self, output: Output<SimulatedBlock>, effects: &mut Effects) {
+    fn on_engine_output(&mut self, output: Output<SimulatedBlock>, effects: &mut HostEffects) {
         match output {
             Output::Persist { seq, operations, sync } => {
                 if operations.iter().any(|done| matches!(done, LogOperation::Restore(_))) {
-                    effects.push(Effect::See(Sight::Repaired));
+                    effects.push(SimEffect::See(CoverageMark::Repaired));
                 }
                 let write = operations;
-                effects.push(Effect::Write { seq, write, sync });
+                effects.push(SimEffect::Write { seq, write, sync });
             }
             Output::Send {
                 to,
@@ -319,7 +319,7 @@ impl<R: Rules + Clone> EngineHost<R> {
                 ..
             } => {
                 let message = HostMessage::Engine(message);
-                effects.push(Effect::Send {
+                effects.push(SimEffect::Send {
                     to,
                     session,
                     message,
@@ -332,7 +332,7 @@ impl<R: Rules + Clone> EngineHost<R> {
                 membership,
                 after,
             } => {
-                let statement = Statement {
+                let statement = SimCommitStatement {
                     view,
                     block,
                     membership,
@@ -346,30 +346,30 @@ impl<R: Rules + Clone> EngineHost<R> {
                 last,
                 max_bytes,
             } => {
-                effects.push(Effect::See(Sight::Fetched));
-                self.loads.push(Load {
+                effects.push(SimEffect::See(CoverageMark::Fetched));
+                self.loads.push(SimFetchRequest {
                     fetch,
                     first,
                     last,
                     max_bytes,
                 });
             }
-            Output::ReadReady { ticket, height } => effects.push(Effect::ReadReady(ticket.0, height)),
+            Output::ReadReady { ticket, height } => effects.push(SimEffect::ReadReady(ticket.0, height)),
             Output::Truncated { from } => self.proposed.retain(|height, _| *height < from),
-            Output::ReadLost { .. } => effects.push(Effect::See(Sight::ReadLost)),
-            Output::Evidence(_) => effects.push(Effect::See(Sight::Evidence)),
+            Output::ReadLost { .. } => effects.push(SimEffect::See(CoverageMark::ReadLost)),
+            Output::Evidence(_) => effects.push(SimEffect::See(CoverageMark::Evidence)),
             Output::Role(_) => {}
             Output::Halt(halt) => {
                 self.halted = true;
-                effects.push(Effect::Halt(halt.to_string(), halt == Halt::WriteFailed));
+                effects.push(SimEffect::Halt(halt.to_string(), halt == Halt::WriteFailed));
             }
         }
     }
 
     /// Sends a commit signature to all peers, and counts it locally.
-    fn sign(&mut self, statement: Statement, after: Option<PersistSeq>, effects: &mut Effects) {
+    fn sign(&mut self, statement: SimCommitStatement, after: Option<PersistSeq>, effects: &mut HostEffects) {
         let message = HostMessage::Signed(statement);
-        effects.extend(self.sessions.iter().map(|(to, session)| Effect::Send {
+        effects.extend(self.sessions.iter().map(|(to, session)| SimEffect::Send {
             to: *to,
             session: *session,
             message: message.clone(),
@@ -378,19 +378,19 @@ impl<R: Rules + Clone> EngineHost<R> {
         self.certificates.sign(self.engine.status().slot, after, statement);
     }
 
-    fn commit(&mut self, upto: BlockId, effects: &mut Effects) {
-        effects.push(Effect::Commit(upto));
+    fn commit(&mut self, upto: BlockId, effects: &mut HostEffects) {
+        effects.push(SimEffect::Commit(upto));
         self.committed = self.committed.max(upto.height);
         while let Some(entry) = self.proposed.first_entry().filter(|entry| *entry.key() <= upto.height) {
             // Truncated proposals have already been removed (`Output::Truncated`).
             let (id, request) = entry.remove();
-            effects.push(Effect::Acknowledge(request, id));
+            effects.push(SimEffect::Acknowledge(request, id));
         }
     }
 
     /// Executes the blocks that are committed and locally durable, and reports the new height. Stops at an unreadable
     /// block.
-    fn execute(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut Effects) {
+    fn execute(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut HostEffects) {
         let upto = self.committed.min(self.engine.status().durable.height);
         let before = self.executed;
         while self.executed < upto {
@@ -402,7 +402,7 @@ impl<R: Rules + Clone> EngineHost<R> {
                 break;
             };
             if block.size > self.window_bytes {
-                effects.push(Effect::See(Sight::LargeBlock));
+                effects.push(SimEffect::See(CoverageMark::LargeBlock));
             }
             if next == upto {
                 let content = [block.previous.as_bytes().as_slice(), &block.payload.to_le_bytes()];
@@ -414,7 +414,7 @@ impl<R: Rules + Clone> EngineHost<R> {
             self.state = Hash::ZERO;
         }
         if self.executed > before {
-            let report = Report {
+            let report = ExecutionReport {
                 height: self.executed,
                 digest: Hash::ZERO,
             };
@@ -435,7 +435,7 @@ impl<R: Rules + Clone> EngineHost<R> {
     }
 
     /// Proposes blocks: the opening block first, then any membership change, then one block per client request.
-    fn propose(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut Effects) {
+    fn propose(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut HostEffects) {
         while let Some(place) = self.engine.proposal() {
             self.contracts.on_proposal(&place);
             // Pretend that the peers' clients wait for each opening block and for every second request.
@@ -447,10 +447,10 @@ impl<R: Rules + Clone> EngineHost<R> {
                 .next_configuration(&place, disk, &self.genesis_configuration)
             {
                 let begins = next.is_joint();
-                effects.push(Effect::See(if begins {
-                    Sight::ChangeBegun
+                effects.push(SimEffect::See(if begins {
+                    CoverageMark::ChangeBegun
                 } else {
-                    Sight::ChangeEnded
+                    CoverageMark::ChangeEnded
                 }));
                 SimulatedBlock::membership(place.parent, place.term, next)
             } else {

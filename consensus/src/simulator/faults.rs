@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::Slot;
 
-use super::random::Random;
+use super::random::SimRng;
 use crate::input::Entropy;
 
 /// How the amount of a fault is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dose {
+pub enum FaultUnit {
     /// The amount is the number of messages affected per thousand.
     Messages,
     /// The amount is the mean time between occurrences, in ms.
@@ -43,8 +43,8 @@ macro_rules! faults {
 
             /// How this fault's amount is interpreted.
             #[must_use]
-            pub const fn dose(self) -> Dose {
-                match self { $(Self::$fault => Dose::$dose,)* }
+            pub const fn dose(self) -> FaultUnit {
+                match self { $(Self::$fault => FaultUnit::$dose,)* }
             }
 
             /// The seeds per thousand that enable this fault, and its minimum and maximum amount.
@@ -124,7 +124,7 @@ faults! {
 
 /// The fault rates and timing parameters of one run, sampled from its seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Faults {
+pub struct FaultConfig {
     /// The amount of each fault, in the order of [`Fault::ALL`]. Zero disables the fault.
     amounts: Vec<u64>,
     /// The minimum message delay, in ms.
@@ -149,16 +149,16 @@ pub struct Faults {
     pub cuts_kill: bool,
 }
 
-impl Faults {
+impl FaultConfig {
     /// Samples the faults for a cluster of `voters`.
-    pub fn draw(random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
+    pub fn draw(random: &mut SimRng, voters: &BTreeSet<Slot>) -> Self {
         // Some seeds have nearly every fault, some only two or three.
         let crowd = random.between(300, 1000);
         let amounts = Fault::ALL
             .iter()
             .map(|fault| {
                 let (present, low, high) = fault.range();
-                if fault.dose() == Dose::Operator || *fault == Fault::ReadError {
+                if fault.dose() == FaultUnit::Operator || *fault == Fault::ReadError {
                     return 0; // Sampled separately, so that existing seeds keep their random sequence.
                 }
                 let amount = random.between(low, high);
@@ -192,7 +192,7 @@ impl Faults {
 
     /// Enables membership changes and certificates.
     #[must_use]
-    pub fn with_changes(mut self, random: &mut Random) -> Self {
+    pub fn with_changes(mut self, random: &mut SimRng) -> Self {
         let (_, low, high) = Fault::Change.range();
         self.set(Fault::Change, random.between(low, high));
         self.with_certificates(random)
@@ -200,7 +200,7 @@ impl Faults {
 
     /// Enables transient read errors.
     #[must_use]
-    pub fn with_read_errors(mut self, random: &mut Random) -> Self {
+    pub fn with_read_errors(mut self, random: &mut SimRng) -> Self {
         let (_, low, high) = Fault::ReadError.range();
         self.set(Fault::ReadError, random.between(low, high));
         self
@@ -208,7 +208,7 @@ impl Faults {
 
     /// Enables commit certificates.
     #[must_use]
-    pub fn with_certificates(mut self, random: &mut Random) -> Self {
+    pub fn with_certificates(mut self, random: &mut SimRng) -> Self {
         self.certify_ms = random.between(20, 400);
         self
     }
@@ -216,7 +216,7 @@ impl Faults {
     /// Makes crashes frequent, and makes the largest possible minority of disks lose synced writes repeatedly. Few
     /// ordinary seeds exercise recovery this much.
     #[must_use]
-    pub fn with_lossy_disks(mut self, random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
+    pub fn with_lossy_disks(mut self, random: &mut SimRng, voters: &BTreeSet<Slot>) -> Self {
         let minority = voters.len().saturating_sub(1) / 2;
         self.frail = voters.iter().take(minority).copied().collect();
         self.cuts_kill = true;
@@ -238,7 +238,7 @@ impl Faults {
     /// Makes logs diverge often: partitions are frequent, clients write a lot, and a process crashes after each
     /// truncation. Disks do not lose synced data.
     #[must_use]
-    pub fn with_divergent_logs(mut self, random: &mut Random) -> Self {
+    pub fn with_divergent_logs(mut self, random: &mut SimRng) -> Self {
         for fault in [
             Fault::Wipe,
             Fault::OldCopy,

@@ -9,13 +9,13 @@
 use quipu_crypto::id::{Height, Slot};
 
 use super::faults::Fault;
-use super::process::{Damage, Event, Participant};
-use super::trace::Kind;
-use super::world::{Chore, Happening, Node, World, node_view};
+use super::process::{DiskFault, ProcessEvent, SimProcess};
+use super::trace::TraceLineKind;
+use super::world::{DriverTask, SimEvent, SimNode, World, node_view};
 use crate::engine::Role;
 use crate::input::Entropy;
 
-impl<P: Participant> World<P> {
+impl<P: SimProcess> World<P> {
     /// Injects a fault into a random node or into the network.
     pub(super) fn inject_fault(&mut self, fault: Fault) {
         let slot = match fault {
@@ -62,10 +62,10 @@ impl<P: Participant> World<P> {
         let count = u64::try_from(P::chain(&node.disk.durable).len()).unwrap_or(0);
         let at = Height(count.saturating_sub(1).saturating_sub(below_tip));
         let may_fail = node.process.is_some() && node.unreadable.is_none();
-        if may_fail && node.disk.corrupt(|image| P::damage(image, Damage::Unreadable, at)) {
+        if may_fail && node.disk.corrupt(|image| P::damage(image, DiskFault::Unreadable, at)) {
             node.unreadable = Some(at);
             self.record_fault(Fault::ReadError, slot);
-            self.schedule(lasts, Happening::Readable(slot));
+            self.schedule(lasts, SimEvent::Readable(slot));
         }
     }
 
@@ -74,7 +74,7 @@ impl<P: Participant> World<P> {
         if let Some(node) = self.nodes.get_mut(&slot)
             && let Some(at) = node.unreadable.take()
         {
-            node.disk.heal(|image| _ = P::damage(image, Damage::Readable, at));
+            node.disk.heal(|image| _ = P::damage(image, DiskFault::Readable, at));
         }
     }
 
@@ -85,10 +85,11 @@ impl<P: Participant> World<P> {
 
     /// Records a fault in the trace, and counts it under the node's current role.
     pub(super) fn record_fault(&mut self, fault: Fault, slot: Slot) {
-        let role = self.nodes.get(&slot).and_then(Node::role);
+        let role = self.nodes.get(&slot).and_then(SimNode::role);
         if role.is_some() || super::coverage::can_affect(fault, None) {
             self.coverage.record_fault(fault, role);
-            self.trace.record(self.now, slot, Kind::Fault, "struck by", &fault);
+            self.trace
+                .record(self.now, slot, TraceLineKind::Fault, "struck by", &fault);
         }
     }
 
@@ -101,7 +102,7 @@ impl<P: Participant> World<P> {
     pub(super) fn crash_and_restart(&mut self, slot: Slot) {
         self.crash(slot);
         let wait = self.random.between(1, 1500);
-        self.schedule(wait, Happening::Start(slot));
+        self.schedule(wait, SimEvent::Start(slot));
     }
 
     fn inject_partition(&mut self, fault: Fault) {
@@ -110,7 +111,7 @@ impl<P: Participant> World<P> {
             self.record_fault(fault, slot);
         }
         let wait = self.random.between(100, 6000);
-        self.schedule(wait, Happening::Task(Chore::HealLinks));
+        self.schedule(wait, SimEvent::Task(DriverTask::HealLinks));
     }
 
     fn inject_link_fault(&mut self, fault: Fault, slot: Slot) {
@@ -133,9 +134,9 @@ impl<P: Participant> World<P> {
                 for other in others {
                     for (from, to) in [(slot, other), (other, slot)] {
                         let (stop, lasts) = (self.random.below(2000), self.random.between(200, 4000));
-                        self.schedule(stop, Happening::Link { from, to, cut: true });
+                        self.schedule(stop, SimEvent::Link { from, to, cut: true });
                         let cut = false;
-                        self.schedule(stop.saturating_add(lasts), Happening::Link { from, to, cut });
+                        self.schedule(stop.saturating_add(lasts), SimEvent::Link { from, to, cut });
                     }
                 }
             }
@@ -143,7 +144,7 @@ impl<P: Participant> World<P> {
                 self.record_fault(fault, slot);
                 self.end_session(slot, other);
                 let wait = self.random.between(1, 200);
-                self.schedule(wait, Happening::Connect(slot, other));
+                self.schedule(wait, SimEvent::Connect(slot, other));
             }
         }
     }
@@ -173,15 +174,15 @@ impl<P: Participant> World<P> {
         self.record_fault(fault, slot);
         match fault {
             Fault::FullDisk => {
-                self.deliver_event(slot, None, Event::DiskFull(true));
-                self.schedule_event(lasts.saturating_add(1), slot, Event::DiskFull(false));
+                self.deliver_event(slot, None, ProcessEvent::DiskFull(true));
+                self.schedule_event(lasts.saturating_add(1), slot, ProcessEvent::DiskFull(false));
             }
             Fault::Transfer => {
                 let status = self.nodes.get(&slot).and_then(|node| node.status.as_ref());
                 if let Some(status) = status.filter(|status| status.role == Role::Leader) {
                     self.requested_transfer = Some((status.term, slot, now.saturating_add(300)));
                 }
-                self.deliver_event(slot, None, Event::Transfer(None));
+                self.deliver_event(slot, None, ProcessEvent::Transfer(None));
             }
             _ => {}
         }
@@ -195,9 +196,9 @@ impl<P: Participant> World<P> {
         let life = node.life;
         if let Some(seq) = node.disk.next().filter(|_| node.paused_until <= self.now) {
             self.record_fault(Fault::WriteError, slot);
-            self.deliver_event(slot, Some(life), Event::WriteFailed(seq));
+            self.deliver_event(slot, Some(life), ProcessEvent::WriteFailed(seq));
             let wait = self.random.between(1, 1500);
-            self.schedule(wait, Happening::Start(slot));
+            self.schedule(wait, SimEvent::Start(slot));
         } else if let Some(node) = self.nodes.get_mut(&slot) {
             // No write can fail right now, so fail the next one.
             node.armed_fault = Some(Fault::WriteError);
@@ -205,12 +206,12 @@ impl<P: Participant> World<P> {
     }
 
     fn inject_disk_fault(&mut self, fault: Fault, slot: Slot) {
-        let role = self.nodes.get(&slot).and_then(Node::role);
+        let role = self.nodes.get(&slot).and_then(SimNode::role);
         let damage = match fault {
-            Fault::Rot => Some(Damage::Rot),
-            Fault::Misdirected => Some(Damage::Misdirected),
-            Fault::LostTail if self.random.chance(500) => Some(Damage::LostTailAndOldWatermark),
-            Fault::LostTail => Some(Damage::LostTail),
+            Fault::Rot => Some(DiskFault::Rot),
+            Fault::Misdirected => Some(DiskFault::Misdirected),
+            Fault::LostTail if self.random.chance(500) => Some(DiskFault::LostTailAndOldWatermark),
+            Fault::LostTail => Some(DiskFault::LostTail),
             _ => None,
         };
         let in_place = matches!(fault, Fault::Rot | Fault::Misdirected);
@@ -243,7 +244,8 @@ impl<P: Participant> World<P> {
         if struck {
             node.lost_synced_data = true;
             self.coverage.record_fault(fault, role);
-            self.trace.record(self.now, slot, Kind::Fault, "disk struck by", &fault);
+            self.trace
+                .record(self.now, slot, TraceLineKind::Fault, "disk struck by", &fault);
             let verdict = match node_view(&self.nodes, slot) {
                 Some(view) => self.oracle.on_disk_fault(view, &before),
                 None => Ok(()),
@@ -252,7 +254,7 @@ impl<P: Participant> World<P> {
         }
         if !in_place {
             let wait = self.random.between(1, 1500);
-            self.schedule(wait, Happening::Start(slot));
+            self.schedule(wait, SimEvent::Start(slot));
         }
     }
 

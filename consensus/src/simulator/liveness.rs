@@ -14,18 +14,18 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot, Term};
 
-use super::coverage::Sight;
+use super::coverage::CoverageMark;
 use super::faults::Fault;
-use super::process::{Event, Participant};
-use super::run::Run;
-use super::world::{Chore, Happening, Node};
-use crate::engine::{Role, Status};
+use super::process::{ProcessEvent, SimProcess};
+use super::run::Simulation;
+use super::world::{DriverTask, SimEvent, SimNode};
+use crate::engine::{EngineStatus, Role};
 use crate::input::Entropy;
 use crate::quorum;
 
 /// The condition of a node during the liveness phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum NodeCondition {
     /// Running and fully connected.
     Healed,
     /// Permanently down.
@@ -50,7 +50,7 @@ const MAX_LAG_RECOVERING: u64 = 30;
 /// The maximum backlog of a process once the network has been healed for a while.
 const MAX_HEALED_BACKLOG: u64 = 300;
 
-impl<P: Participant> Run<P> {
+impl<P: SimProcess> Simulation<P> {
     /// Heals the network and checks the liveness properties.
     pub(super) fn check_liveness(&mut self) {
         let fates = self.heal();
@@ -106,12 +106,12 @@ impl<P: Participant> Run<P> {
 
     /// The number of elections so far, excluding those that a removed leader triggered when it stepped down.
     fn elections(&self) -> usize {
-        let left = usize::try_from(self.world.coverage.seen(Sight::LeaderLeft)).unwrap_or(usize::MAX);
+        let left = usize::try_from(self.world.coverage.seen(CoverageMark::LeaderLeft)).unwrap_or(usize::MAX);
         self.world.oracle.elections().saturating_sub(left)
     }
 
     /// Stops injecting faults, and chooses and applies the condition of each node.
-    fn heal(&mut self) -> BTreeMap<Slot, Fate> {
+    fn heal(&mut self) -> BTreeMap<Slot, NodeCondition> {
         let world = &mut self.world;
         world.healed = true;
         world.faults = if self.options.ailing {
@@ -131,20 +131,20 @@ impl<P: Participant> Run<P> {
             node.paused_until = 0;
             node.slow_until = 0;
             node.armed_fault = None;
-            node.dead = *fate == Fate::Dead;
-            node.full_until = if *fate == Fate::Full { u64::MAX } else { 0 };
+            node.dead = *fate == NodeCondition::Dead;
+            node.full_until = if *fate == NodeCondition::Full { u64::MAX } else { 0 };
             let life = node.life;
-            world.schedule_event(0, *slot, Event::DiskFull(*fate == Fate::Full));
+            world.schedule_event(0, *slot, ProcessEvent::DiskFull(*fate == NodeCondition::Full));
             // Complete any write that a slow disk or a pause has delayed.
-            world.schedule(1, Happening::Written { slot: *slot, life });
-            if matches!(fate, Fate::Dead | Fate::CutOff | Fate::Mute) {
+            world.schedule(1, SimEvent::Written { slot: *slot, life });
+            if matches!(fate, NodeCondition::Dead | NodeCondition::CutOff | NodeCondition::Mute) {
                 // Otherwise its delayed messages would keep other nodes following it.
                 world.drop_messages_from(*slot);
             }
-            if *fate == Fate::Dead {
+            if *fate == NodeCondition::Dead {
                 world.crash(*slot);
             } else {
-                world.schedule(1, Happening::Start(*slot));
+                world.schedule(1, SimEvent::Start(*slot));
             }
         }
         let slots = world.slots();
@@ -153,24 +153,24 @@ impl<P: Participant> Run<P> {
             .flat_map(|left| slots.iter().map(move |right| (*left, *right)))
         {
             let (sends, hears) = (fates.get(&left), fates.get(&right));
-            let silent = matches!(sends, Some(Fate::CutOff | Fate::Mute));
-            let deaf = matches!(hears, Some(Fate::CutOff | Fate::Deaf));
+            let silent = matches!(sends, Some(NodeCondition::CutOff | NodeCondition::Mute));
+            let deaf = matches!(hears, Some(NodeCondition::CutOff | NodeCondition::Deaf));
             world.network.set_cut(left, right, silent || deaf);
             if left < right {
                 world.end_session(left, right);
-                world.schedule(60, Happening::Connect(left, right));
+                world.schedule(60, SimEvent::Connect(left, right));
             }
         }
-        self.schedule_task(Chore::Client);
-        self.schedule_task(Chore::Certify);
+        self.schedule_task(DriverTask::Client);
+        self.schedule_task(DriverTask::Certify);
         for lasting in [Fault::SessionEnd, Fault::Transfer] {
-            self.schedule_task(Chore::InjectPeriodic(lasting));
+            self.schedule_task(DriverTask::InjectPeriodic(lasting));
         }
         fates
     }
 
     /// Heals a majority of nodes with intact disks. In most runs, each other node gets a random condition.
-    fn choose_conditions(&mut self) -> BTreeMap<Slot, Fate> {
+    fn choose_conditions(&mut self) -> BTreeMap<Slot, NodeCondition> {
         let (changes, ailing) = (self.options.changes_members(), self.options.ailing);
         let world = &mut self.world;
         let mut core: Vec<Slot> = Vec::new();
@@ -189,14 +189,14 @@ impl<P: Participant> Run<P> {
         let mut fates = BTreeMap::new();
         for slot in world.slots() {
             let fate = match world.random.below(6) {
-                _ if all_healed || core.contains(&slot) => Fate::Healed,
-                _ if ailing => Fate::Full,
-                0 | 1 => Fate::Dead,
-                _ if !self.options.isolate => Fate::Healed,
-                2 => Fate::CutOff,
-                3 => Fate::Deaf,
-                4 => Fate::Mute,
-                _ => Fate::Healed,
+                _ if all_healed || core.contains(&slot) => NodeCondition::Healed,
+                _ if ailing => NodeCondition::Full,
+                0 | 1 => NodeCondition::Dead,
+                _ if !self.options.isolate => NodeCondition::Healed,
+                2 => NodeCondition::CutOff,
+                3 => NodeCondition::Deaf,
+                4 => NodeCondition::Mute,
+                _ => NodeCondition::Healed,
             };
             fates.insert(slot, fate);
         }
@@ -204,17 +204,17 @@ impl<P: Participant> Run<P> {
     }
 
     /// The term of the leader that a quorum of healed voters follows. A deposed leader may still believe that it leads.
-    fn established_leader_term(&self, fates: &BTreeMap<Slot, Fate>) -> Option<Term> {
+    fn established_leader_term(&self, fates: &BTreeMap<Slot, NodeCondition>) -> Option<Term> {
         let members = self.world.oracle.final_configuration();
-        let healed: Vec<&Status> = self
+        let healed: Vec<&EngineStatus> = self
             .healed_nodes(fates)
             .filter_map(|node| node.status.as_ref())
             .collect();
-        let follows = |leader: &Status, voter: Slot| {
+        let follows = |leader: &EngineStatus, voter: Slot| {
             let voter = healed.iter().find(|status| status.slot == voter);
             voter.is_some_and(|status| status.term == leader.term && status.leader == Some(leader.slot))
         };
-        let leads = |status: &&&Status| {
+        let leads = |status: &&&EngineStatus| {
             status.role == Role::Leader && quorum::is_quorum(members, |voter| follows(status, voter))
         };
         healed.iter().find(leads).map(|status| status.term)
@@ -222,7 +222,7 @@ impl<P: Participant> Run<P> {
 
     /// L2: all healed members have committed the same chain, apart from blocks in flight, and no membership change is
     /// pending.
-    fn check_convergence(&mut self, fates: &BTreeMap<Slot, Fate>) {
+    fn check_convergence(&mut self, fates: &BTreeMap<Slot, NodeCondition>) {
         if !self.wait_for_recoveries(fates) {
             return;
         }
@@ -233,7 +233,7 @@ impl<P: Participant> Run<P> {
                 format!("a membership change did not complete; {}", self.describe_nodes(fates)),
             );
         }
-        let all_healed = fates.values().all(|fate| *fate == Fate::Healed);
+        let all_healed = fates.values().all(|fate| *fate == NodeCondition::Healed);
         if all_healed && self.recovering_nodes(fates).next().is_some() {
             let stand = self.describe_nodes(fates);
             return self.fail(
@@ -260,7 +260,7 @@ impl<P: Participant> Run<P> {
     /// Waits for recovering nodes as long as they make progress, and returns whether the run is still free of
     /// violations. They receive one message at a time because they do not acknowledge, and a recently wiped node may
     /// lack thousands of blocks.
-    fn wait_for_recoveries(&mut self, fates: &BTreeMap<Slot, Fate>) -> bool {
+    fn wait_for_recoveries(&mut self, fates: &BTreeMap<Slot, NodeCondition>) -> bool {
         let lacking = |run: &Self| {
             run.recovering_nodes(fates)
                 .map(|node| run.commit_lag(node))
@@ -285,37 +285,37 @@ impl<P: Participant> Run<P> {
         self.world.failed.is_none()
     }
 
-    fn healed_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
+    fn healed_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
         let members = self.world.oracle.final_configuration();
-        let healed = |slot: &Slot| fates.get(slot) == Some(&Fate::Healed) && members.contains(*slot);
+        let healed = |slot: &Slot| fates.get(slot) == Some(&NodeCondition::Healed) && members.contains(*slot);
         let nodes = self.world.nodes.iter();
         nodes.filter_map(move |(slot, node)| healed(slot).then_some(node))
     }
 
-    fn recovering_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
+    fn recovering_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
         self.healed_nodes(fates)
             .filter(|node| node.role() == Some(Role::Recovering))
     }
 
     /// How many blocks the node's commit height lags behind the committed chain.
-    fn commit_lag(&self, node: &Node<P>) -> u64 {
+    fn commit_lag(&self, node: &SimNode<P>) -> u64 {
         let commit = node.status.as_ref().map_or(Height::ZERO, |status| status.commit.height);
         self.world.oracle.final_height().since(commit)
     }
 
     /// Describes the state of every node, for a violation message.
-    fn describe_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> String {
+    fn describe_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> String {
         let stand = self.world.nodes.iter().map(|(slot, node)| {
             let fate = fates.get(slot);
             match &node.status {
                 Some(status) => format!(
                     "{slot} {:?} {:?} term {} commit {}",
-                    fate.unwrap_or(&Fate::Healed),
+                    fate.unwrap_or(&NodeCondition::Healed),
                     status.role,
                     status.term,
                     status.commit.height
                 ),
-                None => format!("{slot} {:?} down", fate.unwrap_or(&Fate::Healed)),
+                None => format!("{slot} {:?} down", fate.unwrap_or(&NodeCondition::Healed)),
             }
         });
         stand.collect::<Vec<_>>().join(", ")

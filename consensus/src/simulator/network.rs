@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::Slot;
 
-use super::faults::{Fault, Faults};
-use super::random::Random;
+use super::faults::{Fault, FaultConfig};
+use super::random::SimRng;
 use crate::input::{Entropy, SessionId};
 
 /// The links between all nodes.
 #[derive(Debug, Default)]
-pub struct Network {
+pub struct SimNetwork {
     /// The directed links that currently drop all messages.
     cut: BTreeSet<(Slot, Slot)>,
     /// The directed links that hold back messages, and until when.
@@ -27,7 +27,7 @@ pub struct Network {
 
 /// The outcome of sending one message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Passage {
+pub struct DeliveryOutcome {
     /// The arrival times: none if the message is lost, two if it is duplicated.
     pub arrivals: Vec<u64>,
     /// The faults that affected the message.
@@ -39,7 +39,7 @@ fn ordered_pair(left: Slot, right: Slot) -> (Slot, Slot) {
     (left.min(right), left.max(right))
 }
 
-impl Network {
+impl SimNetwork {
     /// Begins a session between two nodes.
     pub fn connect(&mut self, left: Slot, right: Slot) -> SessionId {
         self.last_session = self.last_session.saturating_add(1);
@@ -81,7 +81,7 @@ impl Network {
 
     /// Replaces any current partition with a random one: symmetric, one-way, or of individual links, depending on
     /// `shape`. Returns the nodes that lost a link.
-    pub fn partition(&mut self, shape: Fault, slots: &[Slot], random: &mut Random) -> BTreeSet<Slot> {
+    pub fn partition(&mut self, shape: Fault, slots: &[Slot], random: &mut SimRng) -> BTreeSet<Slot> {
         self.heal();
         let side: BTreeSet<Slot> = slots.iter().copied().filter(|_| random.chance(500)).collect();
         let mut struck = BTreeSet::new();
@@ -102,8 +102,15 @@ impl Network {
     }
 
     /// Decides when a message sent at `now` arrives, and which faults affect it.
-    pub fn route(&mut self, from: Slot, to: Slot, now: u64, faults: &Faults, random: &mut Random) -> Passage {
-        let mut passage = Passage::default();
+    pub fn route(
+        &mut self,
+        from: Slot,
+        to: Slot,
+        now: u64,
+        faults: &FaultConfig,
+        random: &mut SimRng,
+    ) -> DeliveryOutcome {
+        let mut passage = DeliveryOutcome::default();
         if self.cut.contains(&(from, to)) {
             return passage;
         }

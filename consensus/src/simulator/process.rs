@@ -9,15 +9,15 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::checkers::Violation;
-use super::coverage::Sight;
+use super::coverage::CoverageMark;
 use crate::block::Configuration;
-use crate::engine::Status;
+use crate::engine::EngineStatus;
 use crate::input::{Entropy, PersistSeq, SessionId, Tick};
 use crate::message::Message;
 use crate::output::VoteRecord;
 
 /// A process that the simulator can run.
-pub trait Participant: Sized {
+pub trait SimProcess: Sized {
     /// A message between processes.
     type Message: Clone + Debug;
     /// One atomic write.
@@ -38,7 +38,7 @@ pub trait Participant: Sized {
     fn apply(image: &mut Self::Image, write: &Self::Write);
 
     /// Applies a disk fault at height `at`, and returns whether it had any effect.
-    fn damage(image: &mut Self::Image, damage: Damage, at: Height) -> bool;
+    fn damage(image: &mut Self::Image, damage: DiskFault, at: Height) -> bool;
 
     /// Starts a process on a disk. It may truncate a corrupt tail of the log.
     fn start(setup: &Self::Setup, slot: Slot, image: &mut Self::Image, now: Tick, entropy: &mut dyn Entropy) -> Self;
@@ -49,21 +49,21 @@ pub trait Participant: Sized {
         now: Tick,
         entropy: &mut dyn Entropy,
         disk: &Self::Image,
-        event: Event<Self::Message>,
-        effects: &mut Vec<Effect<Self::Message, Self::Write>>,
+        event: ProcessEvent<Self::Message>,
+        effects: &mut Vec<SimEffect<Self::Message, Self::Write>>,
     );
 
     /// The status of the process's engine.
-    fn status(&self) -> Status;
+    fn status(&self) -> EngineStatus;
 
     /// The chain on a disk, block 0 first.
-    fn chain(image: &Self::Image) -> &[Link];
+    fn chain(image: &Self::Image) -> &[ChainLink];
 
     /// The term and vote on a disk.
     fn vote(image: &Self::Image) -> VoteRecord;
 
     /// What a message asserts about its sender's disk, which the checkers verify (I20).
-    fn claim(message: &Self::Message) -> Claim;
+    fn claim(message: &Self::Message) -> DurabilityClaim;
 
     /// The last start number recorded on a disk.
     fn starts(_image: &Self::Image) -> u64 {
@@ -93,7 +93,7 @@ pub trait Participant: Sized {
 
 /// A block as the checkers see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct ChainLink {
     /// The block's height, term and hash.
     pub id: BlockId,
     /// The hash of the parent block.
@@ -106,7 +106,7 @@ pub struct Link {
 
 /// What a message asserts about its sender's durable state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claim {
+pub enum DurabilityClaim {
     /// The sender has reached this term.
     Term(Term),
     /// The sender voted for the receiver in this term.
@@ -123,7 +123,7 @@ pub enum Claim {
     Nothing,
 }
 
-impl Claim {
+impl DurabilityClaim {
     /// The claim that an engine message makes.
     #[must_use]
     pub const fn of<B>(message: &Message<B>) -> Self {
@@ -148,7 +148,7 @@ impl Claim {
 
 /// A fault that affects stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Damage {
+pub enum DiskFault {
     /// The contents of a stored block are corrupted. Its header record, which has the correct hash, is intact.
     Rot,
     /// A stored block is overwritten with the contents of another.
@@ -168,7 +168,7 @@ pub enum Damage {
 
 /// An event that the simulator delivers to a process.
 #[derive(Clone, Debug)]
-pub enum Event<M> {
+pub enum ProcessEvent<M> {
     /// Time passed.
     Tick,
     /// A session with a peer was established.
@@ -199,7 +199,7 @@ pub enum Event<M> {
 
 /// An action or an observation that a process returns to the simulator.
 #[derive(Clone, Debug)]
-pub enum Effect<M, W> {
+pub enum SimEffect<M, W> {
     /// Write to the disk.
     Write {
         /// The sequence number of the write.
@@ -231,7 +231,7 @@ pub enum Effect<M, W> {
     /// Stop the process deliberately, and restart it after this many ms.
     Restart(u64),
     /// Count a situation for coverage.
-    See(Sight),
+    See(CoverageMark),
     /// The process's own checks found a violation that the oracle cannot see.
     Broken(Violation),
     /// The process halts for this reason. The flag is `true` after a disk failure. Any other halt is a violation.

@@ -6,9 +6,9 @@ use crate::input::Entropy;
 
 /// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct SimRng(u64);
 
-impl Random {
+impl SimRng {
     /// Creates a generator from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
@@ -41,7 +41,7 @@ impl Random {
     }
 }
 
-impl Entropy for Random {
+impl Entropy for SimRng {
     fn below(&mut self, bound: u64) -> u64 {
         self.bits().checked_rem(bound).unwrap_or(0)
     }

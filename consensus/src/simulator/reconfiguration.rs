@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::Slot;
 
 use super::faults::Fault;
-use super::process::{Event, Participant};
-use super::world::{Chore, Happening, World, node_view};
+use super::process::{ProcessEvent, SimProcess};
+use super::world::{DriverTask, SimEvent, World, node_view};
 use crate::block::Configuration;
 use crate::input::Entropy;
 
@@ -23,7 +23,7 @@ const FAULTS_DURING_CHANGE: &[Fault] = &[
     Fault::SessionEnd,
 ];
 
-impl<P: Participant> World<P> {
+impl<P: SimProcess> World<P> {
     /// Asks a leader for a random membership change.
     pub(super) fn change_membership(&mut self) {
         let Some(leader) = self.leader() else { return };
@@ -33,7 +33,7 @@ impl<P: Participant> World<P> {
         let now = self.oracle.last_configuration(node).clone();
         let next = self.random_configuration(leader, now);
         self.record_fault(Fault::Change, leader);
-        self.deliver_event(leader, None, Event::Change(next));
+        self.deliver_event(leader, None, ProcessEvent::Change(next));
         if self.random.chance(500) {
             let place = self
                 .random
@@ -43,7 +43,7 @@ impl<P: Participant> World<P> {
                 .and_then(|place| FAULTS_DURING_CHANGE.get(place));
             let wait = self.random.below(200);
             if let Some(fault) = harm {
-                self.schedule(wait, Happening::Task(Chore::InjectOnce(*fault)));
+                self.schedule(wait, SimEvent::Task(DriverTask::InjectOnce(*fault)));
             }
         }
     }
@@ -51,7 +51,7 @@ impl<P: Participant> World<P> {
     /// Tells every node that a certificate is due. Only a leader acts on it.
     pub(super) fn request_certificates(&mut self) {
         for slot in self.slots() {
-            self.deliver_event(slot, None, Event::Certify);
+            self.deliver_event(slot, None, ProcessEvent::Certify);
         }
     }
 

@@ -6,17 +6,17 @@ use quipu_crypto::id::Slot;
 
 use super::checkers::Violation;
 use super::coverage::Coverage;
-use super::faults::{Dose, Fault};
-use super::process::{Event, Participant};
+use super::faults::{Fault, FaultUnit};
+use super::process::{ProcessEvent, SimProcess};
 use super::trace::Trace;
-use super::world::{Chore, Happening, World};
+use super::world::{DriverTask, SimEvent, World};
 use crate::block::Configuration;
 use crate::engine::Role;
 use crate::input::Entropy;
 
 /// The options of a simulation run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Options {
+pub struct RunOptions {
     /// The length of the fault phase, in simulated ms.
     pub fault_ms: u64,
     /// How long a starting process may wait for the startup handshake, in ms.
@@ -51,7 +51,7 @@ pub struct Options {
     pub thorough: bool,
 }
 
-impl Options {
+impl RunOptions {
     /// Whether the membership changes.
     pub(super) const fn changes_members(&self) -> bool {
         self.changes || self.spare_nodes > 0
@@ -83,7 +83,7 @@ impl Options {
 
 /// The result of a simulation run.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct RunReport {
     /// The seed of the run.
     pub seed: u64,
     /// A hash of everything that happened, in order.
@@ -110,17 +110,17 @@ pub struct Report {
     pub trace: Vec<String>,
 }
 
-pub(super) struct Run<P: Participant> {
+pub(super) struct Simulation<P: SimProcess> {
     pub(super) world: World<P>,
-    pub(super) options: Options,
+    pub(super) options: RunOptions,
     pub(super) requests: u64,
     pub(super) leader_after_ms: u64,
 }
 
 /// Simulates a cluster of `members` under the faults that `seed` selects.
-pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, options: Options) -> Report {
+pub fn run<P: SimProcess>(setup: P::Setup, members: Configuration, seed: u64, options: RunOptions) -> RunReport {
     let trace = Trace::new(seed, options.thorough, options.trace);
-    let mut run = Run::<P> {
+    let mut run = Simulation::<P> {
         world: World::new(setup, members, seed, trace, options),
         options,
         requests: 0,
@@ -128,18 +128,18 @@ pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, o
     };
     for slot in run.world.slots() {
         let wait = run.world.random.below(50);
-        run.world.schedule(wait, Happening::Start(slot));
+        run.world.schedule(wait, SimEvent::Start(slot));
     }
-    run.schedule_task(Chore::Client);
-    run.schedule_task(Chore::Certify);
-    let repeated = |fault: &&Fault| matches!(fault.dose(), Dose::Period | Dose::Operator);
+    run.schedule_task(DriverTask::Client);
+    run.schedule_task(DriverTask::Certify);
+    let repeated = |fault: &&Fault| matches!(fault.dose(), FaultUnit::Period | FaultUnit::Operator);
     for fault in Fault::ALL.iter().filter(repeated) {
-        run.schedule_task(Chore::InjectPeriodic(*fault));
+        run.schedule_task(DriverTask::InjectPeriodic(*fault));
     }
     run.run_until(options.fault_ms);
     run.check_liveness();
     let world = run.world;
-    Report {
+    RunReport {
         seed,
         hash: world.trace.hash(),
         violation: world.failed,
@@ -155,31 +155,33 @@ pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, o
     }
 }
 
-impl<P: Participant> Run<P> {
+impl<P: SimProcess> Simulation<P> {
     pub(super) fn run_until(&mut self, until: u64) {
         while let Some(chore) = self.world.advance(until) {
             match chore {
-                Some(Chore::Client) => self.send_client_request(),
-                Some(Chore::InjectPeriodic(fault) | Chore::InjectOnce(fault)) => self.world.inject_fault(fault),
-                Some(Chore::Certify) => self.world.request_certificates(),
-                Some(Chore::FailWrite(slot)) => self.world.fail_write(slot),
-                Some(Chore::HealLinks) => self.world.network.heal(),
+                Some(DriverTask::Client) => self.send_client_request(),
+                Some(DriverTask::InjectPeriodic(fault) | DriverTask::InjectOnce(fault)) => {
+                    self.world.inject_fault(fault)
+                }
+                Some(DriverTask::Certify) => self.world.request_certificates(),
+                Some(DriverTask::FailWrite(slot)) => self.world.fail_write(slot),
+                Some(DriverTask::HealLinks) => self.world.network.heal(),
                 None => continue,
             }
             chore.into_iter().for_each(|chore| self.schedule_task(chore));
         }
     }
 
-    pub(super) fn schedule_task(&mut self, chore: Chore) {
+    pub(super) fn schedule_task(&mut self, chore: DriverTask) {
         let period = match chore {
-            Chore::Client => self.world.faults.client_ms,
-            Chore::InjectPeriodic(fault) => self.world.faults.amount(fault),
-            Chore::Certify => self.world.faults.certify_ms,
-            Chore::InjectOnce(_) | Chore::FailWrite(_) | Chore::HealLinks => 0,
+            DriverTask::Client => self.world.faults.client_ms,
+            DriverTask::InjectPeriodic(fault) => self.world.faults.amount(fault),
+            DriverTask::Certify => self.world.faults.certify_ms,
+            DriverTask::InjectOnce(_) | DriverTask::FailWrite(_) | DriverTask::HealLinks => 0,
         };
         if period > 0 {
             let wait = self.world.random.between(1, period.saturating_mul(2));
-            self.world.schedule(wait, Happening::Task(chore));
+            self.world.schedule(wait, SimEvent::Task(chore));
         }
     }
 
@@ -199,9 +201,10 @@ impl<P: Participant> Run<P> {
         let slot = leader.filter(|_| self.world.random.chance(900)).unwrap_or(anybody);
         if self.world.random.chance(250) {
             self.world.oracle.read_asked(self.requests);
-            self.world.deliver_event(slot, None, Event::Read(self.requests));
+            self.world.deliver_event(slot, None, ProcessEvent::Read(self.requests));
         } else {
-            self.world.deliver_event(slot, None, Event::Submit(self.requests));
+            self.world
+                .deliver_event(slot, None, ProcessEvent::Submit(self.requests));
         }
     }
 

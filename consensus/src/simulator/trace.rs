@@ -8,11 +8,11 @@ use std::fmt::{self, Debug, Write};
 use quipu_crypto::id::Slot;
 
 use super::coverage::role_number;
-use crate::engine::Status;
+use crate::engine::EngineStatus;
 
 /// The kind of a trace line, which is mixed into the hash as a number.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Kind {
+pub(super) enum TraceLineKind {
     Starts,
     Dies,
     Event,
@@ -30,9 +30,9 @@ pub struct Trace {
 }
 
 /// A writer that hashes text without storing it.
-struct Sink(u64);
+struct HashingWriter(u64);
 
-impl Write for Sink {
+impl Write for HashingWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for byte in text.bytes() {
             self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
@@ -69,18 +69,18 @@ impl Trace {
     }
 
     /// Records an event, an effect or a fault at a node.
-    pub(super) fn record(&mut self, now: u64, slot: Slot, kind: Kind, word: &str, what: &dyn Debug) {
+    pub(super) fn record(&mut self, now: u64, slot: Slot, kind: TraceLineKind, word: &str, what: &dyn Debug) {
         self.mix(now);
         self.mix(u64::from(slot.get()));
         self.mix(match kind {
-            Kind::Starts => 1,
-            Kind::Dies => 2,
-            Kind::Event => 3,
-            Kind::Effect => 4,
-            Kind::Fault => 5,
+            TraceLineKind::Starts => 1,
+            TraceLineKind::Dies => 2,
+            TraceLineKind::Event => 3,
+            TraceLineKind::Effect => 4,
+            TraceLineKind::Fault => 5,
         });
         if self.thorough {
-            let mut sink = Sink(self.hash);
+            let mut sink = HashingWriter(self.hash);
             // Writing to the hasher cannot fail.
             let _ = write!(sink, "{word}{what:?}");
             self.hash = sink.0;
@@ -95,7 +95,7 @@ impl Trace {
     }
 
     /// Records a node's status after an event.
-    pub(super) fn record_status(&mut self, before: Option<&Status>, status: &Status) {
+    pub(super) fn record_status(&mut self, before: Option<&EngineStatus>, status: &EngineStatus) {
         let word = |hash: &[u8; 32]| u64::from_le_bytes(hash.first_chunk().copied().unwrap_or_default());
         for number in [
             role_number(status.role),
@@ -114,7 +114,7 @@ impl Trace {
             }
         }
         if let Some(lines) = self.lines.as_mut().filter(|_| before != Some(status)) {
-            let Status {
+            let EngineStatus {
                 role,
                 term,
                 tip,

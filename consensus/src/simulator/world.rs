@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{Height, Slot, Term};
 
-use super::checkers::{Oracle, Verdict, View, Violation};
-use super::clock::Clock;
+use super::checkers::{InvariantResult, Oracle, SimNodeView, Violation};
+use super::clock::SimClock;
 use super::coverage::Coverage;
-use super::disk::Disk;
-use super::faults::{Fault, Faults};
-use super::network::Network;
-use super::process::{Event, Participant};
-use super::random::Random;
-use super::run::Options;
-use super::trace::{Kind, Trace};
+use super::disk::SimDisk;
+use super::faults::{Fault, FaultConfig};
+use super::network::SimNetwork;
+use super::process::{ProcessEvent, SimProcess};
+use super::random::SimRng;
+use super::run::RunOptions;
+use super::trace::{Trace, TraceLineKind};
 use crate::block::Configuration;
-use crate::engine::{Role, Status};
+use crate::engine::{EngineStatus, Role};
 use crate::input::{Entropy, PersistSeq, SessionId};
 
 /// The interval between two ticks of a process, in ms.
@@ -28,35 +28,35 @@ const TICK_MS: u64 = 10;
 const MAX_EVENTS_PER_MS: u64 = 20_000;
 
 /// The simulated cluster: its nodes, network, event queue and checkers.
-pub struct World<P: Participant> {
+pub struct World<P: SimProcess> {
     pub(super) setup: P::Setup,
     pub(super) now: u64,
-    pub(super) random: Random,
-    pub(super) faults: Faults,
-    pub(super) nodes: BTreeMap<Slot, Node<P>>,
-    pub(super) network: Network,
+    pub(super) random: SimRng,
+    pub(super) faults: FaultConfig,
+    pub(super) nodes: BTreeMap<Slot, SimNode<P>>,
+    pub(super) network: SimNetwork,
     pub(super) oracle: Oracle,
     pub(super) trace: Trace,
     pub(super) coverage: Coverage,
-    pub(super) stats: Tally,
+    pub(super) stats: RunStats,
     pub(super) failed: Option<Violation>,
     /// Whether the fault phase has ended.
     pub(super) healed: bool,
     /// A sample of sent messages of any age, for replay faults.
-    pub(super) archive: Vec<Sent<P::Message>>,
+    pub(super) archive: Vec<SentMessage<P::Message>>,
     /// A requested leadership transfer, for coverage: the term, the old leader and the deadline.
     pub(super) requested_transfer: Option<(Term, Slot, u64)>,
     /// The number of events in the current millisecond.
     events_this_ms: u64,
     /// Pending events by time and scheduling order. Boxed, because the tree moves its entries and a message can be
     /// large.
-    queue: BTreeMap<(u64, u64), Box<Happening<P::Message>>>,
+    queue: BTreeMap<(u64, u64), Box<SimEvent<P::Message>>>,
     scheduled_count: u64,
 }
 
 /// The counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct RunStats {
     pub(super) acknowledged: u64,
     pub(super) reads: u64,
     /// The largest number of items queued in any one process and its disk.
@@ -64,19 +64,19 @@ pub(super) struct Tally {
 }
 
 /// A sent message: sender, receiver, session and contents.
-pub(super) type Sent<M> = (Slot, Slot, SessionId, M);
+pub(super) type SentMessage<M> = (Slot, Slot, SessionId, M);
 
 /// A simulated node. Its disk persists across the processes that run on it.
-pub(super) struct Node<P: Participant> {
+pub(super) struct SimNode<P: SimProcess> {
     pub(super) process: Option<P>,
-    pub(super) status: Option<Status>,
-    pub(super) disk: Disk<P>,
+    pub(super) status: Option<EngineStatus>,
+    pub(super) disk: SimDisk<P>,
     /// Whether the node is permanently down.
     pub(super) dead: bool,
     /// The number of the node's current process, incremented at every start.
     pub(super) life: u64,
     pub(super) paused_until: u64,
-    pub(super) clock: Clock,
+    pub(super) clock: SimClock,
     /// A fault that triggers when the process reaches a certain step of a write.
     pub(super) armed_fault: Option<Fault>,
     /// The height that currently fails to read, if any.
@@ -89,22 +89,22 @@ pub(super) struct Node<P: Participant> {
     pub(super) old_copy: Option<P::Image>,
     /// Whether the disk has ever lost or corrupted synced data.
     pub(super) lost_synced_data: bool,
-    pub(super) entropy: Random,
+    pub(super) entropy: SimRng,
     /// Messages that wait for a write.
     pub(super) held: Vec<(PersistSeq, Slot, SessionId, P::Message)>,
     pub(super) done: PersistSeq,
 }
 
-impl<P: Participant> Node<P> {
-    fn new(image: P::Image, entropy: Random) -> Self {
+impl<P: SimProcess> SimNode<P> {
+    fn new(image: P::Image, entropy: SimRng) -> Self {
         Self {
             process: None,
             status: None,
-            disk: Disk::new(image),
+            disk: SimDisk::new(image),
             dead: false,
             life: 0,
             paused_until: 0,
-            clock: Clock::default(),
+            clock: SimClock::default(),
             armed_fault: None,
             unreadable: None,
             mute: false,
@@ -126,12 +126,12 @@ impl<P: Participant> Node<P> {
 
 /// An entry in the simulator's event queue.
 #[derive(Debug)]
-pub(super) enum Happening<M> {
+pub(super) enum SimEvent<M> {
     /// An event for the process `life`, or for whichever process is running then if `life` is `None`.
     Event {
         slot: Slot,
         life: Option<u64>,
-        event: Event<M>,
+        event: ProcessEvent<M>,
     },
     /// A periodic tick of a process.
     Tick { slot: Slot, life: u64 },
@@ -146,12 +146,12 @@ pub(super) enum Happening<M> {
     /// One direction of a link is cut or restored.
     Link { from: Slot, to: Slot, cut: bool },
     /// A task for the driver of the run.
-    Task(Chore),
+    Task(DriverTask),
 }
 
 /// A task that the driver of a run schedules for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Chore {
+pub(super) enum DriverTask {
     /// A client writes or reads.
     Client,
     /// Inject a fault, and schedule its next occurrence.
@@ -166,10 +166,10 @@ pub(super) enum Chore {
     Certify,
 }
 
-impl<P: Participant> World<P> {
+impl<P: SimProcess> World<P> {
     /// Creates a cluster of nodes with blank disks, and samples its faults from `seed`.
-    pub fn new(setup: P::Setup, members: Configuration, seed: u64, trace: Trace, options: Options) -> Self {
-        let mut random = Random::new(seed);
+    pub fn new(setup: P::Setup, members: Configuration, seed: u64, trace: Trace, options: RunOptions) -> Self {
+        let mut random = SimRng::new(seed);
         let oracle = Oracle::new(members.clone());
         // With a joint configuration or learners, a minority of all nodes may be a majority of the voters.
         let may_forget = if oracle.is_plain() && !options.changes_members() {
@@ -177,7 +177,7 @@ impl<P: Participant> World<P> {
         } else {
             BTreeSet::new()
         };
-        let mut faults = Faults::draw(&mut random, &may_forget);
+        let mut faults = FaultConfig::draw(&mut random, &may_forget);
         if options.frail_disks {
             faults = faults.with_lossy_disks(&mut random, &may_forget);
         }
@@ -193,13 +193,13 @@ impl<P: Participant> World<P> {
         } = members;
         let former = outgoing.difference(&voters);
         for slot in voters.iter().chain(former).chain(&learners).copied() {
-            nodes.insert(slot, Node::new(P::blank(&setup, slot), random.split()));
+            nodes.insert(slot, SimNode::new(P::blank(&setup, slot), random.split()));
         }
         if options.changes_members() {
             faults = faults.with_changes(&mut random);
             let last = nodes.keys().last().copied().unwrap_or_default();
             for slot in (1..=options.spare_nodes).map(|number| last.plus(number)) {
-                nodes.insert(slot, Node::new(P::blank(&setup, slot), random.split()));
+                nodes.insert(slot, SimNode::new(P::blank(&setup, slot), random.split()));
             }
         }
         if options.certificates {
@@ -214,11 +214,11 @@ impl<P: Participant> World<P> {
             random,
             faults,
             nodes,
-            network: Network::default(),
+            network: SimNetwork::default(),
             oracle,
             trace,
             coverage: Coverage::default(),
-            stats: Tally::default(),
+            stats: RunStats::default(),
             failed: None,
             healed: false,
             archive: Vec::new(),
@@ -241,7 +241,7 @@ impl<P: Participant> World<P> {
         self.nodes.keys().nth(place).copied().unwrap_or_default()
     }
 
-    pub(super) fn schedule(&mut self, after_ms: u64, happening: Happening<P::Message>) {
+    pub(super) fn schedule(&mut self, after_ms: u64, happening: SimEvent<P::Message>) {
         self.scheduled_count = self.scheduled_count.saturating_add(1);
         self.queue.insert(
             (self.now.saturating_add(after_ms), self.scheduled_count),
@@ -250,14 +250,14 @@ impl<P: Participant> World<P> {
     }
 
     /// Schedules an event for whichever process runs on the node at that time.
-    pub(super) fn schedule_event(&mut self, after_ms: u64, slot: Slot, event: Event<P::Message>) {
+    pub(super) fn schedule_event(&mut self, after_ms: u64, slot: Slot, event: ProcessEvent<P::Message>) {
         let life = None;
-        self.schedule(after_ms, Happening::Event { slot, life, event });
+        self.schedule(after_ms, SimEvent::Event { slot, life, event });
     }
 
     /// Processes the next event before `until`. Returns `None` if there is none or the run has failed, and
     /// `Some(Some(task))` if the caller must run a task.
-    pub(super) fn advance(&mut self, until: u64) -> Option<Option<Chore>> {
+    pub(super) fn advance(&mut self, until: u64) -> Option<Option<DriverTask>> {
         let entry = self.queue.first_entry().filter(|entry| entry.key().0 < until);
         let Some(entry) = entry.filter(|_| self.failed.is_none()) else {
             self.now = self.now.max(until);
@@ -280,14 +280,14 @@ impl<P: Participant> World<P> {
         }
         P::clock(&self.setup, self.now, self.healed);
         match *happening {
-            Happening::Task(chore) => return Some(Some(chore)),
-            Happening::Start(slot) => self.start(slot),
-            Happening::Readable(slot) => self.clear_read_error(slot),
-            Happening::Connect(left, right) => self.connect(left, right),
-            Happening::Link { from, to, cut } => self.network.set_cut(from, to, cut),
-            Happening::Tick { slot, life } => self.tick(slot, life),
-            Happening::Written { slot, life } => self.on_write_complete(slot, life),
-            Happening::Event { slot, life, event } => self.deliver_event(slot, life, event),
+            SimEvent::Task(chore) => return Some(Some(chore)),
+            SimEvent::Start(slot) => self.start(slot),
+            SimEvent::Readable(slot) => self.clear_read_error(slot),
+            SimEvent::Connect(left, right) => self.connect(left, right),
+            SimEvent::Link { from, to, cut } => self.network.set_cut(from, to, cut),
+            SimEvent::Tick { slot, life } => self.tick(slot, life),
+            SimEvent::Written { slot, life } => self.on_write_complete(slot, life),
+            SimEvent::Event { slot, life, event } => self.deliver_event(slot, life, event),
         }
         Some(None)
     }
@@ -295,7 +295,7 @@ impl<P: Participant> World<P> {
     /// Drops all messages in flight from a node.
     pub(super) fn drop_messages_from(&mut self, slot: Slot) {
         self.queue.retain(|_, happening| {
-            !matches!(**happening, Happening::Event { event: Event::Receive(from, ..), .. } if from == slot)
+            !matches!(**happening, SimEvent::Event { event: ProcessEvent::Receive(from, ..), .. } if from == slot)
         });
     }
 
@@ -304,10 +304,10 @@ impl<P: Participant> World<P> {
         self.queue.retain(|_, happening| {
             !matches!(
                 **happening,
-                Happening::Task(_)
-                    | Happening::Link { .. }
-                    | Happening::Event {
-                        event: Event::Transfer(_) | Event::Change(_),
+                SimEvent::Task(_)
+                    | SimEvent::Link { .. }
+                    | SimEvent::Event {
+                        event: ProcessEvent::Transfer(_) | ProcessEvent::Change(_),
                         ..
                     }
             )
@@ -336,19 +336,20 @@ impl<P: Participant> World<P> {
         node.process = Some(process);
         let life = node.life;
         if node.full_until > self.now {
-            self.schedule_event(0, slot, Event::DiskFull(true));
+            self.schedule_event(0, slot, ProcessEvent::DiskFull(true));
         }
         self.oracle.restarted(slot);
         if let Some(view) = node_view(&self.nodes, slot).filter(|_| !held.is_empty()) {
             let verdict = self.oracle.on_disk_fault(view, &held);
             self.record_result(verdict);
         }
-        self.trace.record(self.now, slot, Kind::Starts, "starts, life", &life);
-        self.schedule(TICK_MS, Happening::Tick { slot, life });
+        self.trace
+            .record(self.now, slot, TraceLineKind::Starts, "starts, life", &life);
+        self.schedule(TICK_MS, SimEvent::Tick { slot, life });
         for other in self.slots() {
             let wait = self.random.between(1, 40);
             if other != slot {
-                self.schedule(wait, Happening::Connect(slot, other));
+                self.schedule(wait, SimEvent::Connect(slot, other));
             }
         }
     }
@@ -374,7 +375,8 @@ impl<P: Participant> World<P> {
         if self.faults.amount(Fault::OldCopy) > 0 && self.faults.frail.contains(&slot) && self.random.chance(300) {
             node.old_copy = Some(node.disk.durable.clone());
         }
-        self.trace.record(self.now, slot, Kind::Dies, "dies, loses", &lost);
+        self.trace
+            .record(self.now, slot, TraceLineKind::Dies, "dies, loses", &lost);
         for other in self.slots() {
             self.end_session(slot, other);
         }
@@ -390,7 +392,7 @@ impl<P: Participant> World<P> {
         for (slot, peer) in [(left, right), (right, left)] {
             if self.random.chance(700) {
                 let wait = self.random.below(50);
-                self.schedule_event(wait, slot, Event::PeerDown(peer, session));
+                self.schedule_event(wait, slot, ProcessEvent::PeerDown(peer, session));
             }
         }
     }
@@ -403,7 +405,7 @@ impl<P: Participant> World<P> {
         let session = self.network.connect(left, right);
         for (slot, peer) in [(left, right), (right, left)] {
             let wait = self.random.below(5);
-            self.schedule_event(wait, slot, Event::PeerUp(peer, session));
+            self.schedule_event(wait, slot, ProcessEvent::PeerUp(peer, session));
         }
     }
 
@@ -413,12 +415,12 @@ impl<P: Participant> World<P> {
             .get(&slot)
             .is_some_and(|node| node.life == life && node.process.is_some())
         {
-            self.schedule(TICK_MS, Happening::Tick { slot, life });
-            self.deliver_event(slot, Some(life), Event::Tick);
+            self.schedule(TICK_MS, SimEvent::Tick { slot, life });
+            self.deliver_event(slot, Some(life), ProcessEvent::Tick);
         }
     }
 
-    fn check_disk(&mut self, slot: Slot) -> Verdict {
+    fn check_disk(&mut self, slot: Slot) -> InvariantResult {
         let Some(node) = node_view(&self.nodes, slot) else {
             return Ok(());
         };
@@ -426,7 +428,7 @@ impl<P: Participant> World<P> {
         self.oracle.after_step(node, &|slot| node_view(&self.nodes, slot))
     }
 
-    pub(super) fn record_result(&mut self, verdict: Verdict) {
+    pub(super) fn record_result(&mut self, verdict: InvariantResult) {
         if let Err(violation) = verdict {
             self.failed.get_or_insert(violation);
         }
@@ -434,9 +436,9 @@ impl<P: Participant> World<P> {
 }
 
 /// The checkers' view of a node. A free function, so that the oracle can be borrowed mutably at the same time.
-pub(super) fn node_view<P: Participant>(nodes: &BTreeMap<Slot, Node<P>>, slot: Slot) -> Option<View<'_>> {
+pub(super) fn node_view<P: SimProcess>(nodes: &BTreeMap<Slot, SimNode<P>>, slot: Slot) -> Option<SimNodeView<'_>> {
     let node = nodes.get(&slot)?;
-    Some(View {
+    Some(SimNodeView {
         slot,
         status: node.status.as_ref(),
         chain: P::chain(&node.disk.view),

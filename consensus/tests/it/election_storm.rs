@@ -3,21 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::network::{SETTINGS, voters};
 use quipu_consensus::block::Block;
-use quipu_consensus::engine::{Engine, Restored, Role};
+use quipu_consensus::engine::{Engine, RestoredState, Role};
 use quipu_consensus::input::{Entropy, Input, SessionId, Tick};
 use quipu_consensus::output::{Output, VoteRecord};
 use quipu_consensus::raft::{Raft, RaftRules};
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
+
+use crate::network::{SETTINGS, voters};
 
 const NODES: u32 = 5;
 
 /// Chance that counts how often it was asked.
 struct Counted {
-    random: Random,
+    random: SimRng,
     draws: u64,
 }
 
@@ -36,14 +37,14 @@ struct Storm {
 
 impl Storm {
     fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed);
+        let mut random = SimRng::new(seed);
         let mut storm = Self {
             now: 0,
             nodes: BTreeMap::new(),
             queue: VecDeque::new(),
         };
         for slot in (1..=NODES).map(Slot) {
-            let restored = Restored {
+            let restored = RestoredState {
                 slot,
                 incarnation: Incarnation([u8::try_from(slot.0).unwrap(); 16]),
                 starts: 0,

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use quipu_consensus::engine::{Role, Settings};
+use quipu_consensus::engine::{EngineSettings, Role};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::output::LogOperation;
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::process::{Effect, Event, Participant};
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::process::{ProcessEvent, SimEffect, SimProcess};
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::Slot;
 
 use crate::network::{SETTINGS, voters};
@@ -29,7 +29,7 @@ const PATIENCE_MS: u64 = 20_000;
 
 struct Node {
     host: Host,
-    entropy: Random,
+    entropy: SimRng,
     /// Messages that wait for a write.
     held: Vec<(PersistSeq, Slot, SessionId, Told)>,
     done: PersistSeq,
@@ -40,14 +40,14 @@ struct Node {
 
 #[expect(clippy::large_enum_variant, reason = "one queue, one list")]
 enum Happening {
-    Event(Slot, Event<Told>),
+    Event(Slot, ProcessEvent<Told>),
     Tick(Slot),
     Client,
 }
 
 struct Network {
     now: u64,
-    random: Random,
+    random: SimRng,
     nodes: BTreeMap<Slot, Node>,
     queue: BTreeMap<(u64, u64), Happening>,
     planned: u64,
@@ -58,7 +58,7 @@ struct Network {
 }
 
 impl Network {
-    fn new(count: u32, settings: Settings, seed: u64) -> Self {
+    fn new(count: u32, settings: EngineSettings, seed: u64) -> Self {
         let setup = EngineSetup {
             settings,
             rules: RaftRules,
@@ -67,7 +67,7 @@ impl Network {
         };
         let mut network = Self {
             now: 0,
-            random: Random::new(seed),
+            random: SimRng::new(seed),
             nodes: BTreeMap::new(),
             queue: BTreeMap::new(),
             planned: 0,
@@ -93,7 +93,7 @@ impl Network {
             network.plan(phase, Happening::Tick(slot));
             for peer in slots.clone().filter(|peer| *peer != slot) {
                 let wait = network.random.below(20);
-                network.plan(wait, Happening::Event(slot, Event::PeerUp(peer, SessionId(1))));
+                network.plan(wait, Happening::Event(slot, ProcessEvent::PeerUp(peer, SessionId(1))));
             }
         }
         network.plan(0, Happening::Client);
@@ -112,7 +112,7 @@ impl Network {
             Happening::Event(slot, event) => self.event(slot, event),
             Happening::Tick(slot) => {
                 self.plan(TICK_MS, Happening::Tick(slot));
-                self.event(slot, Event::Tick);
+                self.event(slot, ProcessEvent::Tick);
             }
             Happening::Client => {
                 self.plan(CLIENT_MS, Happening::Client);
@@ -128,12 +128,12 @@ impl Network {
         let place = self.requests % u64::try_from(slots.len()).unwrap();
         let slot = slots[usize::try_from(place).unwrap()];
         let wait = self.random.between(1, 5);
-        self.plan(wait, Happening::Event(slot, Event::Submit(self.requests)));
+        self.plan(wait, Happening::Event(slot, ProcessEvent::Submit(self.requests)));
     }
 
-    fn event(&mut self, slot: Slot, event: Event<Told>) {
+    fn event(&mut self, slot: Slot, event: ProcessEvent<Told>) {
         let Some(node) = self.nodes.get_mut(&slot) else { return };
-        if let Event::Written(seq) = event {
+        if let ProcessEvent::Written(seq) = event {
             node.done = seq;
         }
         let mut effects = Vec::new();
@@ -152,18 +152,18 @@ impl Network {
         }
     }
 
-    fn perform(&mut self, slot: Slot, effect: Effect<Told, Vec<LogOperation<SimulatedBlock>>>) {
+    fn perform(&mut self, slot: Slot, effect: SimEffect<Told, Vec<LogOperation<SimulatedBlock>>>) {
         match effect {
-            Effect::Write { seq, write, sync } => {
+            SimEffect::Write { seq, write, sync } => {
                 let takes = if sync { self.random.between(1, 8) } else { 0 };
                 let node = self.nodes.get_mut(&slot).unwrap();
                 EngineHost::<RaftRules>::apply(&mut node.disk, &write);
                 // One after the other: writes are reported in the order in which they were asked for.
                 node.disk_free = node.disk_free.max(self.now) + takes;
                 let wait = node.disk_free - self.now;
-                self.plan(wait, Happening::Event(slot, Event::Written(seq)));
+                self.plan(wait, Happening::Event(slot, ProcessEvent::Written(seq)));
             }
-            Effect::Send {
+            SimEffect::Send {
                 to,
                 session,
                 message,
@@ -175,18 +175,25 @@ impl Network {
                     None => self.send(slot, to, session, message),
                 }
             }
-            Effect::Acknowledge(request, _) => {
+            SimEffect::Acknowledge(request, _) => {
                 self.resumed |= self.fresh.is_some_and(|fresh| request >= fresh);
             }
-            Effect::Halt(reason, _) => unreachable!("{slot} halts: {reason}"),
-            Effect::Broken(found) => unreachable!("{slot} breaks {}: {}", found.invariant, found.detail),
-            Effect::Commit(_) | Effect::ReadReady(..) | Effect::Wake(_) | Effect::Restart(_) | Effect::See(_) => {}
+            SimEffect::Halt(reason, _) => unreachable!("{slot} halts: {reason}"),
+            SimEffect::Broken(found) => unreachable!("{slot} breaks {}: {}", found.invariant, found.detail),
+            SimEffect::Commit(_)
+            | SimEffect::ReadReady(..)
+            | SimEffect::Wake(_)
+            | SimEffect::Restart(_)
+            | SimEffect::See(_) => {}
         }
     }
 
     fn send(&mut self, from: Slot, to: Slot, session: SessionId, message: Told) {
         let wait = self.random.between(1, 8);
-        self.plan(wait, Happening::Event(to, Event::Receive(from, session, message)));
+        self.plan(
+            wait,
+            Happening::Event(to, ProcessEvent::Receive(from, session, message)),
+        );
     }
 
     fn leader(&self) -> Option<Slot> {
@@ -196,7 +203,7 @@ impl Network {
 }
 
 /// How long no write came through after the leader was killed, ms.
-fn interruption(count: u32, settings: Settings, seed: u64) -> u64 {
+fn interruption(count: u32, settings: EngineSettings, seed: u64) -> u64 {
     let mut network = Network::new(count, settings, seed);
     while network.leader().is_none() {
         network.advance();

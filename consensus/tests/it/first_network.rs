@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quipu_consensus::block::{Block, Configuration};
-use quipu_consensus::engine::{Engine, Restored, Role, Settings};
+use quipu_consensus::engine::{Engine, EngineSettings, RestoredState, Role};
 use quipu_consensus::input::{Input, ReadTicket, SessionId, Tick};
 use quipu_consensus::output::{Output, VoteRecord};
 use quipu_consensus::raft::{Raft, RaftRules};
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{Height, Incarnation, Slot};
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: EngineSettings = EngineSettings {
     election_min_ms: 150,
     election_max_ms: 300,
     heartbeat_ms: 30,
@@ -26,7 +26,7 @@ const SETTINGS: Settings = Settings {
 
 struct Bus {
     now: Tick,
-    random: Random,
+    random: SimRng,
     nodes: BTreeMap<Slot, Raft<SimulatedBlock, RaftRules>>,
     queue: VecDeque<(Slot, Input<SimulatedBlock>)>,
     reads: Vec<(Slot, Height)>,
@@ -39,8 +39,8 @@ impl Bus {
             voters: voters.clone(),
             ..Configuration::default()
         };
-        let mut random = Random::new(7);
-        let restored = |slot| Restored {
+        let mut random = SimRng::new(7);
+        let restored = |slot| RestoredState {
             slot,
             incarnation: Incarnation([u8::try_from(slot.0).unwrap(); 16]),
             starts: 0,

@@ -1,13 +1,13 @@
 //! Whatever a peer says, an engine neither panics, nor halts, nor cuts what is committed; and when one member of a
 //! network stops lying, the others go on.
 
-use quipu_consensus::engine::Settings;
+use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::input::{Entropy, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::process::{Effect, Event, Participant};
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::process::{ProcessEvent, SimEffect, SimProcess};
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{BlockId, Height, Slot};
 
 use crate::liar::Liar;
@@ -19,7 +19,7 @@ type Host = EngineHost<RaftRules>;
 #[test]
 fn no_message_makes_an_engine_panic_halt_or_cut_what_is_committed() {
     for seed in 0..400 {
-        let settings = Settings {
+        let settings = EngineSettings {
             cache_bytes: seed % 3 * 200,
             ..SETTINGS
         };
@@ -30,12 +30,12 @@ fn no_message_makes_an_engine_panic_halt_or_cut_what_is_committed() {
             large_one_of: 0,
         };
         let mut disk = Host::blank(&setup, Slot(1));
-        let mut random = Random::new(seed);
+        let mut random = SimRng::new(seed);
         let mut host = Host::start(&setup, Slot(1), &mut disk, Tick(0), &mut random);
         let mut liar = Liar::new(random.bits());
-        let mut events: Vec<Event<HostMessage>> = vec![
-            Event::PeerUp(Slot(2), SessionId(1)),
-            Event::PeerUp(Slot(3), SessionId(1)),
+        let mut events: Vec<ProcessEvent<HostMessage>> = vec![
+            ProcessEvent::PeerUp(Slot(2), SessionId(1)),
+            ProcessEvent::PeerUp(Slot(3), SessionId(1)),
         ];
         let mut committed = BlockId {
             height: Height(0),
@@ -43,29 +43,29 @@ fn no_message_makes_an_engine_panic_halt_or_cut_what_is_committed() {
         };
         for now in 0..600_u64 {
             if liar.random.chance(100) {
-                events.push(Event::Tick);
+                events.push(ProcessEvent::Tick);
             }
             if liar.random.chance(100) {
-                events.push(Event::Submit(now.saturating_add(1)));
+                events.push(ProcessEvent::Submit(now.saturating_add(1)));
             }
             let from = Slot(u32::try_from(2_u64.saturating_add(liar.random.below(2))).unwrap_or(2));
-            events.push(Event::Receive(from, SessionId(1), liar.message().into()));
+            events.push(ProcessEvent::Receive(from, SessionId(1), liar.message().into()));
             let mut effects = Vec::new();
             for event in std::mem::take(&mut events) {
                 host.handle(Tick(now.saturating_mul(7)), &mut random, &disk, event, &mut effects);
             }
             for effect in effects {
                 match effect {
-                    Effect::Write { seq, write, .. } => {
+                    SimEffect::Write { seq, write, .. } => {
                         Host::apply(&mut disk, &write);
-                        events.push(Event::Written(seq));
+                        events.push(ProcessEvent::Written(seq));
                     }
-                    Effect::Send {
+                    SimEffect::Send {
                         message: HostMessage::Engine(Message::Hello(hello)),
                         ..
                     } => liar.nonce = hello.nonce,
-                    Effect::Halt(reason, _) => panic!("seed {seed}, step {now}: halted: {reason}"),
-                    Effect::Commit(upto) => {
+                    SimEffect::Halt(reason, _) => panic!("seed {seed}, step {now}: halted: {reason}"),
+                    SimEffect::Commit(upto) => {
                         assert!(upto.height > committed.height, "seed {seed}: commit falls");
                         committed = upto;
                     }

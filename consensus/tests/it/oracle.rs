@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use quipu_consensus::engine::{Role, Status};
-use quipu_consensus::message::{Hello, Message, VoteAnswer, VoteRequest, VoteSignature};
+use quipu_consensus::engine::{EngineStatus, Role};
+use quipu_consensus::message::{Hello, Message, VoteRequest, VoteResponse, VoteSignature};
 use quipu_consensus::output::VoteRecord;
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::checkers::{Oracle, View};
-use quipu_consensus::simulator::process::{Claim, Link};
+use quipu_consensus::simulator::checkers::{Oracle, SimNodeView};
+use quipu_consensus::simulator::process::{ChainLink, DurabilityClaim};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
 use crate::network::voters;
 
 /// Whether `message` may leave a node whose disk is in `term` and has claimed start `starts`.
 fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool {
-    let node = View {
+    let node = SimNodeView {
         slot: Slot(1),
         status: None,
         chain: &[],
@@ -27,7 +27,7 @@ fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool 
         starts,
     };
     Oracle::new(voters(3))
-        .on_send(node, Slot(2), Claim::of(message))
+        .on_send(node, Slot(2), DurabilityClaim::of(message))
         .is_ok()
 }
 
@@ -43,7 +43,7 @@ fn what_reveals_a_term_or_a_start_waits_until_it_is_durable() {
     assert!(may_leave(&request, 5, 1), "a question about the next term");
     assert!(!may_leave(&request, 4, 1), "it reveals term 5");
     let answer = |granted| {
-        Message::PreVoteAnswer(VoteAnswer {
+        Message::PreVoteAnswer(VoteResponse {
             term: Term(5),
             round: 1,
             granted,
@@ -72,14 +72,14 @@ fn what_reveals_a_term_or_a_start_waits_until_it_is_durable() {
 fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
     let genesis = SimulatedBlock::genesis();
     let block = SimulatedBlock::child(genesis.id, Term(1), 10, 0);
-    let link = |block: &SimulatedBlock| Link {
+    let link = |block: &SimulatedBlock| ChainLink {
         id: block.id,
         previous: block.previous,
         requests: Vec::new(),
         configuration: None,
     };
     let (short, long) = (vec![link(&genesis)], vec![link(&genesis), link(&block)]);
-    let status = |slot, term, tip| Status {
+    let status = |slot, term, tip| EngineStatus {
         slot: Slot(slot),
         role: Role::Leader,
         term: Term(term),
@@ -92,7 +92,7 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
         peers: BTreeMap::new(),
     };
     let (first, second) = (status(1, 1, block.id), status(3, 2, genesis.id));
-    let view = |slot, status, chain, term, voted_for| View {
+    let view = |slot, status, chain, term, voted_for| SimNodeView {
         slot: Slot(slot),
         status,
         chain,
@@ -108,7 +108,7 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
     let three = view(3, Some(&second), &short[..], 2, 3);
     let all = |slot| [one, two, three].into_iter().find(|view| view.slot == slot);
     let mut oracle = Oracle::new(voters(3));
-    oracle.on_send(two, Slot(3), Claim::Vote(Term(2))).unwrap();
+    oracle.on_send(two, Slot(3), DurabilityClaim::Vote(Term(2))).unwrap();
     oracle.after_step(three, &all).unwrap();
     oracle.committed(one, block.id, &all).unwrap();
     let broken = oracle.after_step(three, &all).unwrap_err();

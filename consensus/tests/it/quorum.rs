@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use quipu_consensus::block::Configuration;
 use quipu_consensus::quorum;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{Height, Slot};
 
 /// Whether the voters named by the bits of `agree` are more than half of those named by `voters`.
@@ -16,13 +16,13 @@ fn slots(bits: u8) -> std::collections::BTreeSet<Slot> {
     (0..8).filter(|place| bits >> place & 1 == 1).map(Slot).collect()
 }
 
-fn byte(random: &mut Random) -> u8 {
+fn byte(random: &mut SimRng) -> u8 {
     random.bits().to_le_bytes()[0]
 }
 
 #[test]
 fn the_committed_height_is_the_greatest_that_a_naive_count_finds() {
-    let mut random = Random::new(6);
+    let mut random = SimRng::new(6);
     let mut joint = 0_u32;
     for _ in 0..1_000_000 {
         let voters = byte(&mut random).max(1);

@@ -3,18 +3,19 @@
 //! `QUIPU_SEEDS` sets how many seeds, `QUIPU_FIRST_SEED` where to begin. `cargo xtask simulate` runs the same ones with
 //! a choice of length and shows the trace of a seed.
 
+use quipu_consensus::raft::RaftRules;
+use quipu_consensus::simulator::coverage::CoverageMark;
+use quipu_consensus::simulator::run::RunOptions;
+use quipu_testkit::{by_tier, first_seed, number};
+
 use crate::network::fleet::run_seeds;
 use crate::network::{RUN_MS, lasting, simulate, simulate_for};
-use quipu_consensus::raft::RaftRules;
-use quipu_consensus::simulator::coverage::Sight;
-use quipu_consensus::simulator::run::Options;
-use quipu_testkit::{by_tier, first_seed, number};
 
 /// Seeds of the full tier. With at least this many, every fault must have struck a node in every role.
 const SEEDS: u64 = 2_000;
 
 /// What no run of honest engines can show: two blocks in one place take a liar.
-const IMPOSSIBLE: &[Sight] = &[Sight::Evidence];
+const IMPOSSIBLE: &[CoverageMark] = &[CoverageMark::Evidence];
 
 /// Seeds that broke an invariant when they were found. What a seed draws has changed with the simulator since, so most
 /// would hold without the mending, too; those that would not are in `mutants.rs`, with the planted bug.
@@ -81,7 +82,7 @@ fn seeds_that_once_broke_an_invariant_break_none() {
 #[test]
 fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
     for ailing in [false, true] {
-        let options = Options {
+        let options = RunOptions {
             ailing,
             parted: !ailing,
             ..lasting(RUN_MS)
@@ -100,7 +101,7 @@ fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
 /// What a node signed is a promise like its votes: a disk that has forgotten it must not lead to another one.
 #[test]
 fn certificates_hold_where_disks_forget() {
-    let options = Options {
+    let options = RunOptions {
         frail_disks: true,
         certificates: true,
         ..lasting(RUN_MS)
@@ -108,7 +109,7 @@ fn certificates_hold_where_disks_forget() {
     let (first, count) = (first_seed(), seeds() / 10);
     let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
     if let Some((seed, violation)) = totals.violations.first() {
-        let trace = simulate_for(RaftRules, *seed, Options { trace: true, ..options }).trace;
+        let trace = simulate_for(RaftRules, *seed, RunOptions { trace: true, ..options }).trace;
         let skip = trace.len().saturating_sub(60);
         println!("{}", trace.get(skip..).unwrap_or_default().join("\n"));
         panic!(
@@ -116,13 +117,16 @@ fn certificates_hold_where_disks_forget() {
              quipu-consensus --test it simulation::certificates -- --nocapture"
         );
     }
-    assert!(totals.coverage.seen(Sight::Certified) > 0, "nothing was certified");
+    assert!(
+        totals.coverage.seen(CoverageMark::Certified) > 0,
+        "nothing was certified"
+    );
 }
 
 #[test]
 fn one_seed_is_one_run() {
     let run = |seed, trace| {
-        let options = Options {
+        let options = RunOptions {
             trace,
             thorough: true,
             ..lasting(20_000)

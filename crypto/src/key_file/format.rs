@@ -15,7 +15,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const SSH_PUBLIC_PREFIXES: [&[u8]; 5] = [b"ssh-", b"ecdsa-sha2-", b"sk-ssh-", b"sk-ecdsa-", b"---- BEGIN SSH2 "];
 
 /// The kind of key found in a file.
-pub(super) enum Content {
+pub(super) enum KeyFileContent {
     /// A PKCS#8 private key in DER.
     Private { der: Zeroizing<Vec<u8>>, encrypted: bool },
     /// An Ed25519 public key.
@@ -31,18 +31,21 @@ pub(super) enum Content {
 }
 
 /// Returns the first private key in `bytes`, or else the first public key.
-pub(super) fn parse(bytes: &[u8]) -> Content {
+pub(super) fn parse(bytes: &[u8]) -> KeyFileContent {
     let lines: Vec<&[u8]> = lines(bytes).collect();
     let mut public = None;
     for (label, body) in blocks(&lines) {
         match label {
             b"PRIVATE KEY" | b"ENCRYPTED PRIVATE KEY" => {
                 let encrypted = label.starts_with(b"ENCRYPTED");
-                return base64(body).map_or(Content::Unknown, |der| Content::Private { der, encrypted });
+                return base64(body).map_or(KeyFileContent::Unknown, |der| KeyFileContent::Private {
+                    der,
+                    encrypted,
+                });
             }
-            b"OPENSSH PRIVATE KEY" => return Content::OpenSshPrivate,
+            b"OPENSSH PRIVATE KEY" => return KeyFileContent::OpenSshPrivate,
             b"PUBLIC KEY" => public = public.or_else(|| base64(body).map(|der| public_key(&der))),
-            _ if label.ends_with(b" PRIVATE KEY") => return Content::OtherAlgorithm,
+            _ if label.ends_with(b" PRIVATE KEY") => return KeyFileContent::OtherAlgorithm,
             _ => {}
         }
     }
@@ -77,24 +80,26 @@ fn base64(body: &[&[u8]]) -> Option<Zeroizing<Vec<u8>>> {
     Some(bytes)
 }
 
-fn public_key(der: &[u8]) -> Content {
-    PublicKey::from_spki_der(der).map_or(Content::OtherAlgorithm, Content::Public)
+fn public_key(der: &[u8]) -> KeyFileContent {
+    PublicKey::from_spki_der(der).map_or(KeyFileContent::OtherAlgorithm, KeyFileContent::Public)
 }
 
 /// Recognises DER, a public key in hex, and an SSH public key.
-fn without_pem(bytes: &[u8], lines: &[&[u8]]) -> Content {
+fn without_pem(bytes: &[u8], lines: &[&[u8]]) -> KeyFileContent {
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(bytes).is_ok();
     if encrypted || PrivateKeyInfoRef::try_from(bytes).is_ok() {
         let der = Zeroizing::new(bytes.to_vec());
-        return Content::Private { der, encrypted };
+        return KeyFileContent::Private { der, encrypted };
     }
     if let Some(key) = PublicKey::from_spki_der(bytes) {
-        return Content::Public(key);
+        return KeyFileContent::Public(key);
     }
     let mut key = [0; 32];
     match lines {
-        [line] if hex::decode_to_slice(line, &mut key).is_ok() => Content::Public(PublicKey::from_bytes(key)),
-        [first, ..] if SSH_PUBLIC_PREFIXES.iter().any(|prefix| first.starts_with(prefix)) => Content::OpenSshPublic,
-        _ => Content::Unknown,
+        [line] if hex::decode_to_slice(line, &mut key).is_ok() => KeyFileContent::Public(PublicKey::from_bytes(key)),
+        [first, ..] if SSH_PUBLIC_PREFIXES.iter().any(|prefix| first.starts_with(prefix)) => {
+            KeyFileContent::OpenSshPublic
+        }
+        _ => KeyFileContent::Unknown,
     }
 }

@@ -13,14 +13,14 @@ use crate::hash::Hash;
 /// A push costs at most two hashes on average, and computing the root costs about one per peak. It is serialised as the
 /// leaf count followed by the peaks. Deserialisation fails if the number of peaks does not match the count.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(try_from = "Parts")]
+#[serde(try_from = "UncheckedFrontier")]
 pub struct Frontier {
     count: u64,
     peaks: Vec<Hash>,
 }
 
 #[derive(Deserialize)]
-struct Parts {
+struct UncheckedFrontier {
     count: u64,
     #[serde(deserialize_with = "capped_path")]
     peaks: Vec<Hash>,
@@ -36,10 +36,10 @@ pub struct InvalidFrontier {
     pub peaks: usize,
 }
 
-impl TryFrom<Parts> for Frontier {
+impl TryFrom<UncheckedFrontier> for Frontier {
     type Error = InvalidFrontier;
 
-    fn try_from(Parts { count, peaks }: Parts) -> Result<Self, InvalidFrontier> {
+    fn try_from(UncheckedFrontier { count, peaks }: UncheckedFrontier) -> Result<Self, InvalidFrontier> {
         let fits = usize::try_from(count.count_ones()).is_ok_and(|ones| ones == peaks.len());
         if fits {
             Ok(Self { count, peaks })
@@ -64,7 +64,7 @@ impl Frontier {
     /// # Errors
     /// Fails if the number of peaks differs from the number of set bits in `count`.
     pub fn from_peaks(count: u64, peaks: Vec<Hash>) -> Result<Self, InvalidFrontier> {
-        Parts { count, peaks }.try_into()
+        UncheckedFrontier { count, peaks }.try_into()
     }
 
     /// Returns the roots of the maximal complete subtrees, largest first.

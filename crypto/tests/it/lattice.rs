@@ -2,10 +2,10 @@
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
-use quipu_crypto::lthash::{LATTICE_LENGTH, LatticeHash};
+use quipu_crypto::lthash::{LATTICE_LENGTH, LtHash};
 
-fn of(elements: &[Vec<u8>]) -> LatticeHash {
-    let mut lattice = LatticeHash::new();
+fn of(elements: &[Vec<u8>]) -> LtHash {
+    let mut lattice = LtHash::new();
     for element in elements {
         lattice.add_element(element);
     }
@@ -37,12 +37,12 @@ fn the_sum_is_the_one_of_the_definition() {
 
 #[test]
 fn the_empty_set_is_all_zero() {
-    assert_eq!(LatticeHash::new().to_bytes(), [0; LATTICE_LENGTH]);
+    assert_eq!(LtHash::new().to_bytes(), [0; LATTICE_LENGTH]);
     assert_eq!(
-        LatticeHash::new().digest(),
+        LtHash::new().digest(),
         Hash::of(Context::StateDigest, &[&[0; LATTICE_LENGTH]])
     );
-    assert_ne!(of(&[vec![]]), LatticeHash::new());
+    assert_ne!(of(&[vec![]]), LtHash::new());
 }
 
 proptest! {
@@ -64,7 +64,7 @@ proptest! {
         kept in prop::collection::vec(any::<Vec<u8>>(), 0..10),
         gone in prop::collection::vec(any::<Vec<u8>>(), 0..10),
     ) {
-        let mut lattice = LatticeHash::new();
+        let mut lattice = LtHash::new();
         for element in &gone {
             lattice.remove_element(element);
         }
@@ -79,7 +79,7 @@ proptest! {
         let mut sum = of(first);
         sum.combine(&of(second));
         prop_assert_eq!(&sum, &of(&elements));
-        prop_assert_eq!(LatticeHash::from_bytes(&sum.to_bytes()), sum);
+        prop_assert_eq!(LtHash::from_bytes(&sum.to_bytes()), sum);
     }
 
     #[test]

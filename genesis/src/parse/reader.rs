@@ -5,10 +5,10 @@
 
 use toml::{Table, Value};
 
-use crate::diagnostic::{Collector, Finding, Findings, Place, Problem};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
 
 /// Parses `text` as TOML.
-pub(crate) fn parse(text: &str) -> Result<Table, Findings> {
+pub(crate) fn parse(text: &str) -> Result<Table, GenesisDiagnostics> {
     text.parse::<Table>().map_err(|error| {
         let start = error.span().map_or(0, |span| span.start).min(text.len());
         let before = text.get(..start).unwrap_or_default();
@@ -28,24 +28,24 @@ pub(crate) fn parse(text: &str) -> Result<Table, Findings> {
             .chars()
             .take(200)
             .collect();
-        Finding {
-            place: Place::top(),
-            problem: Problem::Syntax { line, column, message },
+        GenesisDiagnostic {
+            place: TomlLocation::top(),
+            problem: GenesisProblem::Syntax { line, column, message },
         }
         .into()
     })
 }
 
 /// Reads the fields of one TOML table. Each field is removed when it is read, so the remaining ones are unknown.
-pub(crate) struct Fields<'a> {
-    place: Place,
+pub(crate) struct TableReader<'a> {
+    place: TomlLocation,
     table: Table,
     known: Vec<&'static str>,
-    findings: &'a mut Collector,
+    findings: &'a mut DiagnosticCollector,
 }
 
-impl<'a> Fields<'a> {
-    pub(crate) fn new(place: Place, table: Table, findings: &'a mut Collector) -> Self {
+impl<'a> TableReader<'a> {
+    pub(crate) fn new(place: TomlLocation, table: Table, findings: &'a mut DiagnosticCollector) -> Self {
         Self {
             place,
             table,
@@ -54,7 +54,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn find(&mut self, field: &str, problem: Problem) {
+    fn find(&mut self, field: &str, problem: GenesisProblem) {
         self.findings.push(self.place.field(field), problem);
     }
 
@@ -63,13 +63,13 @@ impl<'a> Fields<'a> {
         self.known.push(field);
         let value = self.table.remove(field);
         if value.is_none() {
-            self.find(field, Problem::Missing(what));
+            self.find(field, GenesisProblem::Missing(what));
         }
         value
     }
 
     fn wrong_type(&mut self, field: &str, found: &Value, expected: &'static str) {
-        let problem = Problem::WrongType {
+        let problem = GenesisProblem::WrongType {
             found: kind(found),
             expected,
         };
@@ -81,7 +81,7 @@ impl<'a> Fields<'a> {
         &mut self,
         field: &'static str,
         what: &'static str,
-        read: impl FnOnce(&str) -> Result<T, Problem>,
+        read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
         match self.take(field, what)? {
             Value::String(text) => self.or_find(field, read(&text)),
@@ -97,7 +97,7 @@ impl<'a> Fields<'a> {
         &mut self,
         field: &'static str,
         what: &'static str,
-        read: impl FnOnce(&str) -> Result<T, Problem>,
+        read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
         match self.take(field, what)? {
             Value::String(text) => self.or_find(field, read(&text)),
@@ -110,7 +110,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn or_find<T>(&mut self, field: &str, result: Result<T, Problem>) -> Option<T> {
+    fn or_find<T>(&mut self, field: &str, result: Result<T, GenesisProblem>) -> Option<T> {
         result.map_err(|problem| self.find(field, problem)).ok()
     }
 
@@ -138,7 +138,7 @@ impl<'a> Fields<'a> {
         &mut self,
         field: &'static str,
         what: &'static str,
-        read: impl Fn(&str) -> Result<T, Problem>,
+        read: impl Fn(&str) -> Result<T, GenesisProblem>,
     ) -> Vec<T> {
         let values = match self.take(field, what) {
             Some(Value::Array(values)) => values,
@@ -164,12 +164,15 @@ impl<'a> Fields<'a> {
     /// Reads the `format` field, which must be from 1 to `latest`. `what` is the example to show if it is missing.
     ///
     /// An unsupported format is returned as the file's only diagnostic, because the other fields cannot be interpreted.
-    pub(crate) fn format(&mut self, latest: u8, what: &'static str) -> Result<u8, Findings> {
+    pub(crate) fn format(&mut self, latest: u8, what: &'static str) -> Result<u8, GenesisDiagnostics> {
         match self.take("format", what) {
             Some(Value::Integer(found)) => {
                 let known = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
-                let (place, problem) = (self.place.field("format"), Problem::UnknownFormat { found, latest });
-                return known.ok_or_else(|| Finding { place, problem }.into());
+                let (place, problem) = (
+                    self.place.field("format"),
+                    GenesisProblem::UnknownFormat { found, latest },
+                );
+                return known.ok_or_else(|| GenesisDiagnostic { place, problem }.into());
             }
             Some(other) => self.wrong_type("format", &other, "an integer"),
             None => {}
@@ -192,7 +195,7 @@ impl<'a> Fields<'a> {
     pub(crate) fn tables<T>(
         &mut self,
         field: &'static str,
-        mut read: impl FnMut(usize, &mut Fields<'_>) -> T,
+        mut read: impl FnMut(usize, &mut TableReader<'_>) -> T,
     ) -> Vec<T> {
         self.known.push(field);
         let values = match self.table.remove(field) {
@@ -214,15 +217,20 @@ impl<'a> Fields<'a> {
                 .get("name")
                 .or_else(|| table.get("organisation"))
                 .and_then(Value::as_str);
-            let place = Place::entry(field, index, name.unwrap_or_default());
+            let place = TomlLocation::entry(field, index, name.unwrap_or_default());
             entries.push(self.inner(place, table, |fields| read(index, fields)));
         }
         entries
     }
 
     /// Reads the nested `table` at `place` with `read`, then reports its unknown fields.
-    pub(crate) fn inner<T>(&mut self, place: Place, table: Table, read: impl FnOnce(&mut Fields<'_>) -> T) -> T {
-        let mut fields = Fields::new(place, table, self.findings);
+    pub(crate) fn inner<T>(
+        &mut self,
+        place: TomlLocation,
+        table: Table,
+        read: impl FnOnce(&mut TableReader<'_>) -> T,
+    ) -> T {
+        let mut fields = TableReader::new(place, table, self.findings);
         let value = read(&mut fields);
         fields.finish();
         value
@@ -231,7 +239,7 @@ impl<'a> Fields<'a> {
     /// Reports every field that was not read as unknown.
     pub(crate) fn finish(self) {
         for field in self.table.keys() {
-            let problem = Problem::UnknownField(self.known.join(", "));
+            let problem = GenesisProblem::UnknownField(self.known.join(", "));
             self.findings.push(self.place.field(field.as_str()), problem);
         }
     }

@@ -10,26 +10,26 @@ use quipu_crypto::signature::Signature;
 use quipu_ledger::membership::{Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 use quipu_ledger::operation::Namespace;
 
-use crate::diagnostic::Place;
+use crate::diagnostic::TomlLocation;
 use crate::document::Approval;
 use crate::limits::DEFAULT_MAX_LIFETIME_MS;
-use crate::parse::reader::Fields;
+use crate::parse::reader::TableReader;
 use crate::text;
 
-pub(crate) fn name(fields: &mut Fields<'_>) -> String {
+pub(crate) fn name(fields: &mut TableReader<'_>) -> String {
     fields
         .text("name", "name = \"...\"", |name| Ok(name.to_owned()))
         .unwrap_or_default()
 }
 
-fn organisation_name(fields: &mut Fields<'_>) -> String {
+fn organisation_name(fields: &mut TableReader<'_>) -> String {
     let what = "organisation = \"...\", the name of an organisation in this file";
     fields
         .text("organisation", what, |name| Ok(name.to_owned()))
         .unwrap_or_default()
 }
 
-pub(crate) fn key(fields: &mut Fields<'_>) -> PublicKey {
+pub(crate) fn key(fields: &mut TableReader<'_>) -> PublicKey {
     let key = fields.text(
         "key",
         "key = \"...\", the public key that `quipu key show` prints",
@@ -39,33 +39,33 @@ pub(crate) fn key(fields: &mut Fields<'_>) -> PublicKey {
     key.unwrap_or(PublicKey::from_bytes([0; 32]))
 }
 
-fn roles(fields: &mut Fields<'_>) -> Vec<String> {
+fn roles(fields: &mut TableReader<'_>) -> Vec<String> {
     fields.texts("roles", "roles = [\"writer\"], or [] for none", |role| {
         Ok(role.to_owned())
     })
 }
 
-pub(crate) fn node_role(fields: &mut Fields<'_>) -> NodeRole {
+pub(crate) fn node_role(fields: &mut TableReader<'_>) -> NodeRole {
     fields
         .text("role", "role = \"voter\" or \"learner\"", text::read_node_role)
         .unwrap_or(NodeRole::Voter)
 }
 
-pub(crate) fn incarnation(fields: &mut Fields<'_>) -> Incarnation {
+pub(crate) fn incarnation(fields: &mut TableReader<'_>) -> Incarnation {
     let what = "incarnation = \"...\" from the file that `quipu-node init` wrote";
     fields
         .text("incarnation", what, text::read_incarnation)
         .unwrap_or_default()
 }
 
-pub(crate) fn address(fields: &mut Fields<'_>) -> String {
+pub(crate) fn address(fields: &mut TableReader<'_>) -> String {
     let what = "address = \"host:port\", where other nodes can reach this node";
     fields
         .text("address", what, |address| Ok(address.to_owned()))
         .unwrap_or_default()
 }
 
-pub(crate) fn parameters(top: &mut Fields<'_>) -> Parameters {
+pub(crate) fn parameters(top: &mut TableReader<'_>) -> Parameters {
     let standing_in = Parameters {
         max_lifetime_ms: DEFAULT_MAX_LIFETIME_MS,
         certificates: false,
@@ -78,7 +78,7 @@ pub(crate) fn parameters(top: &mut Fields<'_>) -> Parameters {
     ) else {
         return standing_in;
     };
-    top.inner(Place::table("parameters"), table, |fields| {
+    top.inner(TomlLocation::table("parameters"), table, |fields| {
         let lifetime = fields.text_or_plain("max_lifetime", "max_lifetime = \"10min\"", text::read_lifetime);
         Parameters {
             max_lifetime_ms: lifetime.unwrap_or(standing_in.max_lifetime_ms),
@@ -95,19 +95,19 @@ pub(crate) fn parameters(top: &mut Fields<'_>) -> Parameters {
     })
 }
 
-pub(crate) fn organisation(_: usize, fields: &mut Fields<'_>) -> Organisation {
+pub(crate) fn organisation(_: usize, fields: &mut TableReader<'_>) -> Organisation {
     Organisation {
         name: name(fields),
         key: key(fields),
     }
 }
 
-pub(crate) fn member(_: usize, fields: &mut Fields<'_>) -> Member {
+pub(crate) fn member(_: usize, fields: &mut TableReader<'_>) -> Member {
     let organisation = organisation_name(fields);
     member_of(&organisation, fields)
 }
 
-pub(crate) fn member_of(organisation: &str, fields: &mut Fields<'_>) -> Member {
+pub(crate) fn member_of(organisation: &str, fields: &mut TableReader<'_>) -> Member {
     Member {
         name: name(fields),
         organisation: organisation.to_owned(),
@@ -116,7 +116,7 @@ pub(crate) fn member_of(organisation: &str, fields: &mut Fields<'_>) -> Member {
     }
 }
 
-pub(crate) fn namespace(index: usize, fields: &mut Fields<'_>) -> Option<NamespaceRights> {
+pub(crate) fn namespace(index: usize, fields: &mut TableReader<'_>) -> Option<NamespaceRights> {
     let name = fields.text("name", "name = \"...\"", text::read_namespace);
     let writers = fields.texts(
         "writers",
@@ -131,7 +131,7 @@ pub(crate) fn namespace(index: usize, fields: &mut Fields<'_>) -> Option<Namespa
     })
 }
 
-pub(crate) fn node(index: usize, fields: &mut Fields<'_>) -> Node {
+pub(crate) fn node(index: usize, fields: &mut TableReader<'_>) -> Node {
     let slot = fields.number("slot", "slot = 1, a number that no other node has or had");
     // Placeholder slots count down from `u32::MAX`, so they are unlikely to clash with real ones.
     let standing_in = || u32::MAX.saturating_sub(u32::try_from(index).unwrap_or(u32::MAX));
@@ -146,7 +146,7 @@ pub(crate) fn node(index: usize, fields: &mut Fields<'_>) -> Node {
     }
 }
 
-pub(crate) fn approval(_: usize, fields: &mut Fields<'_>) -> Approval {
+pub(crate) fn approval(_: usize, fields: &mut TableReader<'_>) -> Approval {
     let organisation = organisation_name(fields);
     let network = fields.text(
         "network",

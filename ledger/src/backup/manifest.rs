@@ -11,8 +11,8 @@ use std::str::FromStr;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, NetworkId};
 
-use super::FileFault;
-use crate::store::Standing;
+use super::FileMismatch;
+use crate::store::StoreSummary;
 
 /// The maximum size of a manifest in bytes, enough for 100,000 files.
 pub const MAX_MANIFEST_BYTES: usize = 16 * 1024 * 1024;
@@ -23,11 +23,11 @@ const TITLE: &str = "quipu-backup 1";
 
 /// The description of a backup: its origin, the state of its store, and its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Manifest {
+pub struct BackupManifest {
     /// The name of the node that made the backup.
     pub node: String,
     /// The store's identity and heights at the time of the backup.
-    pub standing: Standing,
+    pub standing: StoreSummary,
     /// The files of the store by name.
     pub files: BTreeMap<String, FileRecord>,
 }
@@ -63,20 +63,20 @@ pub enum ManifestError {
 
 impl FileRecord {
     /// Returns how `found` differs from this record, if it does.
-    pub(super) fn mismatch(&self, found: Self) -> Option<FileFault> {
+    pub(super) fn mismatch(&self, found: Self) -> Option<FileMismatch> {
         if found.length != self.length {
             return Some(self.length_mismatch(found.length));
         }
-        (found.hash != self.hash).then_some(FileFault::Content)
+        (found.hash != self.hash).then_some(FileMismatch::Content)
     }
 
-    pub(super) const fn length_mismatch(&self, found: u64) -> FileFault {
+    pub(super) const fn length_mismatch(&self, found: u64) -> FileMismatch {
         let expected = self.length;
-        FileFault::Length { expected, found }
+        FileMismatch::Length { expected, found }
     }
 }
 
-impl Manifest {
+impl BackupManifest {
     /// The total size of all files in bytes.
     #[must_use]
     pub fn length(&self) -> u64 {
@@ -86,7 +86,7 @@ impl Manifest {
     /// Encodes the manifest as text.
     #[must_use]
     pub fn encode(&self) -> String {
-        let Standing {
+        let StoreSummary {
             network,
             incarnation,
             tip,
@@ -142,7 +142,7 @@ impl Manifest {
         let node = is_valid_name(node)
             .then(|| node.to_owned())
             .ok_or(ManifestError::Line("node"))?;
-        let standing = Standing {
+        let standing = StoreSummary {
             network,
             incarnation: parse_value(next("incarnation")?, "incarnation")?,
             tip: parse_block_id(next("tip")?).ok_or(ManifestError::Line("tip"))?,

@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 use serde::{Deserialize, Serialize};
 
-use crate::state::Digesting;
+use crate::state::DigestMode;
 use crate::{codec, result};
 
 /// The format version of newly founded networks. A network's genesis and all its headers have the same version.
@@ -18,7 +18,7 @@ pub const HEADER_VERSIONS: RangeInclusive<u8> = 1..=HEADER_VERSION;
 
 /// The kind of a block, which determines the items in its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum BlockKind {
     /// The leader's first block of a term. Its items are the votes that elected the leader.
     Opening,
     /// A block of zero or more transactions.
@@ -31,7 +31,7 @@ pub enum Kind {
 ///
 /// Blocks are ordered before they are executed, so a header contains the commitment for an earlier height.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Executed {
+pub struct ExecutionCommitment {
     /// The height of the last executed block.
     pub height: Height,
     /// The homomorphic hash (LtHash) of all keys and values, as a 32-byte digest.
@@ -43,13 +43,13 @@ pub struct Executed {
     pub state_root: Hash,
 }
 
-impl Executed {
+impl ExecutionCommitment {
     /// The commitment in blocks 0 and 1: an empty state and no results.
     #[must_use]
     pub fn genesis() -> Self {
         Self {
             height: Height::ZERO,
-            state_digest: LatticeHash::new().digest(),
+            state_digest: LtHash::new().digest(),
             results_chain: result::results_chain(&Hash::ZERO, &[]),
             state_root: Hash::ZERO,
         }
@@ -76,7 +76,7 @@ pub struct Header {
     /// The hash of the parent block, or zero at height 0.
     pub previous: Hash,
     /// The kind of items in the body.
-    pub kind: Kind,
+    pub kind: BlockKind,
     /// The Merkle root of the body's items, hashed with their count.
     pub body_root: Hash,
     /// The number of items in the body.
@@ -89,7 +89,7 @@ pub struct Header {
     pub proposer: Slot,
     /// The execution result for an earlier height, which a majority has reported. That height never decreases along the
     /// chain.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The digest of the certificate in the body, or zero if there is none.
     pub certificate: Hash,
     /// The Merkle root of the hashes of blocks 0 to `height - 1`, hashed with their count.
@@ -105,17 +105,17 @@ impl Header {
 
     /// Whether this chain's state digest covers values or their hashes.
     #[must_use]
-    pub const fn digesting(&self) -> Digesting {
+    pub const fn digesting(&self) -> DigestMode {
         match self.version {
-            1 => Digesting::Values,
-            _ => Digesting::Hashes,
+            1 => DigestMode::Values,
+            _ => DigestMode::Hashes,
         }
     }
 
     /// Whether the block contains transactions. Only such blocks can change the state.
     #[must_use]
     pub const fn has_transactions(&self) -> bool {
-        matches!(self.kind, Kind::Transactions) && self.item_count > 0
+        matches!(self.kind, BlockKind::Transactions) && self.item_count > 0
     }
 
     /// The greatest height at which, from this header alone, the state is known to equal that in `executed`.

@@ -11,11 +11,11 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::merkle::MAX_PATH;
 use serde::{Deserialize, Serialize};
 
-use super::{Evidence, EvidenceFault, Guilty, Lie};
-use crate::block::{Block, Executed};
+use super::{Evidence, EvidenceError, Misbehaviour, VerifiedEvidence};
+use crate::block::{Block, ExecutionCommitment};
 use crate::codec::{self, DecodeError};
 use crate::limits::MAX_EVIDENCE_BYTES;
-use crate::receipt::{Certification, Certified, Named, ReceiptFault, Step};
+use crate::receipt::{Certification, DecodedHeader, ReceiptError, VerifiedCertification, VoterSetTransition};
 
 /// The format version of halt proofs. It differs from those of evidence, receipts and state proofs, so the first byte
 /// identifies the kind of file.
@@ -23,11 +23,11 @@ pub const HALT_PROOF_VERSION: u8 = 192;
 
 /// Proof that a majority certified a block or execution result that conflicts with what a halted node had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overruled {
+pub struct HaltProof {
     /// The format version, [`HALT_PROOF_VERSION`].
     pub version: u8,
     /// The block or result that the halted node had.
-    pub held: Held,
+    pub held: LocalClaim,
     /// The conflicting header that a majority certified.
     pub certified: Certification,
 }
@@ -35,7 +35,7 @@ pub struct Overruled {
 /// The block or result that a halted node claims it had. It conflicts with the *result header*: the header in the
 /// certification's `naming`, or else the certified header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Held {
+pub enum LocalClaim {
     /// The node had committed a different block at the height of the result header.
     Block {
         /// The hash of the node's block.
@@ -46,7 +46,7 @@ pub enum Held {
     /// The node computed a different result from the one in the result header.
     Result {
         /// The result that the node computed.
-        found: Executed,
+        found: ExecutionCommitment,
         /// The block at `found.height`, in wire format without its signature.
         #[serde(with = "serde_bytes")]
         block: Vec<u8>,
@@ -61,25 +61,25 @@ pub enum Held {
 /// the rest is the halted node's own claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Ruling {
+pub struct VerifiedHaltProof {
     /// The header that a majority certified.
-    pub certified: Certified,
+    pub certified: VerifiedCertification,
     /// The block or result that the halted node had.
-    pub held: Side,
+    pub held: VerifiedLocalClaim,
     /// The voters that signed both histories in the same term.
-    pub guilty: Vec<Guilty>,
+    pub guilty: Vec<VerifiedEvidence>,
 }
 
 /// The halted node's side of a verified halt proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum VerifiedLocalClaim {
     /// The hash of the node's block, and its certification if the proof has one.
-    Block(Hash, Option<Box<Certified>>),
+    Block(Hash, Option<Box<VerifiedCertification>>),
     /// The execution result that the node computed.
-    Result(Executed),
+    Result(ExecutionCommitment),
 }
 
-impl Overruled {
+impl HaltProof {
     /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -99,31 +99,31 @@ impl Overruled {
     ///
     /// # Errors
     /// The first check that fails, or [`EvidenceError::NoLie`] if the two sides do not conflict.
-    pub fn verify(&self, genesis: &Block) -> Result<Ruling, EvidenceFault> {
+    pub fn verify(&self, genesis: &Block) -> Result<VerifiedHaltProof, EvidenceError> {
         let certified = self.certified.verify(genesis, None)?;
         let mut guilty = Vec::new();
         let held = match &self.held {
-            Held::Block { hash, .. } if *hash == certified.naming.hash => {
-                return Err(EvidenceFault::NoLie(
+            LocalClaim::Block { hash, .. } if *hash == certified.naming.hash => {
+                return Err(EvidenceError::NoLie(
                     "the certified block is the same as the node's block",
                 ));
             }
-            Held::Block { hash, certified: own } => {
+            LocalClaim::Block { hash, certified: own } => {
                 let own = own.as_deref().map(|own| {
                     guilty = self.find_equivocators(own, genesis);
                     let judged = own.verify(genesis, None)?;
                     let is_it = (judged.naming.height, judged.naming.hash) == (certified.naming.height, *hash);
-                    let other = EvidenceFault::NoLie("the two histories do not diverge at the stated block");
+                    let other = EvidenceError::NoLie("the two histories do not diverge at the stated block");
                     if is_it { Ok(Box::new(judged)) } else { Err(other) }
                 });
-                Side::Block(*hash, own.transpose()?)
+                VerifiedLocalClaim::Block(*hash, own.transpose()?)
             }
-            Held::Result { found, block, path } => {
+            LocalClaim::Result { found, block, path } => {
                 self.check_result(found, block, path, &certified)?;
-                Side::Result(*found)
+                VerifiedLocalClaim::Result(*found)
             }
         };
-        Ok(Ruling {
+        Ok(VerifiedHaltProof {
             certified,
             held,
             guilty,
@@ -133,50 +133,50 @@ impl Overruled {
     /// Checks that the certified result differs from `found` and is for the same blocks.
     fn check_result(
         &self,
-        found: &Executed,
+        found: &ExecutionCommitment,
         block: &[u8],
         path: &[Hash],
-        certified: &Certified,
-    ) -> Result<(), EvidenceFault> {
-        let block = Block::decode(block).map_err(ReceiptFault::Block)?;
+        certified: &VerifiedCertification,
+    ) -> Result<(), EvidenceError> {
+        let block = Block::decode(block).map_err(ReceiptError::Block)?;
         if block.signature().is_some() {
-            return Err(EvidenceFault::NoLie(
+            return Err(EvidenceError::NoLie(
                 "the included block has a signature, which no hash covers",
             ));
         }
         let heights = [found.height, certified.executed.height];
         if heights != [block.header().height; 2] || *found == certified.executed {
-            return Err(EvidenceFault::NoLie(
+            return Err(EvidenceError::NoLie(
                 "the certified result is the same, or is for another height",
             ));
         }
         let naming = self.certified.naming.as_ref().map(|naming| &naming.header);
-        let naming = Named::decode(naming.unwrap_or(&self.certified.certified.footing.header))?;
+        let naming = DecodedHeader::decode(naming.unwrap_or(&self.certified.certified.footing.header))?;
         Ok(naming.check_ancestor(block.id(), path)?)
     }
 
     /// Finds the voters that signed both certificates, if these have the same height and term.
-    fn find_equivocators(&self, own: &Certification, genesis: &Block) -> Vec<Guilty> {
+    fn find_equivocators(&self, own: &Certification, genesis: &Block) -> Vec<VerifiedEvidence> {
         let [one, other] = [own, &self.certified].map(|side| &side.certified.certificate);
-        let lies = Lie::in_certificates(genesis.header().network, one, other).into_iter();
+        let lies = Misbehaviour::in_certificates(genesis.header().network, one, other).into_iter();
         let proven = |lie| {
             let mut evidence = Evidence::of_founder(lie);
             evidence.steps.clone_from(&self.certified.steps);
             evidence
                 .steps
-                .push(Step::Signed(Box::new(self.certified.certified.clone())));
+                .push(VoterSetTransition::Signed(Box::new(self.certified.certified.clone())));
             evidence.verify(genesis).ok()
         };
         lies.filter_map(proven).collect()
     }
 }
 
-impl fmt::Display for Ruling {
+impl fmt::Display for VerifiedHaltProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (naming, executed) = (self.certified.naming, self.certified.executed);
         let height = naming.height;
         match &self.held {
-            Side::Block(hash, own) => {
+            VerifiedLocalClaim::Block(hash, own) => {
                 write!(f, "block {height} is {}. {}. ", naming.hash, self.certified)?;
                 write!(f, "The halted node had {hash} at that height")?;
                 match own {
@@ -184,7 +184,7 @@ impl fmt::Display for Ruling {
                     None => f.write_str(", without a certificate")?,
                 }
             }
-            Side::Result(found) => write!(
+            VerifiedLocalClaim::Result(found) => write!(
                 f,
                 "executing the chain up to block {} gives the state {} and the results {}. {}. The halted \
                      node computed the state {} and the results {}: its data is corrupt, or it runs a different \

@@ -10,25 +10,25 @@ use quipu_crypto::id::{BlockId, Height, NetworkId, Slot};
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
 
-use super::{EvidenceFault, FalseResult};
-use crate::block::{Block, Header, Items, Kind};
+use super::{EvidenceError, WrongResultProof};
+use crate::block::{Block, BlockKind, Header, Items};
 use crate::certificate::{Certificate, CommitStatement};
-use crate::receipt::Voters;
+use crate::receipt::TrustedVoters;
 use crate::vote::{EngineId, SignatureEntry, VoteStatement};
 
 /// Signed statements that an honest node would not have made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lie {
+pub struct Misbehaviour {
     /// The slot of the accused node.
     pub by: Slot,
     /// The statements with their signatures.
-    pub proof: Proof,
+    pub proof: MisbehaviourProof,
 }
 
 /// The signed statements that prove misbehaviour. In a pair, the lower hash comes first, so that the encoding is
 /// unique.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Proof {
+pub enum MisbehaviourProof {
     /// A leader proposed two blocks for the same height and term, or opened a term twice.
     Blocks(Box<SignedHeader>, Box<SignedHeader>),
     /// A voter voted for two candidates in the same term.
@@ -36,7 +36,7 @@ pub enum Proof {
     /// A voter signed commit statements for two blocks with the same height and term.
     Stored((CommitStatement, Signature), (CommitStatement, Signature)),
     /// A leader proposed a header whose execution result differs from the certified one.
-    Result(Box<FalseResult>),
+    Result(Box<WrongResultProof>),
 }
 
 /// A header and its proposer's signature.
@@ -51,7 +51,7 @@ pub struct SignedHeader {
 /// A summary of a node's misbehaviour, without the signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each variant's documentation describes its fields")]
-pub enum Said {
+pub enum Offence {
     /// The node proposed two blocks for the same height and term, or opened a term twice.
     Blocks { first: BlockId, second: BlockId },
     /// The node voted for two candidates in the same term.
@@ -67,7 +67,7 @@ pub enum Said {
     Image { height: Height, block: Hash },
 }
 
-impl Lie {
+impl Misbehaviour {
     /// Returns the proposer's equivocation, if the two blocks conflict.
     #[must_use]
     pub fn in_blocks(one: &Block, other: &Block) -> Option<Self> {
@@ -79,7 +79,7 @@ impl Lie {
     pub fn in_headers(one: SignedHeader, other: SignedHeader) -> Option<Self> {
         let by = one.header.proposer;
         let (first, second) = order_by_hash(one, other, |signed| signed.header.hash());
-        Self::if_conflicting(by, Proof::Blocks(Box::new(first), Box::new(second)))
+        Self::if_conflicting(by, MisbehaviourProof::Blocks(Box::new(first), Box::new(second)))
     }
 
     /// Returns an equivocation for each voter that voted for the proposers of both opening blocks in the same term.
@@ -99,7 +99,7 @@ impl Lie {
     pub fn in_votes(one: (VoteStatement, Signature), other: (VoteStatement, Signature)) -> Option<Self> {
         let by = one.0.voter;
         let (first, second) = order_by_hash(one, other, |(vote, _)| vote.hash());
-        Self::if_conflicting(by, Proof::Votes(first, second))
+        Self::if_conflicting(by, MisbehaviourProof::Votes(first, second))
     }
 
     /// Returns an equivocation for each voter that signed both certificates, if they conflict.
@@ -121,11 +121,11 @@ impl Lie {
     #[must_use]
     pub fn in_stored(by: Slot, one: (CommitStatement, Signature), other: (CommitStatement, Signature)) -> Option<Self> {
         let (first, second) = order_by_hash(one, other, |(stored, _)| stored.digest());
-        Self::if_conflicting(by, Proof::Stored(first, second))
+        Self::if_conflicting(by, MisbehaviourProof::Stored(first, second))
     }
 
     /// Returns the misbehaviour if the statements conflict. Does not verify their signatures.
-    fn if_conflicting(by: Slot, proof: Proof) -> Option<Self> {
+    fn if_conflicting(by: Slot, proof: MisbehaviourProof) -> Option<Self> {
         let lie = Self { by, proof };
         lie.find_conflict().is_ok().then_some(lie)
     }
@@ -135,42 +135,42 @@ impl Lie {
     ///
     /// # Errors
     /// If a statement is from another network, or an honest node could have made the statements.
-    pub fn check_conflict(&self, network: NetworkId) -> Result<Said, EvidenceFault> {
+    pub fn check_conflict(&self, network: NetworkId) -> Result<Offence, EvidenceError> {
         let networks = match &self.proof {
-            Proof::Blocks(first, second) => [first.header.network, second.header.network],
-            Proof::Votes(first, second) => [first.0.network, second.0.network],
-            Proof::Stored(first, second) => [first.0.network, second.0.network],
-            Proof::Result(result) => [result.said.header.network; 2],
+            MisbehaviourProof::Blocks(first, second) => [first.header.network, second.header.network],
+            MisbehaviourProof::Votes(first, second) => [first.0.network, second.0.network],
+            MisbehaviourProof::Stored(first, second) => [first.0.network, second.0.network],
+            MisbehaviourProof::Result(result) => [result.said.header.network; 2],
         };
         if networks != [network, network] {
-            return Err(EvidenceFault::WrongNetwork);
+            return Err(EvidenceError::WrongNetwork);
         }
-        self.find_conflict().map_err(EvidenceFault::NoLie)
+        self.find_conflict().map_err(EvidenceError::NoLie)
     }
 
     /// For a wrong result, verifies the certified header that contradicts it. The other kinds need no certificate.
-    pub(super) fn check_certified(&self, voters: Voters) -> Result<(), EvidenceFault> {
+    pub(super) fn check_certified(&self, voters: TrustedVoters) -> Result<(), EvidenceError> {
         match &self.proof {
-            Proof::Result(result) => result.check_certified(voters),
-            Proof::Blocks(..) | Proof::Votes(..) | Proof::Stored(..) => Ok(()),
+            MisbehaviourProof::Result(result) => result.check_certified(voters),
+            MisbehaviourProof::Blocks(..) | MisbehaviourProof::Votes(..) | MisbehaviourProof::Stored(..) => Ok(()),
         }
     }
 
     /// Summarises the conflict, or returns the reason why an honest node could have made the statements.
-    fn find_conflict(&self) -> Result<Said, &'static str> {
+    fn find_conflict(&self) -> Result<Offence, &'static str> {
         if let (first, Some(second)) = self.signatures()
             && first.0 >= second.0
         {
             return Err("the statements are identical or in the wrong order");
         }
         match &self.proof {
-            Proof::Blocks(first, second) => check_two_blocks(self.by, &first.header, &second.header),
-            Proof::Votes((first, _), (second, _)) => check_two_votes(self.by, *first, *second),
-            Proof::Stored((first, _), (second, _)) => check_two_commit_statements(first, second),
-            Proof::Result(result) if result.said.header.proposer != self.by => {
+            MisbehaviourProof::Blocks(first, second) => check_two_blocks(self.by, &first.header, &second.header),
+            MisbehaviourProof::Votes((first, _), (second, _)) => check_two_votes(self.by, *first, *second),
+            MisbehaviourProof::Stored((first, _), (second, _)) => check_two_commit_statements(first, second),
+            MisbehaviourProof::Result(result) if result.said.header.proposer != self.by => {
                 Err("the block was proposed by another node")
             }
-            Proof::Result(result) => Ok(result.to_offence()),
+            MisbehaviourProof::Result(result) => Ok(result.to_offence()),
         }
     }
 
@@ -180,10 +180,10 @@ impl Lie {
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
         let stored = |(stored, signature): &(CommitStatement, Signature)| (stored.digest(), *signature);
         match &self.proof {
-            Proof::Blocks(first, second) => (header(first), Some(header(second))),
-            Proof::Votes(first, second) => (vote(first), Some(vote(second))),
-            Proof::Stored(first, second) => (stored(first), Some(stored(second))),
-            Proof::Result(result) => (header(&result.said), None),
+            MisbehaviourProof::Blocks(first, second) => (header(first), Some(header(second))),
+            MisbehaviourProof::Votes(first, second) => (vote(first), Some(vote(second))),
+            MisbehaviourProof::Stored(first, second) => (stored(first), Some(stored(second))),
+            MisbehaviourProof::Result(result) => (header(&result.said), None),
         }
     }
 }
@@ -237,23 +237,23 @@ pub(super) fn header_id(header: &Header) -> BlockId {
 }
 
 /// An honest leader proposes one block for each height of its term, and opens the term once.
-fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'static str> {
+fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Offence, &'static str> {
     if [first.proposer, second.proposer] != [by, by] {
         return Err("a block was proposed by another node");
     }
     if first.term != second.term {
         return Err("the blocks are from different terms");
     }
-    let opens_twice = [first.kind, second.kind] == [Kind::Opening; 2];
+    let opens_twice = [first.kind, second.kind] == [BlockKind::Opening; 2];
     if first.height != second.height && !opens_twice {
         return Err("the blocks have different heights");
     }
     // In a forced recovery the survivor proposes the block that the organisations approved, and they may approve two
     // different recoveries from the same block.
-    if [first.kind, second.kind] == [Kind::Membership; 2] {
+    if [first.kind, second.kind] == [BlockKind::Membership; 2] {
         return Err("two membership blocks may be two forced recoveries that the organisations approved");
     }
-    Ok(Said::Blocks {
+    Ok(Offence::Blocks {
         first: header_id(first),
         second: header_id(second),
     })
@@ -261,7 +261,7 @@ fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &
 
 /// An honest voter votes for one candidate in a term. It may repeat the vote, even if the candidate now reports a
 /// different last block. That is the candidate's misbehaviour, which its two opening blocks would prove.
-fn check_two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Said, &'static str> {
+fn check_two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Offence, &'static str> {
     if [first.voter, second.voter] != [by, by] {
         return Err("a vote was cast by another node");
     }
@@ -271,11 +271,11 @@ fn check_two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Res
     if first.candidate == second.candidate {
         return Err("both votes are for the same candidate");
     }
-    Ok(Said::Votes { first, second })
+    Ok(Offence::Votes { first, second })
 }
 
 /// An honest voter signs one block for each height and term, even across restarts.
-fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement) -> Result<Said, &'static str> {
+fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement) -> Result<Offence, &'static str> {
     if (first.engine, first.view) != (second.engine, second.view) {
         return Err("the blocks were stored in different terms");
     }
@@ -290,13 +290,13 @@ fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement
         term: stored.view,
         hash: stored.hash,
     };
-    Ok(Said::Stored {
+    Ok(Offence::Stored {
         first: id(first),
         second: id(second),
     })
 }
 
-impl Said {
+impl Offence {
     /// The stable, machine-readable code for this kind of misbehaviour.
     #[must_use]
     pub const fn code(&self) -> &'static str {
@@ -310,7 +310,7 @@ impl Said {
     }
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for Offence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Blocks { first, second } if first.height == second.height => write!(

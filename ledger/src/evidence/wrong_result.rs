@@ -9,13 +9,13 @@ use quipu_crypto::merkle::MAX_PATH;
 use serde::{Deserialize, Serialize};
 
 use super::misbehaviour::header_id;
-use super::{EvidenceFault, Said, SignedHeader};
+use super::{EvidenceError, Offence, SignedHeader};
 use crate::codec;
-use crate::receipt::{Attested, Named, Naming, Voters};
+use crate::receipt::{CertifiedHeader, DecodedHeader, ResultHeaderProof, TrustedVoters};
 
 /// A signed header, and proof that its execution result is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FalseResult {
+pub struct WrongResultProof {
     /// The header that the accused leader signed.
     pub said: SignedHeader,
     /// The hash of the last executed block: the ancestor of `said` at the height of its execution result.
@@ -27,14 +27,14 @@ pub struct FalseResult {
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub naming_path: Vec<Hash>,
     /// The header that contains the certified result, unless that is `certified` itself.
-    pub naming: Option<Naming>,
+    pub naming: Option<ResultHeaderProof>,
     /// The header that a majority certified.
-    pub certified: Attested,
+    pub certified: CertifiedHeader,
 }
 
-impl FalseResult {
-    pub(super) fn to_offence(&self) -> Said {
-        Said::Result {
+impl WrongResultProof {
+    pub(super) fn to_offence(&self) -> Offence {
+        Offence::Result {
             block: header_id(&self.said.header),
             executed: self.executed_height(),
         }
@@ -45,7 +45,7 @@ impl FalseResult {
     }
 
     /// Checks that a majority, verified starting from `voters`, certified a different result for the same blocks.
-    pub(super) fn check_certified(&self, voters: Voters) -> Result<(), EvidenceFault> {
+    pub(super) fn check_certified(&self, voters: TrustedVoters) -> Result<(), EvidenceError> {
         let (_, certified) = voters.verify_certified_header(&self.certified)?;
         let naming = certified.result_header(self.naming.as_ref())?;
         let last = BlockId {
@@ -53,17 +53,17 @@ impl FalseResult {
             term: Term::ZERO,
             hash: self.executed,
         };
-        let said = Named {
+        let said = DecodedHeader {
             id: header_id(&self.said.header),
             header: self.said.header.clone(),
         };
         said.check_ancestor(last, &self.path)?;
         naming.check_ancestor(last, &self.naming_path)?;
         if naming.header.executed.height != self.executed_height() {
-            return Err(EvidenceFault::NoLie("the certified result is for another height"));
+            return Err(EvidenceError::NoLie("the certified result is for another height"));
         }
         if naming.header.executed == self.said.header.executed {
-            return Err(EvidenceFault::NoLie("the certified result is the same"));
+            return Err(EvidenceError::NoLie("the certified result is the same"));
         }
         Ok(())
     }

@@ -9,16 +9,16 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 
 use super::locks::Locks;
-use super::plan::{Plan, Ran, Slot, Slots};
+use super::plan::{BlockOutput, ExecutionPlan, KeyCell, KeyCells};
 use super::sync::{AtomicUsize, Ordering};
-use super::{Remembered, StateView};
-use crate::state::{Digesting, Held, StateKey};
+use super::{ReplayKey, StateView};
+use crate::state::{DigestMode, PriorValue, StateKey};
 
 /// A thread pool on which a block can be executed.
-pub trait Crew: Sync {
+pub trait Parallelism: Sync {
     /// Whether a block with this many distinct keys and operations is worth running in parallel. Keys dominate the cost
     /// and determine which transactions are independent. If this returns false, the block runs sequentially on the
     /// calling thread.
@@ -34,9 +34,9 @@ pub trait Crew: Sync {
 
 /// A [`Parallelism`] that runs everything on the calling thread.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct Sequential;
 
-impl Crew for Alone {
+impl Parallelism for Sequential {
     fn worth(&self, _: usize, _: usize) -> bool {
         false
     }
@@ -54,44 +54,44 @@ impl Crew for Alone {
 const LOAD_BATCH_SIZE: usize = 128;
 
 /// One batch of a read from the [`StateView`]: either its request or its response.
-enum Piece<V, S> {
+enum LoadBatch<V, S> {
     Values(V),
     Seen(S),
 }
 
 /// The prior value of each key, and whether each transaction id is in the replay-protection set.
-pub(super) type Loaded = (Vec<Option<Held>>, Vec<bool>);
+pub(super) type LoadedState = (Vec<Option<PriorValue>>, Vec<bool>);
 
 /// Reads a block's keys and replay-protection entries in parallel batches.
 pub(super) fn load_parallel<V>(
-    crew: &impl Crew,
+    crew: &impl Parallelism,
     view: &V,
-    digesting: Digesting,
+    digesting: DigestMode,
     keys: &[StateKey],
-    ids: &[Remembered],
-) -> Result<Loaded, V::Error>
+    ids: &[ReplayKey],
+) -> Result<LoadedState, V::Error>
 where
     V: StateView + Sync,
     V::Error: Send,
 {
-    let values = keys.chunks(LOAD_BATCH_SIZE).map(Piece::Values);
-    let pieces: Vec<_> = values.chain(ids.chunks(LOAD_BATCH_SIZE).map(Piece::Seen)).collect();
+    let values = keys.chunks(LOAD_BATCH_SIZE).map(LoadBatch::Values);
+    let pieces: Vec<_> = values.chain(ids.chunks(LOAD_BATCH_SIZE).map(LoadBatch::Seen)).collect();
     let answers = map_parallel(crew, &pieces, |piece| match piece {
-        Piece::Values(keys) => view.values(keys, digesting).map(Piece::Values),
-        Piece::Seen(ids) => view.seen(ids).map(Piece::Seen),
+        LoadBatch::Values(keys) => view.values(keys, digesting).map(LoadBatch::Values),
+        LoadBatch::Seen(ids) => view.seen(ids).map(LoadBatch::Seen),
     });
     let mut loaded = (Vec::with_capacity(keys.len()), Vec::with_capacity(ids.len()));
     for answer in answers {
         match answer? {
-            Piece::Values(values) => loaded.0.extend(values),
-            Piece::Seen(seen) => loaded.1.extend(seen),
+            LoadBatch::Values(values) => loaded.0.extend(values),
+            LoadBatch::Seen(seen) => loaded.1.extend(seen),
         }
     }
     Ok(loaded)
 }
 
 /// Applies `work` to each item in parallel and returns the results in input order.
-fn map_parallel<P: Sync, T: Send>(crew: &impl Crew, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
+fn map_parallel<P: Sync, T: Send>(crew: &impl Parallelism, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::with_capacity(pieces.len()));
     crew.share(|| {
@@ -111,12 +111,16 @@ fn claim_next<'p, P>(next: &AtomicUsize, pieces: &'p [P]) -> Option<(usize, &'p 
 }
 
 /// Runs each transaction under its locks, and adds each key to the state hash once its last transaction has finished.
-pub(super) fn run_parallel<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -> Ran<'b> {
+pub(super) fn run_parallel<'b>(
+    crew: &impl Parallelism,
+    plan: &ExecutionPlan<'b>,
+    slots: Vec<KeyCell<'b>>,
+) -> BlockOutput<'b> {
     let locks = Locks::new(plan.transactions.len(), slots.len(), plan.lock_requests());
-    let slots: Vec<Mutex<Slot<'b>>> = slots.into_iter().map(Mutex::new).collect();
-    let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LatticeHash::new()));
+    let slots: Vec<Mutex<KeyCell<'b>>> = slots.into_iter().map(Mutex::new).collect();
+    let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LtHash::new()));
     crew.share(|| {
-        let (mut settled, mut difference) = (Vec::new(), LatticeHash::new());
+        let (mut settled, mut difference) = (Vec::new(), LtHash::new());
         let mut pending = Vec::new();
         let run = |number: usize| {
             if let Some(planned) = plan.transactions.get(number) {
@@ -139,7 +143,7 @@ pub(super) fn run_parallel<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slo
     let slots = slots
         .into_iter()
         .map(|slot| slot.into_inner().unwrap_or_else(PoisonError::into_inner));
-    Ran {
+    BlockOutput {
         settled: settled.into_iter().map(|(_, settled)| settled).collect(),
         slots: slots.collect(),
         difference,
@@ -148,8 +152,8 @@ pub(super) fn run_parallel<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slo
 
 /// Cells shared between threads. The lock table already excludes writers, so only concurrent readers contend for a
 /// mutex.
-impl<'b> Slots<'b> for &[Mutex<Slot<'b>>] {
-    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R> {
+impl<'b> KeyCells<'b> for &[Mutex<KeyCell<'b>>] {
+    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R> {
         self.get(slot).map(|slot| visit(&mut lock_ignoring_poison(slot)))
     }
 }

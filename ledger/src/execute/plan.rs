@@ -10,29 +10,29 @@ use std::ops::Range;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 
 use super::locks::{Mode, Request};
-use super::{Remembered, Written, check_rights};
+use super::{KeyWrite, ReplayKey, check_rights};
 use crate::block::Block;
 use crate::membership::Membership;
 use crate::operation::{Condition, Operation, Version};
 use crate::result::{Outcome, Reason, TransactionResult};
-use crate::state::{Digesting, Held, StateKey, StoredRef};
+use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
 use crate::transaction::SignedTransaction;
 
 /// The working state of one key during the execution of a block.
-pub(super) struct Slot<'b> {
+pub(super) struct KeyCell<'b> {
     pub(super) key: StateKey,
-    pub(super) before: Option<Held>,
+    pub(super) before: Option<PriorValue>,
     /// The value after the last write in `written`. Meaningless while `written` is empty.
     pub(super) now: Option<StoredRef<'b>>,
-    pub(super) written: Vec<Written>,
+    pub(super) written: Vec<KeyWrite>,
 }
 
-impl Slot<'_> {
+impl KeyCell<'_> {
     /// Creates a cell for each key, with its value from before the block.
-    pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<Held>>) -> Vec<Self> {
+    pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<PriorValue>>) -> Vec<Self> {
         let slots = keys.into_iter().zip(values);
         let slot = |(key, before)| Self {
             key,
@@ -43,15 +43,15 @@ impl Slot<'_> {
         slots.map(slot).collect()
     }
 
-    fn current(&self) -> Option<Found<'_>> {
+    fn current(&self) -> Option<CurrentValue<'_>> {
         if self.written.is_empty() {
-            return self.before.as_ref().map(Found::Before);
+            return self.before.as_ref().map(CurrentValue::Before);
         }
-        self.now.map(Found::Written)
+        self.now.map(CurrentValue::Written)
     }
 
     /// If the key was written, removes its old value from `difference` and adds its new one.
-    pub(super) fn update_state_hash(&self, digesting: Digesting, difference: &mut LatticeHash) {
+    pub(super) fn update_state_hash(&self, digesting: DigestMode, difference: &mut LtHash) {
         if self.written.is_empty() {
             return;
         }
@@ -66,29 +66,29 @@ impl Slot<'_> {
 
 /// The value against which a `require` condition is evaluated.
 #[derive(Clone, Copy)]
-enum Found<'s> {
+enum CurrentValue<'s> {
     /// The value from before the block.
-    Before(&'s Held),
+    Before(&'s PriorValue),
     /// A value written in this block. It is compared directly rather than by hash, because otherwise many small
     /// conditions could force one large value to be hashed repeatedly.
     Written(StoredRef<'s>),
 }
 
 /// Access to a block's key cells by index, with or without a mutex.
-pub(super) trait Slots<'b> {
+pub(super) trait KeyCells<'b> {
     /// Calls `visit` on the cell with this index. Returns `None` if it is out of range, which an index from the plan
     /// never is.
-    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R>;
+    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R>;
 }
 
-impl<'b> Slots<'b> for Vec<Slot<'b>> {
-    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R> {
+impl<'b> KeyCells<'b> for Vec<KeyCell<'b>> {
+    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R> {
         self.get_mut(slot).map(visit)
     }
 }
 
 /// A transaction in an execution plan.
-pub(super) struct Planned<'b> {
+pub(super) struct PlannedTransaction<'b> {
     transaction: &'b SignedTransaction,
     position: u32,
     /// The reason for failure, if the transaction is expired or a duplicate.
@@ -98,32 +98,32 @@ pub(super) struct Planned<'b> {
 }
 
 /// The result of a transaction, with its Merkle leaf.
-pub(super) struct Settled {
+pub(super) struct TransactionOutput {
     pub(super) result: TransactionResult,
     pub(super) leaf: Hash,
 }
 
 /// The output of running all transactions of a block.
-pub(super) struct Ran<'b> {
-    pub(super) settled: Vec<Settled>,
-    pub(super) slots: Vec<Slot<'b>>,
-    pub(super) difference: LatticeHash,
+pub(super) struct BlockOutput<'b> {
+    pub(super) settled: Vec<TransactionOutput>,
+    pub(super) slots: Vec<KeyCell<'b>>,
+    pub(super) difference: LtHash,
 }
 
 /// A buffered write, which takes effect only if its transaction succeeds.
-pub(super) struct Pending<'b> {
+pub(super) struct PendingWrite<'b> {
     slot: usize,
     operation: u32,
     value: Option<StoredRef<'b>>,
 }
 
 /// Everything that is known about a block before its transactions run.
-pub(super) struct Plan<'b> {
+pub(super) struct ExecutionPlan<'b> {
     height: Height,
     time: TimeMs,
-    pub(super) digesting: Digesting,
+    pub(super) digesting: DigestMode,
     membership: &'b Membership,
-    pub(super) transactions: Vec<Planned<'b>>,
+    pub(super) transactions: Vec<PlannedTransaction<'b>>,
     /// For each operation of the block, in order, the index of its key's cell.
     operands: Vec<usize>,
     /// [`super::Effects::first`].
@@ -159,14 +159,14 @@ fn compare_keys(a: &Operation, b: &Operation) -> Ordering {
     namespaces.then_with(|| a.key().cmp(b.key()))
 }
 
-impl<'b> Plan<'b> {
+impl<'b> ExecutionPlan<'b> {
     /// Plans a block and marks expired and duplicate transactions. `operands` comes from [`collect_keys`]. `ids` and
     /// `seen` have one entry for each transaction.
     pub(super) fn new(
         block: &'b Block,
         membership: &'b Membership,
         operands: Vec<usize>,
-        ids: &[Remembered],
+        ids: &[ReplayKey],
         seen: &[bool],
     ) -> Self {
         let mut plan = Self {
@@ -185,7 +185,7 @@ impl<'b> Plan<'b> {
         for ((transaction, position), (entry, (seen, again))) in block.transactions().iter().zip(0..).zip(known) {
             let end = start.saturating_add(transaction.body().operations.len());
             let decided = plan.check_expiry_and_replay(*entry, position, *seen, again);
-            plan.transactions.push(Planned {
+            plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
                 early_failure: decided,
@@ -196,7 +196,7 @@ impl<'b> Plan<'b> {
         plan
     }
 
-    fn check_expiry_and_replay(&mut self, entry: Remembered, position: u32, seen: bool, again: bool) -> Option<Reason> {
+    fn check_expiry_and_replay(&mut self, entry: ReplayKey, position: u32, seen: bool, again: bool) -> Option<Reason> {
         if self.time >= entry.expires_at {
             if !again {
                 self.expired.push(position);
@@ -238,17 +238,17 @@ impl<'b> Plan<'b> {
         requests
     }
 
-    fn operands_of(&self, planned: &Planned<'_>) -> &[usize] {
+    fn operands_of(&self, planned: &PlannedTransaction<'_>) -> &[usize] {
         self.operands.get(planned.operands.clone()).unwrap_or_default()
     }
 
     /// Executes one transaction. No other thread may modify its keys meanwhile. `pending` is a reusable scratch buffer.
     pub(super) fn execute_transaction(
         &self,
-        planned: &Planned<'b>,
-        slots: &mut impl Slots<'b>,
-        pending: &mut Vec<Pending<'b>>,
-    ) -> Settled {
+        planned: &PlannedTransaction<'b>,
+        slots: &mut impl KeyCells<'b>,
+        pending: &mut Vec<PendingWrite<'b>>,
+    ) -> TransactionOutput {
         let outcome = match planned.early_failure {
             Some(reason) => Err(reason),
             None => self.check_and_apply(planned, slots, pending),
@@ -258,7 +258,7 @@ impl<'b> Plan<'b> {
             id: planned.transaction.id(),
             outcome,
         };
-        Settled {
+        TransactionOutput {
             result,
             leaf: result.leaf(),
         }
@@ -267,9 +267,9 @@ impl<'b> Plan<'b> {
     /// Runs the checks from [`Reason::ExpiryTooFar`] onwards, and then the operations.
     fn check_and_apply(
         &self,
-        planned: &Planned<'b>,
-        slots: &mut impl Slots<'b>,
-        pending: &mut Vec<Pending<'b>>,
+        planned: &PlannedTransaction<'b>,
+        slots: &mut impl KeyCells<'b>,
+        pending: &mut Vec<PendingWrite<'b>>,
     ) -> Result<(), Reason> {
         let body = planned.transaction.body();
         let furthest = self.time.plus(self.membership.parameters.max_lifetime_ms);
@@ -297,7 +297,7 @@ impl<'b> Plan<'b> {
             };
             buffer_write(
                 pending,
-                Pending {
+                PendingWrite {
                     slot: *slot,
                     operation: index,
                     value,
@@ -306,7 +306,7 @@ impl<'b> Plan<'b> {
         }
         for write in pending.drain(..) {
             slots.visit(write.slot, |slot| {
-                slot.written.push(Written {
+                slot.written.push(KeyWrite {
                     position: planned.position,
                     operation: write.operation,
                     deleted: write.value.is_none(),
@@ -318,15 +318,15 @@ impl<'b> Plan<'b> {
     }
 }
 
-impl<'b> Planned<'b> {
+impl<'b> PlannedTransaction<'b> {
     fn operations(&self) -> impl Iterator<Item = &'b Operation> {
         self.transaction.body().operations.iter()
     }
 }
 
 /// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
-fn mark_duplicates(ids: &[Remembered]) -> Vec<bool> {
-    let mut sorted: Vec<(&Remembered, usize)> = ids.iter().zip(0..).collect();
+fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
+    let mut sorted: Vec<(&ReplayKey, usize)> = ids.iter().zip(0..).collect();
     sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
     let mut again = vec![false; ids.len()];
     for pair in sorted.windows(2) {
@@ -354,31 +354,31 @@ fn dedup_requests(requests: &mut Vec<Request>, from: usize) {
 /// Evaluates `judge` on a key's current value, taking the transaction's own buffered writes into account.
 fn test_current_value<'b>(
     slot: usize,
-    slots: &mut impl Slots<'b>,
-    pending: &[Pending<'b>],
-    judge: impl FnOnce(Option<Found<'_>>) -> bool,
+    slots: &mut impl KeyCells<'b>,
+    pending: &[PendingWrite<'b>],
+    judge: impl FnOnce(Option<CurrentValue<'_>>) -> bool,
 ) -> bool {
     match pending.iter().find(|write| write.slot == slot) {
-        Some(write) => judge(write.value.map(Found::Written)),
+        Some(write) => judge(write.value.map(CurrentValue::Written)),
         None => slots.visit(slot, |slot| judge(slot.current())).unwrap_or(false),
     }
 }
 
-fn buffer_write<'b>(pending: &mut Vec<Pending<'b>>, write: Pending<'b>) {
+fn buffer_write<'b>(pending: &mut Vec<PendingWrite<'b>>, write: PendingWrite<'b>) {
     match pending.iter_mut().find(|earlier| earlier.slot == write.slot) {
         Some(earlier) => *earlier = write,
         None => pending.push(write),
     }
 }
 
-fn is_satisfied(condition: &Condition, found: Option<Found<'_>>, digesting: Digesting) -> bool {
+fn is_satisfied(condition: &Condition, found: Option<CurrentValue<'_>>, digesting: DigestMode) -> bool {
     match (condition, found) {
         (Condition::Absent, found) => found.is_none(),
         (Condition::Present, found) => found.is_some(),
-        (Condition::Version(version), Some(Found::Before(found))) => found.version == *version,
-        (Condition::Version(version), Some(Found::Written(found))) => found.version == *version,
-        (Condition::Value(value), Some(Found::Before(found))) => found.stand_in == *digesting.stand_in(value),
-        (Condition::Value(value), Some(Found::Written(found))) => found.value == *value,
+        (Condition::Version(version), Some(CurrentValue::Before(found))) => found.version == *version,
+        (Condition::Version(version), Some(CurrentValue::Written(found))) => found.version == *version,
+        (Condition::Value(value), Some(CurrentValue::Before(found))) => found.stand_in == *digesting.stand_in(value),
+        (Condition::Value(value), Some(CurrentValue::Written(found))) => found.value == *value,
         (Condition::Version(_) | Condition::Value(_), None) => false,
     }
 }

@@ -10,7 +10,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height};
 use quipu_crypto::signature::Signature;
 
-use super::{EXPORT_TITLE, Record};
+use super::{EXPORT_TITLE, ExportRecord};
 use crate::block::{Block, BlockError, Header};
 use crate::certificate::Certificate;
 use crate::codec::{self, DecodeError};
@@ -20,7 +20,7 @@ const READ_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A block read from an export, with its body not yet decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exported {
+pub struct ExportedBlock {
     /// The block's id, computed from its header.
     pub id: BlockId,
     /// The encoded header.
@@ -33,7 +33,7 @@ pub struct Exported {
     pub certificate: Option<Certificate>,
 }
 
-impl Exported {
+impl ExportedBlock {
     /// Decodes the block.
     ///
     /// # Errors
@@ -44,12 +44,12 @@ impl Exported {
 }
 
 /// Reads the blocks of an export, one at a time.
-pub struct Reader<R> {
+pub struct ExportReader<R> {
     input: BufReader<R>,
     /// The last block that was read.
     last: Option<BlockId>,
     /// A record that was read ahead in search of a certificate, and turned out to be something else.
-    next: Option<Result<Record, ExportError>>,
+    next: Option<Result<ExportRecord, ExportError>>,
     /// The byte offset of the last record that was read.
     record_offset: u64,
     /// The number of bytes read so far.
@@ -86,7 +86,7 @@ pub enum ExportError {
         /// The last complete block, if any.
         last: Option<BlockId>,
         /// Why the record is invalid.
-        fault: ExportFault,
+        fault: ExportRecordError,
     },
     /// Reading the input failed. The export itself may be intact.
     #[error("the export cannot be read: {0}")]
@@ -95,7 +95,7 @@ pub enum ExportError {
 
 /// The reason why a record of an export is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ExportFault {
+pub enum ExportRecordError {
     /// The record is malformed or too long.
     #[error("invalid record: {0}")]
     Record(#[from] DecodeError),
@@ -128,7 +128,7 @@ fn describe_intact_part(last: Option<BlockId>) -> String {
     )
 }
 
-impl<R: Read> Reader<R> {
+impl<R: Read> ExportReader<R> {
     /// Creates a reader and checks the export's title line.
     ///
     /// # Errors
@@ -158,16 +158,16 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the next block and its certificate. Returns `None` at the end marker.
-    fn read_block(&mut self) -> Result<Option<Exported>, ExportError> {
+    fn read_block(&mut self) -> Result<Option<ExportedBlock>, ExportError> {
         let bytes = match self.next.take().unwrap_or_else(|| self.read_record())? {
-            Record::Block(bytes) => bytes,
-            Record::Certificate(_) => return Err(self.record_error(ExportFault::Certificate)),
-            Record::End { height, hash } => return self.check_end_marker(height, hash).map(|()| None),
+            ExportRecord::Block(bytes) => bytes,
+            ExportRecord::Certificate(_) => return Err(self.record_error(ExportRecordError::Certificate)),
+            ExportRecord::End { height, hash } => return self.check_end_marker(height, hash).map(|()| None),
         };
         let mut block = self.parse_block(&bytes).map_err(|fault| self.record_error(fault))?;
         self.last = Some(block.id);
         match self.read_record() {
-            Ok(Record::Certificate(certificate))
+            Ok(ExportRecord::Certificate(certificate))
                 if (certificate.height, certificate.hash) == (block.id.height, block.id.hash) =>
             {
                 block.certificate = Some(certificate);
@@ -178,16 +178,16 @@ impl<R: Read> Reader<R> {
     }
 
     /// Decodes a block's header and checks that it has the next height.
-    fn parse_block(&self, bytes: &[u8]) -> Result<Exported, ExportFault> {
+    fn parse_block(&self, bytes: &[u8]) -> Result<ExportedBlock, ExportRecordError> {
         let (header, signature, body) = Block::split(bytes)?;
         let Header { height, term, .. } = codec::decode(&header, MAX_HEADER_BYTES)?;
         let expected = self.last.map_or(Height::ZERO, |last| last.height.next());
         if height != expected {
             let found = height;
-            return Err(ExportFault::Order { found, expected });
+            return Err(ExportRecordError::Order { found, expected });
         }
         let hash = Hash::of(Context::Header, &[&header]);
-        Ok(Exported {
+        Ok(ExportedBlock {
             id: BlockId { height, term, hash },
             header,
             signature,
@@ -199,16 +199,16 @@ impl<R: Read> Reader<R> {
     /// Checks that the end marker identifies the last block and that nothing follows it.
     fn check_end_marker(&mut self, height: Height, hash: Hash) -> Result<(), ExportError> {
         if self.last.map(|last| (last.height, last.hash)) != Some((height, hash)) {
-            return Err(self.record_error(ExportFault::End));
+            return Err(self.record_error(ExportRecordError::End));
         }
         match self.read_bytes(&mut Vec::new(), 1) {
-            Ok(()) => Err(self.record_error(ExportFault::BehindEnd)),
+            Ok(()) => Err(self.record_error(ExportRecordError::BehindEnd)),
             Err(ExportError::Cut { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn read_record(&mut self) -> Result<Record, ExportError> {
+    fn read_record(&mut self) -> Result<ExportRecord, ExportError> {
         self.record_offset = self.read;
         let length = usize::try_from(self.read_length()?).unwrap_or(usize::MAX);
         let cap = MAX_EXPORT_RECORD_BYTES;
@@ -220,7 +220,7 @@ impl<R: Read> Reader<R> {
         let record = codec::decode(&bytes, cap).map_err(|error| self.record_error(error.into()))?;
         // One extra byte for the variant tag.
         let cap = MAX_CERTIFICATE_BYTES.saturating_add(1);
-        if matches!(record, Record::Certificate(_)) && length > cap {
+        if matches!(record, ExportRecord::Certificate(_)) && length > cap {
             return Err(self.record_error(DecodeError::TooLong { length, cap }.into()));
         }
         Ok(record)
@@ -251,7 +251,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    const fn record_error(&self, fault: ExportFault) -> ExportError {
+    const fn record_error(&self, fault: ExportRecordError) -> ExportError {
         ExportError::Fault {
             begins: self.record_offset,
             last: self.last,
@@ -261,8 +261,8 @@ impl<R: Read> Reader<R> {
 }
 
 /// The iterator ends at the end marker or after the first error.
-impl<R: Read> Iterator for Reader<R> {
-    type Item = Result<Exported, ExportError>;
+impl<R: Read> Iterator for ExportReader<R> {
+    type Item = Result<ExportedBlock, ExportError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.ended {

@@ -9,13 +9,13 @@ use std::convert::Infallible;
 
 use quipu_crypto::id::Height;
 
-use super::{Entry, Link, Place};
-use crate::execute::Change;
+use super::{ActiveEntry, JournalEntry, KeyLink};
+use crate::execute::KeyChange;
 use crate::operation::Version;
 use crate::state::{StateKey, value_hash};
 
 /// Lookup of the journal's active entries as they are before a block.
-pub trait Places {
+pub trait ActiveEntries {
     /// The error returned if a read fails.
     type Error;
 
@@ -23,33 +23,33 @@ pub trait Places {
     ///
     /// # Errors
     /// If an entry cannot be read.
-    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, Self::Error>;
+    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, Self::Error>;
 
     /// Returns the greatest key less than `key`, and its active entry. The key is `None` for the sentinel.
     ///
     /// # Errors
     /// If an entry cannot be read.
-    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), Self::Error>;
+    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), Self::Error>;
 }
 
 /// An in-memory [`ActiveEntries`] for simulations.
 #[derive(Clone, Debug)]
-pub struct Current(BTreeMap<Option<StateKey>, Place>);
+pub struct InMemoryEntries(BTreeMap<Option<StateKey>, ActiveEntry>);
 
-impl Default for Current {
+impl Default for InMemoryEntries {
     fn default() -> Self {
-        let Entry { key, link, .. } = Entry::first();
-        Self(BTreeMap::from([(key, Place { index: 0, link })]))
+        let JournalEntry { key, link, .. } = JournalEntry::first();
+        Self(BTreeMap::from([(key, ActiveEntry { index: 0, link })]))
     }
 }
 
-impl Current {
+impl InMemoryEntries {
     /// Applies newly appended entries. `from` is the journal index of the first one.
-    pub(super) fn apply_appended(&mut self, from: u64, entries: &[Entry]) {
+    pub(super) fn apply_appended(&mut self, from: u64, entries: &[JournalEntry]) {
         for (entry, index) in entries.iter().zip(from..) {
             if entry.starts_active() {
                 let link = entry.link.clone();
-                self.0.insert(entry.key.clone(), Place { index, link });
+                self.0.insert(entry.key.clone(), ActiveEntry { index, link });
             } else {
                 self.0.remove(&entry.key);
             }
@@ -57,17 +57,17 @@ impl Current {
     }
 }
 
-impl Places for Current {
+impl ActiveEntries for InMemoryEntries {
     type Error = Infallible;
 
-    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, Infallible> {
+    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, Infallible> {
         Ok(keys
             .iter()
             .map(|key| self.0.get(&Some((*key).clone())).cloned())
             .collect())
     }
 
-    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), Infallible> {
+    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), Infallible> {
         let below = self.0.range(..Some(key.clone())).next_back();
         let (key, place) = below.unwrap_or_else(|| unreachable!("the sentinel entry always exists"));
         Ok((key.clone(), place.clone()))
@@ -78,15 +78,15 @@ impl Places for Current {
 ///
 /// # Errors
 /// Only if `places` fails.
-pub fn entries_for_block<P: Places>(
+pub fn entries_for_block<P: ActiveEntries>(
     places: &mut P,
     height: Height,
-    changes: &[Change<'_>],
-) -> Result<Vec<Entry>, P::Error> {
+    changes: &[KeyChange<'_>],
+) -> Result<Vec<JournalEntry>, P::Error> {
     let known = changes.iter().filter(|change| change.before.is_some());
     let known: Vec<&StateKey> = known.map(|change| &change.key).collect();
     let mut before = places.places(&known)?.into_iter();
-    let mut links = Links {
+    let mut links = EntryBuilder {
         places,
         height,
         entries: Vec::with_capacity(changes.len()),
@@ -100,22 +100,22 @@ pub fn entries_for_block<P: Places>(
 }
 
 /// Accumulates the entries of one block.
-struct Links<'p, P> {
+struct EntryBuilder<'p, P> {
     places: &'p mut P,
     height: Height,
-    entries: Vec<Entry>,
+    entries: Vec<JournalEntry>,
     /// The index of the last active entry in `entries`.
     last: Option<usize>,
 }
 
-impl<P: Places> Links<'_, P> {
-    fn apply(&mut self, change: &Change<'_>, before: Option<Place>) -> Result<(), P::Error> {
+impl<P: ActiveEntries> EntryBuilder<'_, P> {
+    fn apply(&mut self, change: &KeyChange<'_>, before: Option<ActiveEntry>) -> Result<(), P::Error> {
         let key = &change.key;
         let value = change.after.map(|stored| value_hash(stored.value));
         let supersedes = before.as_ref().map(|place| place.index);
         let (next, since) = match (before, value.is_some()) {
-            (Some(Place { link, .. }), true) => (link.next, link.since),
-            (Some(Place { link, .. }), false) => {
+            (Some(ActiveEntry { link, .. }), true) => (link.next, link.since),
+            (Some(ActiveEntry { link, .. }), false) => {
                 self.relink_predecessor(key, link.next)?;
                 (None, self.height)
             }
@@ -125,13 +125,13 @@ impl<P: Places> Links<'_, P> {
         };
         let position = change.written.last().map_or(0, |written| written.position);
         let (height, key) = (self.height, Some(key.clone()));
-        let link = Link {
+        let link = KeyLink {
             version: Version { height, position },
             value,
             next,
             since,
         };
-        self.push(Entry {
+        self.push(JournalEntry {
             key,
             link,
             height,
@@ -142,11 +142,11 @@ impl<P: Places> Links<'_, P> {
 
     /// Sets the successor of `key`'s predecessor to `next`, and returns its previous successor.
     fn relink_predecessor(&mut self, key: &StateKey, next: Option<StateKey>) -> Result<Option<StateKey>, P::Error> {
-        let reaches = |entry: &Entry| entry.link.next.as_ref().is_none_or(|next| next >= key);
+        let reaches = |entry: &JournalEntry| entry.link.next.as_ref().is_none_or(|next| next >= key);
         let last = self.last.and_then(|last| self.entries.get(last));
         if !last.is_some_and(reaches) {
-            let (below, Place { index, link }) = self.places.below(key)?;
-            self.push(Entry {
+            let (below, ActiveEntry { index, link }) = self.places.below(key)?;
+            self.push(JournalEntry {
                 key: below,
                 link,
                 height: self.height,
@@ -160,7 +160,7 @@ impl<P: Places> Links<'_, P> {
         }))
     }
 
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: JournalEntry) {
         if entry.starts_active() {
             self.last = Some(self.entries.len());
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quipu_crypto::hash::{Context, HASH_LENGTH, Hash};
 use quipu_crypto::merkle::{self, Frontier, Tree};
 
-use super::{Current, Entry};
+use super::{InMemoryEntries, JournalEntry};
 
 /// The number of journal entries in a full subtree.
 pub const SUBTREE_ENTRIES: u64 = 256;
@@ -18,14 +18,14 @@ const BITMAP_BYTES: usize = 32;
 
 /// The active bits and Merkle root of one fixed-size group of journal entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct Subtree {
     /// The active bits. Entry `i` of the subtree has bit `i % 8` (least significant first) of byte `i / 8`.
     pub bits: [u8; BITMAP_BYTES],
     /// The Merkle root of the entries, or zero until the subtree is full.
     pub root: Hash,
 }
 
-impl Default for Piece {
+impl Default for Subtree {
     fn default() -> Self {
         Self {
             bits: [0; BITMAP_BYTES],
@@ -34,7 +34,7 @@ impl Default for Piece {
     }
 }
 
-impl Piece {
+impl Subtree {
     /// Length of [`Self::to_bytes`].
     pub const LENGTH: usize = BITMAP_BYTES + HASH_LENGTH;
 
@@ -103,7 +103,7 @@ pub fn state_root(size: u64, entries: &Hash, bits: &Hash) -> Hash {
 /// The in-memory part of the journal's two Merkle trees, as of the last executed block.
 #[derive(Clone, Debug)]
 pub struct Journal {
-    subtrees: Vec<Piece>,
+    subtrees: Vec<Subtree>,
     /// The Merkle frontier over the roots of the full subtrees.
     full: Frontier,
     /// The Merkle frontier over the entries of the last, partial subtree.
@@ -116,7 +116,7 @@ impl Default for Journal {
     /// The journal after the genesis block, which contains only the sentinel entry.
     fn default() -> Self {
         let mut journal = Self::restore(Vec::new(), Frontier::new());
-        let first = Entry::first();
+        let first = JournalEntry::first();
         journal.append([(&first, first.encode().as_slice())]);
         journal
     }
@@ -126,7 +126,7 @@ impl Journal {
     /// Rebuilds a journal from all its stored subtrees. `open` is the frontier over the entries of the last subtree,
     /// and is empty if that subtree is full.
     #[must_use]
-    pub fn restore(pieces: Vec<Piece>, open: Frontier) -> Self {
+    pub fn restore(pieces: Vec<Subtree>, open: Frontier) -> Self {
         let count = u64::try_from(pieces.len()).unwrap_or(u64::MAX);
         let whole = if open.count() == 0 {
             count
@@ -134,7 +134,7 @@ impl Journal {
             count.saturating_sub(1)
         };
         let mut journal = Self {
-            bits: Tree::new(pieces.iter().map(|piece| Piece::leaf(&piece.bits)).collect()),
+            bits: Tree::new(pieces.iter().map(|piece| Subtree::leaf(&piece.bits)).collect()),
             full: Frontier::new(),
             open,
             size: whole.saturating_mul(SUBTREE_ENTRIES),
@@ -159,7 +159,10 @@ impl Journal {
     }
 
     /// Appends entries, each given with its encoding. Returns the modified subtrees by number.
-    pub fn append<'e>(&mut self, entries: impl IntoIterator<Item = (&'e Entry, &'e [u8])>) -> BTreeMap<u64, Piece> {
+    pub fn append<'e>(
+        &mut self,
+        entries: impl IntoIterator<Item = (&'e JournalEntry, &'e [u8])>,
+    ) -> BTreeMap<u64, Subtree> {
         let mut changed = BTreeMap::new();
         for (entry, bytes) in entries {
             let (piece, _) = subtree_of(self.size);
@@ -167,7 +170,7 @@ impl Journal {
                 self.set_active(index, false, &mut changed);
             }
             self.set_active(self.size, entry.starts_active(), &mut changed);
-            self.open.push(Entry::leaf(bytes));
+            self.open.push(JournalEntry::leaf(bytes));
             if self.open.count() == SUBTREE_ENTRIES {
                 let root = std::mem::take(&mut self.open).root();
                 self.full.push(root);
@@ -182,20 +185,20 @@ impl Journal {
         }
         let leaves = changed.iter().filter_map(|(number, piece)| {
             let number = usize::try_from(*number).ok()?;
-            Some((number, Piece::leaf(&piece.bits)))
+            Some((number, Subtree::leaf(&piece.bits)))
         });
         self.bits.set(leaves);
         changed
     }
 
     /// Appends `entries` and applies them to `current`, from which they were computed. For use without a store.
-    pub fn append_in_memory(&mut self, current: &mut Current, entries: &[Entry]) {
+    pub fn append_in_memory(&mut self, current: &mut InMemoryEntries, entries: &[JournalEntry]) {
         current.apply_appended(self.size, entries);
-        let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
+        let encoded: Vec<Vec<u8>> = entries.iter().map(JournalEntry::encode).collect();
         self.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
     }
 
-    fn set_active(&mut self, index: u64, holds: bool, changed: &mut BTreeMap<u64, Piece>) {
+    fn set_active(&mut self, index: u64, holds: bool, changed: &mut BTreeMap<u64, Subtree>) {
         let (number, within) = subtree_of(index);
         if let Some(piece) = self.subtree_mut(number) {
             piece.set_active(within, holds);
@@ -204,10 +207,10 @@ impl Journal {
     }
 
     /// Returns the subtree with this number, creating it if it is the next one.
-    fn subtree_mut(&mut self, number: u64) -> Option<&mut Piece> {
+    fn subtree_mut(&mut self, number: u64) -> Option<&mut Subtree> {
         let number = usize::try_from(number).ok()?;
         if number == self.subtrees.len() {
-            self.subtrees.push(Piece::default());
+            self.subtrees.push(Subtree::default());
         }
         self.subtrees.get_mut(number)
     }

@@ -3,15 +3,15 @@
 use quipu_crypto::id::Height;
 
 use crate::codec::DecodeError;
-use crate::receipt::ReceiptFault;
+use crate::receipt::ReceiptError;
 
 /// The reason why a state proof is invalid, or does not meet the verifier's policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ProofFault {
+pub enum StateProofError {
     /// The proof's header is not validly certified, or its certification does not meet the policy.
     #[error(transparent)]
-    Certification(#[from] ReceiptFault),
+    Certification(#[from] ReceiptError),
     /// The Merkle paths do not lead to the certified state root.
     #[error("its entries are not in the certified state")]
     StateRoot,
@@ -38,7 +38,7 @@ pub enum ProofFault {
     Past(Height),
 }
 
-impl ProofFault {
+impl StateProofError {
     /// Whether the proof is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
     pub const fn is_invalid(&self) -> bool {

@@ -7,12 +7,15 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::signature;
 
-use crate::block::{Executed, Header};
+use crate::block::{ExecutionCommitment, Header};
 use crate::certificate::Certificate;
 use crate::codec;
-use crate::evidence::{Evidence, FalseResult, Guilty, HALT_PROOF_VERSION, Held, Lie, Overruled, Proof, SignedHeader};
-use crate::prover::voter_path::Way;
-use crate::receipt::{Attested, Certification, Footing, Naming};
+use crate::evidence::{
+    Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim, Misbehaviour, MisbehaviourProof, SignedHeader,
+    VerifiedEvidence, WrongResultProof,
+};
+use crate::prover::voter_path::VoterPath;
+use crate::receipt::{Certification, CertifiedHeader, MembershipAnchor, ResultHeaderProof};
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -21,7 +24,7 @@ impl Store {
     ///
     /// # Errors
     /// If a membership block or a header is corrupt or missing.
-    pub fn evidence(&self, lie: Lie) -> Result<Option<(Evidence, Guilty)>, StoreError> {
+    pub fn evidence(&self, lie: Misbehaviour) -> Result<Option<(Evidence, VerifiedEvidence)>, StoreError> {
         let Some(genesis) = self.block(Height::ZERO)? else {
             return Ok(None);
         };
@@ -31,9 +34,9 @@ impl Store {
         let mut next = self.header_at(self.view()?.height())?.membership;
         loop {
             if self.is_signed_by_accused(&evidence.lie, with_key)? {
-                let mut way = Way::starting_at(self, Height::ZERO)?;
+                let mut way = VoterPath::starting_at(self, Height::ZERO)?;
                 way.advance_to(with_key)?;
-                if let Proof::Result(result) = &evidence.lie.proof {
+                if let MisbehaviourProof::Result(result) = &evidence.lie.proof {
                     way.certified_header(&result.certified.certificate)?;
                 }
                 evidence.steps = way.into_steps();
@@ -49,7 +52,7 @@ impl Store {
     }
 
     /// Whether the first signature verifies under a key that the accused node has in the membership block at `height`.
-    fn is_signed_by_accused(&self, lie: &Lie, height: Height) -> Result<bool, StoreError> {
+    fn is_signed_by_accused(&self, lie: &Misbehaviour, height: Height) -> Result<bool, StoreError> {
         let electorate = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
         let ((hash, signature), _) = lie.signatures();
         let mut voters = electorate.in_slot(lie.by);
@@ -61,7 +64,7 @@ impl Store {
     ///
     /// # Errors
     /// If a header is corrupt.
-    pub fn false_result(&self, said: SignedHeader) -> Result<Option<Lie>, StoreError> {
+    pub fn false_result(&self, said: SignedHeader) -> Result<Option<Misbehaviour>, StoreError> {
         let (executed, end) = (said.header.executed, self.view()?.height());
         let is_here = executed.height < said.header.height && said.header.height <= end;
         let Some(naming) = self.first_result_header(executed.height, end)?.filter(|_| is_here) else {
@@ -77,12 +80,12 @@ impl Store {
             return Ok(None);
         };
         let certified = certificate.height;
-        let below = Naming {
+        let below = ResultHeaderProof {
             header: self.header_record(naming)?.header,
             path: self.chain_path(naming, certified)?,
         };
         let by: Slot = said.header.proposer;
-        let result = FalseResult {
+        let result = WrongResultProof {
             executed: self.header_at(executed.height)?.hash(),
             path: self.chain_path(executed.height, said.header.height)?,
             naming_path: self.chain_path(executed.height, naming)?,
@@ -90,8 +93,8 @@ impl Store {
             certified: self.certified_header(&certificate)?,
             said,
         };
-        let proof = Proof::Result(Box::new(result));
-        Ok(Some(Lie { by, proof }))
+        let proof = MisbehaviourProof::Result(Box::new(result));
+        Ok(Some(Misbehaviour { by, proof }))
     }
 
     /// Builds the certification of `branch`, a sequence of headers whose last one `certificate` certifies. Returns
@@ -118,9 +121,9 @@ impl Store {
             None
         } else {
             let (header, path) = (codec::encode(first), path(first.height)?);
-            Some(Naming { header, path })
+            Some(ResultHeaderProof { header, path })
         };
-        let footing = Footing {
+        let footing = MembershipAnchor {
             header: codec::encode(last),
             path: if last.membership > Height::ZERO {
                 path(last.membership)?
@@ -128,9 +131,9 @@ impl Store {
                 Vec::new()
             },
         };
-        let mut way = Way::starting_at(self, Height::ZERO)?;
+        let mut way = VoterPath::starting_at(self, Height::ZERO)?;
         let is_new = way.advance_towards(last.membership, certificate)?;
-        let certified = Attested {
+        let certified = CertifiedHeader {
             footing,
             certificate: certificate.clone(),
             roll: if is_new {
@@ -156,7 +159,7 @@ impl Store {
         &self,
         branch: &[Header],
         certificate: &Certificate,
-    ) -> Result<Option<Overruled>, StoreError> {
+    ) -> Result<Option<HaltProof>, StoreError> {
         let certified = self.branch_certification(branch, certificate)?;
         let Some((certified, height)) = certified.zip(branch.first().map(|first| first.height)) else {
             return Ok(None);
@@ -169,11 +172,11 @@ impl Store {
         let end = self.view()?.height();
         let own = own.filter(|own| *own <= end);
         let own = own.map(|own| self.certification(height, own, None)).transpose()?;
-        let held = Held::Block {
+        let held = LocalClaim::Block {
             hash: self.header_at(height)?.hash(),
             certified: own.map(Box::new),
         };
-        Ok(Some(Overruled {
+        Ok(Some(HaltProof {
             version: HALT_PROOF_VERSION,
             held,
             certified,
@@ -187,21 +190,21 @@ impl Store {
     /// If a block is corrupt or missing.
     pub fn overruled_result(
         &self,
-        found: Executed,
+        found: ExecutionCommitment,
         branch: &[Header],
         certificate: &Certificate,
-    ) -> Result<Option<Overruled>, StoreError> {
+    ) -> Result<Option<HaltProof>, StoreError> {
         let certified = self.branch_certification(branch, certificate)?;
         let block = self.block(found.height)?;
         let (Some(certified), Some(first), Some(block)) = (certified, branch.first(), block) else {
             return Ok(None);
         };
-        let held = Held::Result {
+        let held = LocalClaim::Result {
             found,
             block: block.unsigned().encode(),
             path: self.branch_path(found.height, first.height, &[])?,
         };
-        Ok(Some(Overruled {
+        Ok(Some(HaltProof {
             version: HALT_PROOF_VERSION,
             held,
             certified,

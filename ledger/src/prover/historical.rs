@@ -10,9 +10,9 @@ use std::cell::Cell;
 use quipu_crypto::id::Height;
 use serde_bytes::ByteBuf;
 
-use crate::journal::Entry;
+use crate::journal::JournalEntry;
 use crate::operation::{Namespace, Version};
-use crate::proof::Question;
+use crate::proof::StateQuery;
 use crate::state::{self, StateKey};
 use crate::store::{Page, ReadView, Store, StoreError};
 
@@ -22,9 +22,9 @@ const MAX_STEPS: usize = 10_000;
 
 /// The outcome of a scan at an earlier height.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PastPage {
+pub enum HistoricalPage {
     /// The keys and their values, in scan order.
-    Page(Page<state::Entry, Vec<u8>>),
+    Page(Page<state::StateEntry, Vec<u8>>),
     /// The network was founded without state proofs, so it has no journal.
     NoJournal,
     /// The first key or its neighbours have changed too often since that height for the search to finish.
@@ -32,15 +32,15 @@ pub enum PastPage {
 }
 
 /// A journal entry that was active at the requested height or later.
-pub(crate) struct Found {
+pub(crate) struct HistoricalEntry {
     pub(crate) index: u64,
-    pub(crate) entry: Entry,
+    pub(crate) entry: JournalEntry,
     /// The index of the entry that superseded it, if the search came across one.
     pub(crate) superseded_by: Option<u64>,
 }
 
 /// A reader for the state as it was after the block at `height`.
-pub(crate) struct Past<'s> {
+pub(crate) struct HistoricalReader<'s> {
     pub(crate) view: ReadView<'s>,
     /// The number of journal entries in the view.
     total: u64,
@@ -59,33 +59,33 @@ impl Store {
     /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn scan_at(
         &self,
-        question: &Question,
+        question: &StateQuery,
         height: Height,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<PastPage, StoreError> {
+    ) -> Result<HistoricalPage, StoreError> {
         self.scan_before(question, None, height, limit, max_bytes)
     }
 
     /// Like [`Self::scan_at`], but only for the keys that sort before `end`.
     fn scan_before(
         &self,
-        question: &Question,
+        question: &StateQuery,
         end: Option<&[u8]>,
         height: Height,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<PastPage, StoreError> {
+    ) -> Result<HistoricalPage, StoreError> {
         let is_wanted = |key: &StateKey| question.matches_key(key) && end.is_none_or(|end| key.key() < end);
         let view = self.view()?;
         let size = view.journal_size()?;
         if size == 0 {
-            return Ok(PastPage::NoJournal);
+            return Ok(HistoricalPage::NoJournal);
         }
-        let past = Past::new(view, size, size, height);
+        let past = HistoricalReader::new(view, size, size, height);
         let begin = question.start_key();
         let Some(mut found) = past.find(&begin, true)? else {
-            return Ok(PastPage::TooLongAgo);
+            return Ok(HistoricalPage::TooLongAgo);
         };
         let mut page = Page {
             items: Vec::new(),
@@ -100,14 +100,14 @@ impl Store {
                     .value(&key, version)?
                     .ok_or_else(|| past.view.missing_entry_error(height))?;
                 bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
-                page.items.push(state::Entry {
+                page.items.push(state::StateEntry {
                     key: key.key().to_vec(),
                     value: value.into_vec(),
                     version,
                 });
             }
             let Some(next) = found.entry.link.next.filter(is_wanted) else {
-                return Ok(PastPage::Page(page));
+                return Ok(HistoricalPage::Page(page));
             };
             let is_full = !page.items.is_empty() && (page.items.len() >= limit || bytes >= max_bytes);
             let following = if is_full {
@@ -119,8 +119,8 @@ impl Store {
                 // The page is full, or its budget of steps is spent. The next page has a new budget.
                 page.next = page.items.last().map(|last| last.key.clone());
                 return Ok(match page.next {
-                    Some(_) => PastPage::Page(page),
-                    None => PastPage::TooLongAgo,
+                    Some(_) => HistoricalPage::Page(page),
+                    None => HistoricalPage::TooLongAgo,
                 });
             };
             found = following;
@@ -143,7 +143,7 @@ pub(crate) fn first_entry_above(view: &ReadView<'_>, from: u64, to: u64, height:
     Ok(from)
 }
 
-impl<'s> Past<'s> {
+impl<'s> HistoricalReader<'s> {
     /// Creates a reader that returns entries from the first `size` of the view's `total` entries.
     pub(crate) fn new(view: ReadView<'s>, total: u64, size: u64, height: Height) -> Self {
         Self {
@@ -171,9 +171,9 @@ impl<'s> Past<'s> {
     /// Finds the entry that covers `key` at the reader's height: the key's own entry, or else its predecessor's. If
     /// `next` is true, the entry's successor link must also be valid at that height. Returns `None` if the budget of
     /// steps runs out.
-    pub(crate) fn find(&self, key: &[u8], next: bool) -> Result<Option<Found>, StoreError> {
+    pub(crate) fn find(&self, key: &[u8], next: bool) -> Result<Option<HistoricalEntry>, StoreError> {
         let place = self.view.current_entry(key)?;
-        let mut found = Found {
+        let mut found = HistoricalEntry {
             entry: self.view.entry(place.index)?,
             index: place.index,
             superseded_by: None,
@@ -196,7 +196,13 @@ impl<'s> Past<'s> {
 
     /// The first block above the reader's height that may have changed what `entry` says about `key`. Blocks up to
     /// `after` are already known not to have changed it.
-    fn first_change(&self, entry: &Entry, key: &[u8], next: bool, after: Height) -> Result<Option<Height>, StoreError> {
+    fn first_change(
+        &self,
+        entry: &JournalEntry,
+        key: &[u8],
+        next: bool,
+        after: Height,
+    ) -> Result<Option<Height>, StoreError> {
         let own = entry.key.as_ref().filter(|own| own.as_bytes() == key);
         match own {
             // The key may have been written many times since, so use its history to jump to the first write.
@@ -215,7 +221,7 @@ impl<'s> Past<'s> {
     /// Finds the entry that covered `key` just before the block at `height`. It is the one that the block superseded
     /// for the greatest key up to `key`; newly inserted keys supersede nothing. Returns `None` if the block only
     /// deleted an absent key.
-    fn entry_before(&self, height: Height, key: &[u8]) -> Result<Option<Found>, StoreError> {
+    fn entry_before(&self, height: Height, key: &[u8]) -> Result<Option<HistoricalEntry>, StoreError> {
         let below = height.previous().unwrap_or_default();
         let from = first_entry_above(&self.view, 0, self.total, below)?;
         let (mut low, mut high) = (from, first_entry_above(&self.view, from, self.total, height)?);
@@ -233,7 +239,7 @@ impl<'s> Past<'s> {
                 let entry = self.view.entry(index)?;
                 // If the entry's successor is not beyond `key`, another entry covered `key`, and still does.
                 let answered = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
-                return Ok(answered.then_some(Found {
+                return Ok(answered.then_some(HistoricalEntry {
                     entry,
                     index,
                     superseded_by: Some(later),
@@ -244,13 +250,13 @@ impl<'s> Past<'s> {
     }
 
     /// Follows `supersedes` back to an entry among the first `size`. The entries skipped say the same about the key.
-    fn rewind_to_size(&self, mut found: Found) -> Result<Found, StoreError> {
+    fn rewind_to_size(&self, mut found: HistoricalEntry) -> Result<HistoricalEntry, StoreError> {
         while found.index >= self.size {
             let index = found
                 .entry
                 .supersedes
                 .ok_or_else(|| self.view.missing_entry_error(self.height))?;
-            found = Found {
+            found = HistoricalEntry {
                 entry: self.view.entry(index)?,
                 superseded_by: Some(found.index),
                 index,

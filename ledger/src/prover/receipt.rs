@@ -8,10 +8,10 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::merkle;
 
 use crate::block::{Block, Header};
-use crate::prover::voter_path::Way;
-use crate::receipt::{Certification, Footing, Naming, RECEIPT_VERSION, Receipt, Since};
+use crate::prover::voter_path::VoterPath;
+use crate::receipt::{Certification, MembershipAnchor, RECEIPT_VERSION, Receipt, ResultHeaderProof, TrustedCheckpoint};
 use crate::result::{BlockResults, TransactionResult};
-use crate::store::{BlockDamage, FoundTransaction, ReadView, Store, StoreError};
+use crate::store::{BlockCorruption, FoundTransaction, ReadView, Store, StoreError};
 use crate::transaction::SignedTransaction;
 
 /// Up to this many links of the results chain take less space than an extra header with its Merkle path.
@@ -19,7 +19,7 @@ const MAX_DIRECT_LINKS: u64 = 16;
 
 /// Options for building a receipt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct ReceiptOptions {
     /// Use the newest certificate, and thus the current voters, instead of the first one that proves the transaction.
     pub newest: bool,
     /// The height of a block that the verifier trusts. Voter set transitions start there instead of at the genesis.
@@ -28,7 +28,7 @@ pub struct Reach {
 
 /// The outcome of building a receipt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Assembled {
+pub enum AssembledReceipt {
     /// The receipt was built.
     Receipt(Box<Receipt>),
     /// The transaction is not in any executed block.
@@ -43,14 +43,14 @@ impl Store {
     /// # Errors
     /// [`StoreError::NotHere`] if this node has pruned the block or lacks that part of the history, or another error if
     /// a record is corrupt.
-    pub fn receipt(&self, id: TransactionId, reach: Reach) -> Result<Assembled, StoreError> {
+    pub fn receipt(&self, id: TransactionId, reach: ReceiptOptions) -> Result<AssembledReceipt, StoreError> {
         let view = self.view()?;
         let Some(found) = view.transaction(id)? else {
             self.check_known(Height::ZERO, Height::MAX)?;
-            return Ok(Assembled::Unknown);
+            return Ok(AssembledReceipt::Unknown);
         };
         let Some(naming) = self.first_result_header(found.version.height, view.height())? else {
-            return Ok(Assembled::NotCertified);
+            return Ok(AssembledReceipt::NotCertified);
         };
         let lowest = naming.max(reach.since.unwrap_or_default());
         let certified = if reach.newest {
@@ -61,9 +61,9 @@ impl Store {
         match certified.filter(|certified| (lowest..=view.height()).contains(certified)) {
             Some(certified) => {
                 let receipt = self.build_receipt(&view, found, naming, certified, reach.since)?;
-                Ok(Assembled::Receipt(Box::new(receipt)))
+                Ok(AssembledReceipt::Receipt(Box::new(receipt)))
             }
-            None => Ok(Assembled::NotCertified),
+            None => Ok(AssembledReceipt::NotCertified),
         }
     }
 
@@ -130,7 +130,7 @@ impl Store {
     ) -> Result<Certification, StoreError> {
         let naming = if naming < certified {
             let (header, path) = (self.header_record(naming)?.header, self.chain_path(naming, certified)?);
-            Some(Naming { header, path })
+            Some(ResultHeaderProof { header, path })
         } else {
             None
         };
@@ -141,7 +141,7 @@ impl Store {
             Some(since) => self.header_at(since)?.membership,
             None => Height::ZERO,
         };
-        let mut way = Way::starting_at(self, begin)?;
+        let mut way = VoterPath::starting_at(self, begin)?;
         Ok(Certification {
             naming,
             certified: way.certified_header(&certificate)?,
@@ -150,14 +150,14 @@ impl Store {
         })
     }
 
-    fn trusted_checkpoint(&self, height: Height) -> Result<Since, StoreError> {
-        Ok(Since {
+    fn trusted_checkpoint(&self, height: Height) -> Result<TrustedCheckpoint, StoreError> {
+        Ok(TrustedCheckpoint {
             footing: self.membership_anchor(height)?,
             roll: self.voter_set_proof_at(height)?,
         })
     }
 
-    pub(crate) fn membership_anchor(&self, height: Height) -> Result<Footing, StoreError> {
+    pub(crate) fn membership_anchor(&self, height: Height) -> Result<MembershipAnchor, StoreError> {
         let in_force = self.header_at(height)?.membership;
         let path = if in_force > Height::ZERO {
             self.chain_path(in_force, height)?
@@ -165,7 +165,7 @@ impl Store {
             Vec::new()
         };
         let header = self.header_record(height)?.header;
-        Ok(Footing { header, path })
+        Ok(MembershipAnchor { header, path })
     }
 
     fn block_results(&self, view: &ReadView<'_>, height: Height) -> Result<BlockResults, StoreError> {
@@ -202,6 +202,6 @@ fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreE
 pub(crate) fn missing_header_error(height: Height) -> StoreError {
     StoreError::DamagedBlock {
         height,
-        damage: BlockDamage::NoHeader,
+        damage: BlockCorruption::NoHeader,
     }
 }

@@ -8,11 +8,11 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::merkle::{self, InclusionProof, Tree};
 
-use super::historical::{Found, Past, first_entry_above};
+use super::historical::{HistoricalEntry, HistoricalReader, first_entry_above};
 use crate::codec;
-use crate::journal::{Entry, Piece, SUBTREE_ENTRIES, subtree_of};
+use crate::journal::{JournalEntry, SUBTREE_ENTRIES, Subtree, subtree_of};
 use crate::limits::MAX_PROOF_ENTRIES;
-use crate::proof::{Held, PROOF_VERSION, Place, Question, Shown, StateProof};
+use crate::proof::{EntryInclusion, EntryValidity, PROOF_VERSION, ProofEntry, StateProof, StateQuery};
 use crate::receipt::Certification;
 use crate::store::{ReadView, Store, StoreError};
 
@@ -42,7 +42,7 @@ impl Store {
     /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn prove_state(
         &self,
-        question: Question,
+        question: StateQuery,
         at: Option<Height>,
         since: Option<Height>,
         limit: usize,
@@ -71,10 +71,10 @@ impl Store {
         let named = header.executed.height;
         let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
-        let trees = Trees::at_height(&view, named)?;
+        let trees = JournalTrees::at_height(&view, named)?;
         let total = view.journal_size()?;
-        let proving = Proving {
-            past: Past::new(view, total, trees.size, height),
+        let proving = StateProofBuilder {
+            past: HistoricalReader::new(view, total, trees.size, height),
             trees,
             limit: limit.clamp(1, MAX_PROOF_ENTRIES.saturating_sub(1)),
         };
@@ -114,7 +114,7 @@ impl Store {
 }
 
 /// The journal's Merkle trees as they were at some height.
-struct Trees {
+struct JournalTrees {
     size: u64,
     /// The upper part of the entry tree, whose leaves are the roots of the subtrees.
     subtree_roots: Tree,
@@ -123,14 +123,14 @@ struct Trees {
     bits_tree: Tree,
 }
 
-impl Trees {
+impl JournalTrees {
     fn at_height(view: &ReadView<'_>, height: Height) -> Result<Self, StoreError> {
         let total = view.journal_size()?;
         let size = first_entry_above(view, 0, total, height)?;
         let mut pieces = view.journal_subtrees()?;
         // Undo the entries that were appended after `height`.
         for (bytes, index) in view.entries(size, total)?.iter().zip(size..) {
-            let entry = Entry::decode(bytes).ok();
+            let entry = JournalEntry::decode(bytes).ok();
             let before = entry.and_then(|entry| entry.supersedes).filter(|before| *before < size);
             for (index, holds) in [(index, false)].into_iter().chain(before.map(|before| (before, true))) {
                 let (number, within) = subtree_of(index);
@@ -150,29 +150,38 @@ impl Trees {
         Ok(Self {
             size,
             subtree_roots: Tree::new(roots),
-            bits_tree: Tree::new(bits.iter().map(Piece::leaf).collect()),
+            bits_tree: Tree::new(bits.iter().map(Subtree::leaf).collect()),
             bits,
         })
     }
 
     /// Builds the inclusion proof for the entry at `index`.
-    fn prove_inclusion(&self, view: &ReadView<'_>, index: u64, entry: &Entry) -> Result<Place, StoreError> {
+    fn prove_inclusion(
+        &self,
+        view: &ReadView<'_>,
+        index: u64,
+        entry: &JournalEntry,
+    ) -> Result<EntryInclusion, StoreError> {
         let (number, within) = subtree_of(index);
         let below = merkle::prove_inclusion(&subtree_leaves(view, number, self.size)?, within);
         let above = usize::try_from(number)
             .ok()
             .and_then(|number| self.subtree_roots.prove(number));
         let path = [below, above].into_iter().flatten().flat_map(|proof| proof.path);
-        Ok(Place {
+        Ok(EntryInclusion {
             entry: entry.encode(),
             index,
             path: path.collect(),
         })
     }
 
-    fn prove_validity(&self, view: &ReadView<'_>, found: &Found) -> Result<Held, StoreError> {
+    fn prove_validity(&self, view: &ReadView<'_>, found: &HistoricalEntry) -> Result<EntryValidity, StoreError> {
         if let Some(later) = found.superseded_by.filter(|later| *later < self.size) {
-            return Ok(Held::Until(self.prove_inclusion(view, later, &view.entry(later)?)?));
+            return Ok(EntryValidity::Until(self.prove_inclusion(
+                view,
+                later,
+                &view.entry(later)?,
+            )?));
         }
         let number = usize::try_from(subtree_of(found.index).0).unwrap_or(usize::MAX);
         let bits = self.bits.get(number).copied().unwrap_or_default();
@@ -180,14 +189,14 @@ impl Trees {
             .bits_tree
             .prove(number)
             .map_or_else(Vec::new, |proof: InclusionProof| proof.path);
-        Ok(Held::Still { bits, path })
+        Ok(EntryValidity::Still { bits, path })
     }
 
     fn build_proof(
         &self,
-        question: Question,
+        question: StateQuery,
         height: Height,
-        shown: Vec<Shown>,
+        shown: Vec<ProofEntry>,
         certification: Certification,
     ) -> StateProof {
         StateProof {
@@ -206,21 +215,25 @@ impl Trees {
 fn subtree_leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Hash>, StoreError> {
     let from = number.saturating_mul(SUBTREE_ENTRIES);
     let to = from.saturating_add(SUBTREE_ENTRIES).min(size);
-    Ok(view.entries(from, to)?.iter().map(|entry| Entry::leaf(entry)).collect())
+    Ok(view
+        .entries(from, to)?
+        .iter()
+        .map(|entry| JournalEntry::leaf(entry))
+        .collect())
 }
 
 /// Collects the entries of one state proof.
-struct Proving<'s> {
-    past: Past<'s>,
-    trees: Trees,
+struct StateProofBuilder<'s> {
+    past: HistoricalReader<'s>,
+    trees: JournalTrees,
     limit: usize,
 }
 
-impl Proving<'_> {
+impl StateProofBuilder<'_> {
     /// The entries that cover the query, or `None` if the search runs out of steps before it has a result.
-    fn collect_entries(&self, question: &Question) -> Result<Option<Vec<Shown>>, StoreError> {
+    fn collect_entries(&self, question: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
         let begin = question.start_key();
-        let by_key = matches!(question, Question::Key(_));
+        let by_key = matches!(question, StateQuery::Key(_));
         let Some(first) = self.past.find(&begin, !by_key)? else {
             return Ok(None);
         };
@@ -244,12 +257,12 @@ impl Proving<'_> {
     }
 
     /// Builds a proof entry with its Merkle paths. The value is included if the key is `begin` or greater.
-    fn prove_entry(&self, found: &Found, begin: &[u8]) -> Result<Shown, StoreError> {
+    fn prove_entry(&self, found: &HistoricalEntry, begin: &[u8]) -> Result<ProofEntry, StoreError> {
         let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= begin);
         let value = key
             .map(|key| self.past.value(key, found.entry.link.version))
             .transpose()?;
-        Ok(Shown {
+        Ok(ProofEntry {
             entry: self.trees.prove_inclusion(&self.past.view, found.index, &found.entry)?,
             held: self.trees.prove_validity(&self.past.view, found)?,
             value: value.flatten(),

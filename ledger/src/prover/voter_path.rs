@@ -10,26 +10,26 @@ use crate::block::{Block, Header, Items};
 use crate::certificate::Certificate;
 use crate::membership::MembershipRecord;
 use crate::receipt::voter_transitions::check_voter_overlap;
-use crate::receipt::{Attested, Change, Roll, Step};
+use crate::receipt::{CertifiedHeader, MembershipBlockProof, VoterSetProof, VoterSetTransition};
 use crate::recovery::RECOVERY_TERM_JUMP;
 use crate::store::{Store, StoreError};
-use crate::voter_set::Electorate;
+use crate::voter_set::VoterSet;
 
 /// Builds a list of voter set transitions, tracking what the verifier will trust after them.
-pub(crate) struct Way<'s> {
+pub(crate) struct VoterPath<'s> {
     store: &'s Store,
-    steps: Vec<Step>,
+    steps: Vec<VoterSetTransition>,
     in_force: Height,
     /// The term from which the verifier detects a forced recovery.
     term: Term,
-    electorate: Electorate,
+    electorate: VoterSet,
     /// Whether the verifier knows that the membership block in force is committed.
     committed: bool,
     /// Whether the verifier has the complete membership block in force.
     has_full_block: bool,
 }
 
-impl<'s> Way<'s> {
+impl<'s> VoterPath<'s> {
     /// Starts at a membership block that the verifier trusts. The verifier has the complete block only if it is the
     /// genesis.
     pub(crate) fn starting_at(store: &'s Store, in_force: Height) -> Result<Self, StoreError> {
@@ -45,7 +45,7 @@ impl<'s> Way<'s> {
         })
     }
 
-    pub(crate) fn into_steps(self) -> Vec<Step> {
+    pub(crate) fn into_steps(self) -> Vec<VoterSetTransition> {
         self.steps
     }
 
@@ -74,12 +74,12 @@ impl<'s> Way<'s> {
     }
 
     /// Adds any transitions needed to verify `certificate`, and returns its certified header.
-    pub(crate) fn certified_header(&mut self, certificate: &Certificate) -> Result<Attested, StoreError> {
+    pub(crate) fn certified_header(&mut self, certificate: &Certificate) -> Result<CertifiedHeader, StoreError> {
         let last = self.store.header_at(certificate.height)?.membership;
         let is_new = self.advance_towards(last, certificate)?;
         let attested = self.store.certified_header(certificate)?;
         let roll = attested.roll.filter(|_| is_new);
-        Ok(Attested { roll, ..attested })
+        Ok(CertifiedHeader { roll, ..attested })
     }
 
     /// Adds transitions until `certificate` suffices to establish the voters of the membership block at `last`. Returns
@@ -103,10 +103,10 @@ impl<'s> Way<'s> {
         check_voter_overlap(&self.electorate, self.committed, &later.electorate(), certificate).is_ok()
     }
 
-    fn push_signed(&mut self, attested: Attested, last: Height) -> Result<(), StoreError> {
+    fn push_signed(&mut self, attested: CertifiedHeader, last: Height) -> Result<(), StoreError> {
         let block = self.store.block_at(last)?;
         self.set_trusted(&block, block.header().term, true, false);
-        self.steps.push(Step::Signed(Box::new(attested)));
+        self.steps.push(VoterSetTransition::Signed(Box::new(attested)));
         Ok(())
     }
 
@@ -124,7 +124,7 @@ impl<'s> Way<'s> {
             _ => return Err(missing_header_error(next)),
         };
         self.set_trusted(&block, term, block.electorate().outgoing.is_empty(), true);
-        self.steps.push(Step::Ruled(Box::new(change)));
+        self.steps.push(VoterSetTransition::Ruled(Box::new(change)));
         Ok(())
     }
 
@@ -199,8 +199,8 @@ impl<'s> Way<'s> {
 
 impl Store {
     /// Builds the certified header for `certificate`, including its voter set.
-    pub(crate) fn certified_header(&self, certificate: &Certificate) -> Result<Attested, StoreError> {
-        Ok(Attested {
+    pub(crate) fn certified_header(&self, certificate: &Certificate) -> Result<CertifiedHeader, StoreError> {
+        Ok(CertifiedHeader {
             footing: self.membership_anchor(certificate.height)?,
             certificate: certificate.clone(),
             roll: self.voter_set_proof_at(certificate.height)?,
@@ -208,19 +208,19 @@ impl Store {
     }
 
     /// Builds the proof of the voter set at `height`. Returns `None` if the genesis membership is in force.
-    pub(crate) fn voter_set_proof_at(&self, height: Height) -> Result<Option<Roll>, StoreError> {
+    pub(crate) fn voter_set_proof_at(&self, height: Height) -> Result<Option<VoterSetProof>, StoreError> {
         let in_force = self.header_at(height)?.membership;
         self.voter_set_proof(in_force, in_force == height)
     }
 
     /// Builds the proof of the voter set of the membership block at `in_force`, or `None` for the genesis. If `beside`
     /// is true, the header is omitted because the accompanying anchor contains it.
-    pub(crate) fn voter_set_proof(&self, in_force: Height, beside: bool) -> Result<Option<Roll>, StoreError> {
+    pub(crate) fn voter_set_proof(&self, in_force: Height, beside: bool) -> Result<Option<VoterSetProof>, StoreError> {
         let block = self.block_at(in_force)?;
         let Items::Membership(record) = &block.body().items else {
             return Err(missing_header_error(in_force));
         };
-        let roll = || Roll {
+        let roll = || VoterSetProof {
             header: (!beside).then(|| block.header_bytes().to_vec().into()),
             electorate: record.membership().electorate(),
             record: record.leaf(),
@@ -229,7 +229,11 @@ impl Store {
     }
 
     /// Builds the proof of a membership block. `before` is the height of the previous one, if the verifier lacks it.
-    fn membership_block_proof(&self, block: &Block, before: Option<Height>) -> Result<Change, StoreError> {
+    fn membership_block_proof(
+        &self,
+        block: &Block,
+        before: Option<Height>,
+    ) -> Result<MembershipBlockProof, StoreError> {
         let height = block.header().height;
         let certified = match &block.body().items {
             Items::Membership(record) => match record.as_ref() {
@@ -239,7 +243,7 @@ impl Store {
             _ => return Err(missing_header_error(height)),
         };
         let before = before.map(|before| self.block_at(before)).transpose()?;
-        Ok(Change {
+        Ok(MembershipBlockProof {
             before: before.map(|before| before.unsigned().encode().into()),
             parent: self.header_record(height.previous().unwrap_or_default())?.header,
             frontier: self.frontier_below(height)?,

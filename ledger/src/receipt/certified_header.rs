@@ -16,66 +16,66 @@ use quipu_crypto::id::{BlockId, Height, TimeMs};
 use quipu_crypto::merkle::{self, Frontier, InclusionProof, MAX_PATH};
 use serde::{Deserialize, Serialize};
 
-use super::voter_transitions::Voters;
-use super::{Demands, ReceiptFault};
-use crate::block::{Block, Executed, Header};
+use super::voter_transitions::TrustedVoters;
+use super::{ReceiptError, VerifyPolicy};
+use crate::block::{Block, ExecutionCommitment, Header};
 use crate::certificate::Certificate;
 use crate::display::escape_inline;
 use crate::limits::{MAX_HEADER_BYTES, MAX_RECEIPT_STEPS};
-use crate::recovery::Recovered;
-use crate::voter_set::{Electorate, Voter};
+use crate::recovery::RecoverySummary;
+use crate::voter_set::{Voter, VoterSet};
 use crate::{codec, rules};
 
 /// A certified header, with proof that its signers were the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certification {
     /// The result header, if it is an ancestor of the certified header. `None` if they are the same.
-    pub naming: Option<Naming>,
+    pub naming: Option<ResultHeaderProof>,
     /// The header that a majority signed.
-    pub certified: Attested,
+    pub certified: CertifiedHeader,
     /// The trusted block at which `steps` start, or `None` for the genesis.
-    pub since: Option<Since>,
+    pub since: Option<TrustedCheckpoint>,
     /// The voter set transitions that lead to the signers. Few are needed, because a majority of the trusted voters can
     /// vouch for a much later voter set.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECEIPT_STEPS>")]
-    pub steps: Vec<Step>,
+    pub steps: Vec<VoterSetTransition>,
 }
 
 /// A step from a voter set that the verifier trusts to a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum VoterSetTransition {
     /// A majority of the trusted voters signed a header under the later voter set. This skips any changes in between.
-    Signed(Box<Attested>),
+    Signed(Box<CertifiedHeader>),
     /// The next membership block, to be checked by the block validity rules. This is needed for a forced recovery,
     /// which the previous voters did not sign, and for a change that was unfinished before it.
-    Ruled(Box<Change>),
+    Ruled(Box<MembershipBlockProof>),
 }
 
 /// A header with its commit certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attested {
+pub struct CertifiedHeader {
     /// The header, linked to its membership block.
-    pub footing: Footing,
+    pub footing: MembershipAnchor,
     /// The voters' signatures for the header.
     pub certificate: Certificate,
     /// The voter set at this header. May be omitted if it is the one that the verifier already trusts.
-    pub roll: Option<Roll>,
+    pub roll: Option<VoterSetProof>,
 }
 
 /// The voter set of a membership block, proven without the rest of the block's body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roll {
+pub struct VoterSetProof {
     /// The membership block's encoded header, or `None` if it is the header of the accompanying [`MembershipAnchor`].
     pub header: Option<serde_bytes::ByteBuf>,
     /// The voter set that the block commits to.
-    pub electorate: Electorate,
+    pub electorate: VoterSet,
     /// The leaf hash of the membership record, which is the sibling of the voter set's leaf.
     pub record: Hash,
 }
 
 /// A result header with proof that it is an ancestor of the certified header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Naming {
+pub struct ResultHeaderProof {
     /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
@@ -89,7 +89,7 @@ pub struct Naming {
 /// Without this path, signatures that honest nodes made under one membership could be counted under another, such as
 /// one that was approved but never committed, or one that had been replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Footing {
+pub struct MembershipAnchor {
     /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
@@ -101,16 +101,16 @@ pub struct Footing {
 
 /// A block that the verifier must already trust. The proof omits all earlier membership changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Since {
+pub struct TrustedCheckpoint {
     /// The trusted block's header, linked to its membership block.
-    pub footing: Footing,
+    pub footing: MembershipAnchor,
     /// The voter set at that block, or `None` if the genesis membership is still in force.
-    pub roll: Option<Roll>,
+    pub roll: Option<VoterSetProof>,
 }
 
 /// A membership block, with the context needed to check it by the block validity rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct MembershipBlockProof {
     /// The previous membership block, in wire format without its signature. `None` if the verifier already has it.
     pub before: Option<serde_bytes::ByteBuf>,
     /// The encoded header of the block's parent.
@@ -122,15 +122,15 @@ pub struct Change {
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
     /// For a `Final` block, the header that its certificate is for. `None` for any other block.
-    pub certified: Option<Footing>,
+    pub certified: Option<MembershipAnchor>,
 }
 
 /// The result of verifying a [`Certification`]. It holds unless a majority of the voters' keys was misused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Certified {
+pub struct VerifiedCertification {
     /// The execution commitment in the result header.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The greatest height at which the state is known to equal that in `executed`.
     pub same_state_to: Height,
     /// The time of the result header. By the leader's clock, `executed` had been computed by then.
@@ -147,7 +147,7 @@ pub struct Certified {
     pub in_force: BlockId,
     /// The forced recoveries that the proof passes through. Across each one, the voters' authority rests only on the
     /// organisations' approvals.
-    pub recoveries: Vec<Recovered>,
+    pub recoveries: Vec<RecoverySummary>,
     /// Every block that the proof shows to be in the chain, for comparison with a trusted block.
     proven_blocks: Vec<BlockId>,
 }
@@ -177,17 +177,21 @@ impl Certification {
     /// # Errors
     /// The first check that fails. [`ReceiptError::NeedsTrust`] if the certification starts at a checkpoint other than
     /// `trust`.
-    pub fn verify(&self, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Certified, ReceiptFault> {
+    pub fn verify(
+        &self,
+        genesis: &Block,
+        trust: Option<(Height, Hash)>,
+    ) -> Result<VerifiedCertification, ReceiptError> {
         let mut voters = match &self.since {
-            Some(since) => Voters::from_checkpoint(since, genesis, trust)?,
-            None => Voters::from_genesis(genesis.clone()),
+            Some(since) => TrustedVoters::from_checkpoint(since, genesis, trust)?,
+            None => TrustedVoters::from_genesis(genesis.clone()),
         };
         for step in &self.steps {
             voters = voters.apply_transition(step)?;
         }
         let (voters, certified) = voters.verify_certified_header(&self.certified)?;
         let naming = certified.result_header(self.naming.as_ref())?;
-        Ok(Certified {
+        Ok(VerifiedCertification {
             executed: naming.header.executed,
             same_state_to: naming.header.same_state_to(),
             executed_by: naming.header.time,
@@ -202,24 +206,24 @@ impl Certification {
     }
 }
 
-impl Certified {
+impl VerifiedCertification {
     /// Checks the verifier's additional requirements.
     ///
     /// # Errors
     /// The first requirement that is not met.
-    pub fn check_policy(&self, demands: &Demands) -> Result<(), ReceiptFault> {
+    pub fn check_policy(&self, demands: &VerifyPolicy) -> Result<(), ReceiptError> {
         if let Some((height, hash)) = demands.trust {
             let found = self.proven_blocks.iter().find(|id| id.height == height);
-            let found = found.ok_or(ReceiptFault::NotShown {
+            let found = found.ok_or(ReceiptError::NotShown {
                 height,
                 certified: self.block.height,
             })?;
             if found.hash != hash {
-                return Err(ReceiptFault::AnotherChain(*found));
+                return Err(ReceiptError::AnotherChain(*found));
             }
         }
         match demands.not_before {
-            Some(not_before) if self.time < not_before => Err(ReceiptFault::TooOld {
+            Some(not_before) if self.time < not_before => Err(ReceiptError::TooOld {
                 time: self.time,
                 not_before,
             }),
@@ -228,7 +232,7 @@ impl Certified {
     }
 }
 
-impl fmt::Display for Certified {
+impl fmt::Display for VerifiedCertification {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let signers: Vec<String> = self.signers.iter().map(ToString::to_string).collect();
         let (certified, in_force) = (self.block.height, self.in_force.height);
@@ -250,14 +254,14 @@ impl fmt::Display for Signer {
 
 /// A decoded header with its block id.
 #[derive(Clone, Debug)]
-pub(crate) struct Named {
+pub(crate) struct DecodedHeader {
     pub(crate) id: BlockId,
     pub(crate) header: Header,
 }
 
-impl Named {
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ReceiptFault> {
-        let header: Header = codec::decode(bytes, MAX_HEADER_BYTES).map_err(ReceiptFault::Header)?;
+impl DecodedHeader {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ReceiptError> {
+        let header: Header = codec::decode(bytes, MAX_HEADER_BYTES).map_err(ReceiptError::Header)?;
         let id = BlockId {
             height: header.height,
             term: header.term,
@@ -267,7 +271,7 @@ impl Named {
     }
 
     /// Returns the result header: `naming` after checking that it is an ancestor, or this header if it is `None`.
-    pub(crate) fn result_header(&self, naming: Option<&Naming>) -> Result<Self, ReceiptFault> {
+    pub(crate) fn result_header(&self, naming: Option<&ResultHeaderProof>) -> Result<Self, ReceiptError> {
         let Some(naming) = naming else { return Ok(self.clone()) };
         let named = Self::decode(&naming.header)?;
         self.check_ancestor(named.id, &naming.path)?;
@@ -276,7 +280,7 @@ impl Named {
 
     /// Checks that `path` leads from `block` to this header's `chain_root`. If `block` is this header's own block, the
     /// path must be empty.
-    pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptFault> {
+    pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptError> {
         let leads = if block.height == self.id.height {
             path.is_empty() && block.hash == self.id.hash
         } else {
@@ -291,7 +295,7 @@ impl Named {
         if leads {
             Ok(())
         } else {
-            Err(ReceiptFault::NotBelow {
+            Err(ReceiptError::NotBelow {
                 height: block.height,
                 above: self.id.height,
             })

@@ -6,15 +6,15 @@
 use quipu_crypto::id::{BlockId, Height, TimeMs};
 
 use crate::block::BlockError;
-use crate::certificate::CertificateFault;
+use crate::certificate::CertificateError;
 use crate::codec::DecodeError;
-use crate::quorum::QuorumFault;
-use crate::rules::Fault;
+use crate::quorum::QuorumError;
+use crate::rules::BlockValidationError;
 
 /// The reason why a receipt is invalid, or does not meet the verifier's policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ReceiptFault {
+pub enum ReceiptError {
     /// The transaction cannot be decoded.
     #[error("it contains an invalid transaction: {0}")]
     Transaction(DecodeError),
@@ -52,7 +52,7 @@ pub enum ReceiptFault {
         /// The height of the block that it should certify.
         height: Height,
         /// Why the certificate is invalid.
-        fault: CertificateFault,
+        fault: CertificateError,
     },
     /// An included block is malformed.
     #[error("it contains an invalid membership block: {0}")]
@@ -63,7 +63,7 @@ pub enum ReceiptFault {
         /// The height of the membership block.
         height: Height,
         /// The rule that it breaks.
-        fault: Box<Fault>,
+        fault: Box<BlockValidationError>,
     },
     /// Too few of the trusted voters signed a header under a later voter set.
     #[error("too few of the previously trusted voters signed block {height}: {fault}")]
@@ -71,7 +71,7 @@ pub enum ReceiptFault {
         /// The height of the header.
         height: Height,
         /// How many of the trusted voters signed, out of how many.
-        fault: QuorumFault,
+        fault: QuorumError,
     },
     /// The membership block at this height does not commit to the claimed voter set.
     #[error("the listed voters do not match membership block {0}")]
@@ -107,7 +107,7 @@ pub enum ReceiptFault {
     },
 }
 
-impl ReceiptFault {
+impl ReceiptError {
     /// Whether the receipt is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
     pub const fn is_invalid(&self) -> bool {

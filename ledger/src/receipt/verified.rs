@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Certified;
+use super::VerifiedCertification;
 use crate::operation::Version;
 use crate::result::Outcome;
 use crate::transaction::VerifiedTransaction;
@@ -11,7 +11,7 @@ use crate::transaction::VerifiedTransaction;
 /// voters' keys was misused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Proven {
+pub struct VerifiedReceipt {
     /// The transaction, signed by its sender.
     pub transaction: VerifiedTransaction,
     /// Whether the transaction was applied, or why it failed.
@@ -19,10 +19,10 @@ pub struct Proven {
     /// The transaction's height and position.
     pub version: Version,
     /// The certified block and its signers.
-    pub certified: Certified,
+    pub certified: VerifiedCertification,
 }
 
-impl fmt::Display for Proven {
+impl fmt::Display for VerifiedReceipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Version { height, position } = self.version;
         let id = self.transaction.id();

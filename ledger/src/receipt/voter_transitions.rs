@@ -10,37 +10,40 @@ use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::merkle;
 
-use super::certified_header::Named;
-use super::{Attested, Change, Footing, ReceiptFault, Roll, Signer, Since, Step};
-use crate::block::{Block, Items, Kind};
+use super::certified_header::DecodedHeader;
+use super::{
+    CertifiedHeader, MembershipAnchor, MembershipBlockProof, ReceiptError, Signer, TrustedCheckpoint, VoterSetProof,
+    VoterSetTransition,
+};
+use crate::block::{Block, BlockKind, Items};
 use crate::certificate::{self, Certificate};
 use crate::membership::MembershipRecord;
 use crate::quorum;
-use crate::quorum::QuorumFault;
-use crate::recovery::{RECOVERY_TERM_JUMP, Recovered};
-use crate::rules::{ChainTip, Fault};
+use crate::quorum::QuorumError;
+use crate::recovery::{RECOVERY_TERM_JUMP, RecoverySummary};
+use crate::rules::{BlockValidationError, ChainTip};
 use crate::vote::SignatureEntry;
-use crate::voter_set::{Electorate, Voter};
+use crate::voter_set::{Voter, VoterSet};
 
 /// The voter set that a verifier currently trusts, and the membership blocks that led to it.
-pub(crate) struct Voters {
+pub(crate) struct TrustedVoters {
     network: NetworkId,
     in_force: BlockId,
     /// The last term that a quorum or the organisations vouched for. A jump of [`RECOVERY_TERM_JUMP`] from it indicates
     /// a forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
     /// and could have chosen any term.
     term: Term,
-    electorate: Electorate,
+    electorate: VoterSet,
     /// Whether the membership block is known to be committed. A forced recovery can abandon an uncommitted `Joint`
     /// block, so until then the next step also needs a majority of the outgoing voters.
     committed: bool,
     /// The complete membership block, if the verifier has it.
     block: Option<Block>,
     passed: Vec<BlockId>,
-    recoveries: Vec<Recovered>,
+    recoveries: Vec<RecoverySummary>,
 }
 
-impl Voters {
+impl TrustedVoters {
     /// Starts with the genesis voters.
     pub(crate) fn from_genesis(genesis: Block) -> Self {
         Self {
@@ -57,38 +60,41 @@ impl Voters {
 
     /// Starts with the voters in force at a checkpoint, which must be the block in `trust`.
     pub(super) fn from_checkpoint(
-        since: &Since,
+        since: &TrustedCheckpoint,
         genesis: &Block,
         trust: Option<(Height, Hash)>,
-    ) -> Result<Self, ReceiptFault> {
+    ) -> Result<Self, ReceiptError> {
         let mut voters = Self::from_genesis(genesis.clone());
         if let Some(roll) = &since.roll {
             let (block, electorate) = roll.verify(&since.footing)?;
             // Reject a claimed genesis voter set. No Merkle path is required for block 0, so it could list any keys.
             if block.height == Height::ZERO {
-                return Err(ReceiptFault::WrongVoters(block.height));
+                return Err(ReceiptError::WrongVoters(block.height));
             }
             voters.advance_to(block, electorate);
         }
         let trusted = voters.verify_anchor(&since.footing)?.id;
         if trust != Some((trusted.height, trusted.hash)) {
-            return Err(ReceiptFault::NeedsTrust(trusted));
+            return Err(ReceiptError::NeedsTrust(trusted));
         }
         voters.passed.push(trusted);
         Ok(voters)
     }
 
     /// Verifies one transition and returns the voters after it.
-    pub(crate) fn apply_transition(self, step: &Step) -> Result<Self, ReceiptFault> {
+    pub(crate) fn apply_transition(self, step: &VoterSetTransition) -> Result<Self, ReceiptError> {
         match step {
-            Step::Signed(attested) => Ok(self.verify_certified_header(attested)?.0),
-            Step::Ruled(change) => self.apply_membership_block(change),
+            VoterSetTransition::Signed(attested) => Ok(self.verify_certified_header(attested)?.0),
+            VoterSetTransition::Ruled(change) => self.apply_membership_block(change),
         }
     }
 
     /// Verifies a certified header, and returns it with the voters in force there, which may be later ones.
-    pub(crate) fn verify_certified_header(mut self, attested: &Attested) -> Result<(Self, Named), ReceiptFault> {
-        let Attested {
+    pub(crate) fn verify_certified_header(
+        mut self,
+        attested: &CertifiedHeader,
+    ) -> Result<(Self, DecodedHeader), ReceiptError> {
+        let CertifiedHeader {
             footing,
             certificate,
             roll,
@@ -99,7 +105,7 @@ impl Voters {
                 self.check_reachable(block)?;
                 check_voter_overlap(&self.electorate, self.committed, &later, certificate).map_err(|fault| {
                     let height = certificate.height;
-                    ReceiptFault::Strangers { height, fault }
+                    ReceiptError::Strangers { height, fault }
                 })?;
                 self.advance_to(block, later);
             }
@@ -110,15 +116,15 @@ impl Voters {
 
     /// Checks that a single step can reach this membership block: it must be a later one, and its term must show that
     /// no forced recovery lies in between.
-    fn check_reachable(&self, later: BlockId) -> Result<(), ReceiptFault> {
+    fn check_reachable(&self, later: BlockId) -> Result<(), ReceiptError> {
         if later.height > self.in_force.height && later.term < self.term.plus(RECOVERY_TERM_JUMP) {
             Ok(())
         } else {
-            Err(ReceiptFault::TooFar(later.height))
+            Err(ReceiptError::TooFar(later.height))
         }
     }
 
-    fn advance_to(&mut self, in_force: BlockId, electorate: Electorate) {
+    fn advance_to(&mut self, in_force: BlockId, electorate: VoterSet) {
         (self.in_force, self.term) = (in_force, in_force.term);
         self.electorate = electorate;
         (self.committed, self.block) = (true, None);
@@ -126,16 +132,16 @@ impl Voters {
     }
 
     /// Advances to the next membership block after checking it by the block validity rules.
-    fn apply_membership_block(mut self, change: &Change) -> Result<Self, ReceiptFault> {
-        let parent = Named::decode(&change.parent)?;
-        let block = Block::decode(&change.block).map_err(ReceiptFault::Block)?;
+    fn apply_membership_block(mut self, change: &MembershipBlockProof) -> Result<Self, ReceiptError> {
+        let parent = DecodedHeader::decode(&change.parent)?;
+        let block = Block::decode(&change.block).map_err(ReceiptError::Block)?;
         let height = block.header().height;
-        let rule = |fault: Fault| ReceiptFault::Change {
+        let rule = |fault: BlockValidationError| ReceiptError::Change {
             height,
             fault: Box::new(fault),
         };
         let Items::Membership(record) = &block.body().items else {
-            return Err(rule(Fault::NoMembership(height)));
+            return Err(rule(BlockValidationError::NoMembership(height)));
         };
         let before = self.membership_block(change)?;
         let tip = ChainTip::restore(parent.header, parent.id.hash, change.frontier.clone(), &before);
@@ -147,24 +153,24 @@ impl Voters {
             }
             (MembershipRecord::Joint { .. }, None) => {}
             (MembershipRecord::Recovery { .. }, None) => self.term = block.header().term,
-            _ => return Err(ReceiptFault::NotDecided(height)),
+            _ => return Err(ReceiptError::NotDecided(height)),
         }
         self.in_force = block.id();
         self.electorate = block.electorate();
         self.committed = self.electorate.outgoing.is_empty();
         self.passed.push(block.id());
-        self.recoveries.extend(Recovered::of(&block));
+        self.recoveries.extend(RecoverySummary::of(&block));
         self.block = Some(block);
         Ok(self)
     }
 
     /// The complete membership block in force. `change` must include it if and only if the verifier lacks it.
-    fn membership_block(&self, change: &Change) -> Result<Block, ReceiptFault> {
-        let refused = || ReceiptFault::NotDecided(self.in_force.height);
+    fn membership_block(&self, change: &MembershipBlockProof) -> Result<Block, ReceiptError> {
+        let refused = || ReceiptError::NotDecided(self.in_force.height);
         match (&self.block, &change.before) {
             (Some(block), None) => Ok(block.clone()),
             (None, Some(bytes)) => {
-                let block = Block::decode(bytes).map_err(ReceiptFault::Block)?;
+                let block = Block::decode(bytes).map_err(ReceiptError::Block)?;
                 // A signature here would not be verified, so forbid it. The hash covers everything else.
                 let known = block.id() == self.in_force && block.signature().is_none();
                 known.then_some(block).ok_or_else(refused)
@@ -174,22 +180,26 @@ impl Voters {
     }
 
     /// Verifies a header's certificate against exactly this voter set.
-    fn verify_certificate(&self, certified: &Footing, certificate: &Certificate) -> Result<Named, ReceiptFault> {
+    fn verify_certificate(
+        &self,
+        certified: &MembershipAnchor,
+        certificate: &Certificate,
+    ) -> Result<DecodedHeader, ReceiptError> {
         let named = self.verify_anchor(certified)?;
         let height = named.id.height;
         certificate::verify_with_voter_set(certificate, &named.header, &self.electorate, false)
-            .map_err(|fault| ReceiptFault::Certificate { height, fault })?;
+            .map_err(|fault| ReceiptError::Certificate { height, fault })?;
         Ok(named)
     }
 
     /// Decodes the header and checks that it commits to the trusted membership block.
-    fn verify_anchor(&self, footing: &Footing) -> Result<Named, ReceiptFault> {
-        let named = Named::decode(&footing.header)?;
+    fn verify_anchor(&self, footing: &MembershipAnchor) -> Result<DecodedHeader, ReceiptError> {
+        let named = DecodedHeader::decode(&footing.header)?;
         if named.header.network != self.network {
-            return Err(ReceiptFault::WrongNetwork);
+            return Err(ReceiptError::WrongNetwork);
         }
         if named.header.membership != self.in_force.height {
-            return Err(ReceiptFault::AnotherMembership {
+            return Err(ReceiptError::AnotherMembership {
                 height: named.id.height,
                 in_force: named.header.membership,
             });
@@ -224,21 +234,21 @@ impl Voters {
         &self.passed
     }
 
-    pub(super) fn into_recoveries(self) -> Vec<Recovered> {
+    pub(super) fn into_recoveries(self) -> Vec<RecoverySummary> {
         self.recoveries
     }
 }
 
-impl Roll {
+impl VoterSetProof {
     /// Checks that the membership block commits to this voter set, and returns both.
-    fn verify(&self, beside: &Footing) -> Result<(BlockId, Electorate), ReceiptFault> {
+    fn verify(&self, beside: &MembershipAnchor) -> Result<(BlockId, VoterSet), ReceiptError> {
         let header = self.header.as_ref().map_or(beside.header.as_slice(), |header| header);
-        let Named { id, header } = Named::decode(header)?;
+        let DecodedHeader { id, header } = DecodedHeader::decode(header)?;
         let root = merkle::bind(Context::BodyRoot, 1, self.electorate.root_with(self.record));
-        if (header.kind, header.item_count, header.body_root) == (Kind::Membership, 1, root) {
+        if (header.kind, header.item_count, header.body_root) == (BlockKind::Membership, 1, root) {
             Ok((id, self.electorate.clone()))
         } else {
-            Err(ReceiptFault::WrongVoters(id.height))
+            Err(ReceiptError::WrongVoters(id.height))
         }
     }
 }
@@ -246,11 +256,11 @@ impl Roll {
 /// Checks that a majority of the `known` voters signed a certificate made under the `later` voters. Voters are matched
 /// by key, not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
 pub(crate) fn check_voter_overlap(
-    known: &Electorate,
+    known: &VoterSet,
     settled: bool,
-    later: &Electorate,
+    later: &VoterSet,
     certificate: &Certificate,
-) -> Result<(), QuorumFault> {
+) -> Result<(), QuorumError> {
     let signers = certificate.signatures.iter().filter_map(|entry| later.signer(entry));
     let keys: Vec<PublicKey> = signers.map(|signer| signer.key).collect();
     let signed = |voter: &Voter| keys.contains(&voter.key);

@@ -5,15 +5,15 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 
-use super::reconfiguration::{ChangeFault, MembershipFault};
-use super::recovery::RecoveryFault;
-use crate::certificate::CertificateFault;
-use crate::quorum::QuorumFault;
+use super::reconfiguration::{MembershipChangeError, MembershipError};
+use super::recovery::RecoveryBlockError;
+use crate::certificate::CertificateError;
+use crate::quorum::QuorumError;
 
 /// The first rule that a block breaks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Fault {
+pub enum BlockValidationError {
     /// The named part of the genesis block is invalid.
     #[error("block 0: invalid {0} for a genesis block")]
     WrongGenesis(&'static str),
@@ -106,22 +106,22 @@ pub enum Fault {
     CertificateOfStranger(Height),
     /// The block contains an invalid certificate.
     #[error("certificate: {0}")]
-    Certificate(CertificateFault),
+    Certificate(CertificateError),
     /// An opening block without the vote of its own proposer.
     #[error("the vote of slot {0} for itself is missing")]
     NoOwnVote(Slot),
     /// The votes in an opening block are not a valid quorum.
     #[error("votes: {0}")]
-    Votes(QuorumFault),
+    Votes(QuorumError),
     /// The block contains an invalid membership.
     #[error("membership: {0}")]
-    Membership(#[from] MembershipFault),
+    Membership(#[from] MembershipError),
     /// The block is not a valid step of a membership change.
     #[error("change of membership: {0}")]
-    Change(#[from] ChangeFault),
+    Change(#[from] MembershipChangeError),
     /// The block is not a valid forced recovery.
     #[error("recovery: {0}")]
-    Recovery(#[from] RecoveryFault),
+    Recovery(#[from] RecoveryBlockError),
     /// The block is unsigned, which only the genesis block may be.
     #[error("the proposer's signature is missing")]
     NotSigned,
@@ -133,7 +133,7 @@ pub enum Fault {
     WrongSignature(Slot),
 }
 
-impl Fault {
+impl BlockValidationError {
     /// The stable, machine-readable code that appears in audit findings and evidence.
     #[must_use]
     pub const fn code(&self) -> &'static str {

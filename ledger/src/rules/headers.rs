@@ -9,18 +9,18 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::signature::{self, Signature, SignedHash};
 
-use super::{ChainTip, Fault};
-use crate::block::{Block, Header, Kind};
+use super::{BlockValidationError, ChainTip};
+use crate::block::{Block, BlockKind, Header};
 use crate::membership::Membership;
 
 /// The proposer signatures of many headers, collected for batch verification.
 #[derive(Debug, Default)]
-pub struct ProposerClaims {
+pub struct ProposerSignatures {
     claims: Vec<SignedHash>,
     origins: Vec<(Height, Slot)>,
 }
 
-impl ProposerClaims {
+impl ProposerSignatures {
     /// Adds a header's signature to the batch. `membership` must be the one in force at the header's parent.
     ///
     /// # Errors
@@ -31,11 +31,13 @@ impl ProposerClaims {
         header: &Header,
         hash: Hash,
         signature: Option<Signature>,
-    ) -> Result<(), Fault> {
-        let signature = signature.ok_or(Fault::NotSigned)?;
+    ) -> Result<(), BlockValidationError> {
+        let signature = signature.ok_or(BlockValidationError::NotSigned)?;
         let voters = membership.voters().chain(&membership.outgoing);
         let mut keys = voters.filter(|node| node.slot == header.proposer).map(|node| node.key);
-        let first = keys.next().ok_or(Fault::UnknownProposer(header.proposer))?;
+        let first = keys
+            .next()
+            .ok_or(BlockValidationError::UnknownProposer(header.proposer))?;
         // During joint consensus a slot may have two keys. Use the second if it verifies the signature.
         let other = keys.find(|key| *key != first && signature::verify(key, &hash, &signature));
         self.claims.push(SignedHash {
@@ -75,13 +77,13 @@ impl ProposerClaims {
     ///
     /// # Errors
     /// The height and error of the first invalid one.
-    pub fn check(&self) -> Result<(), (Height, Fault)> {
+    pub fn check(&self) -> Result<(), (Height, BlockValidationError)> {
         if signature::verify_batch(&self.claims) {
             return Ok(());
         }
         let verdicts = signature::verify_each(&self.claims);
         match self.origins.iter().zip(verdicts).find(|(_, good)| !good) {
-            Some(((height, proposer), _)) => Err((*height, Fault::WrongSignature(*proposer))),
+            Some(((height, proposer), _)) => Err((*height, BlockValidationError::WrongSignature(*proposer))),
             None => Ok(()),
         }
     }
@@ -93,15 +95,15 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the header breaks. [`BlockValidationError::NoMembership`] for a membership block.
-    pub fn check_header(&self, header: &Header, hash: Hash) -> Result<Self, Fault> {
-        if header.kind == Kind::Membership {
-            return Err(Fault::NoMembership(header.height));
+    pub fn check_header(&self, header: &Header, hash: Hash) -> Result<Self, BlockValidationError> {
+        if header.kind == BlockKind::Membership {
+            return Err(BlockValidationError::NoMembership(header.height));
         }
         self.check_parent_link(header)?;
         self.check_term(header, false)?;
         self.check_executed(header)?;
         if header.membership != self.in_force.height {
-            return Err(Fault::WrongMembershipHeight(header.membership));
+            return Err(BlockValidationError::WrongMembershipHeight(header.membership));
         }
         Ok(self.with_appended(header, hash, Arc::clone(&self.in_force)))
     }
@@ -116,9 +118,9 @@ impl ChainTip {
 /// # Errors
 /// [`BlockValidationError::NotSigned`], [`BlockValidationError::UnknownProposer`] or
 /// [`BlockValidationError::WrongSignature`].
-pub fn check_proposer(membership: &Membership, block: &Block) -> Result<(), Fault> {
+pub fn check_proposer(membership: &Membership, block: &Block) -> Result<(), BlockValidationError> {
     let proposer = block.header().proposer;
-    let signature = block.signature().ok_or(Fault::NotSigned)?;
+    let signature = block.signature().ok_or(BlockValidationError::NotSigned)?;
     // The survivor of a forced recovery may have been a learner, so use the new membership.
     let membership = block.recovery().map_or(membership, |(recovered, _)| recovered);
     let mut keys = membership
@@ -128,11 +130,11 @@ pub fn check_proposer(membership: &Membership, block: &Block) -> Result<(), Faul
         .map(|node| node.key)
         .peekable();
     if keys.peek().is_none() {
-        return Err(Fault::UnknownProposer(proposer));
+        return Err(BlockValidationError::UnknownProposer(proposer));
     }
     if keys.any(|key| signature::verify(&key, &block.hash(), signature)) {
         Ok(())
     } else {
-        Err(Fault::WrongSignature(proposer))
+        Err(BlockValidationError::WrongSignature(proposer))
     }
 }

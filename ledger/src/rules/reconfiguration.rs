@@ -8,7 +8,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_crypto::signature::{self, Signature};
 
-use super::{Ancestors, ChainTip, Fault};
+use super::{Ancestors, BlockValidationError, ChainTip};
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
@@ -16,7 +16,7 @@ use crate::membership::{Membership, MembershipRecord, Node, SignedRequest};
 
 /// The reason why a membership is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MembershipFault {
+pub enum MembershipError {
     /// The named list exceeds its limit.
     #[error("too many {0}")]
     TooMany(&'static str),
@@ -62,7 +62,7 @@ pub enum MembershipFault {
 
 /// The reason why a block is not a valid step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeFault {
+pub enum MembershipChangeError {
     /// A block above height 0 contains a genesis record.
     #[error("a genesis record is only allowed at height 0")]
     GenesisAgain,
@@ -126,15 +126,15 @@ pub enum ChangeFault {
 ///
 /// # Errors
 /// The first check that fails.
-pub fn check_membership(membership: &Membership) -> Result<(), MembershipFault> {
+pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> {
     check_nodes("nodes", &membership.nodes, membership)?;
     check_nodes("outgoing nodes", &membership.outgoing, membership)?;
     if membership.voters().next().is_none() {
-        return Err(MembershipFault::NoVoter);
+        return Err(MembershipError::NoVoter);
     }
     let mut all = membership.nodes.iter().chain(&membership.outgoing);
     if let Some(node) = all.find(|node| node.slot >= membership.next_slot) {
-        return Err(MembershipFault::SlotToCome(node.slot));
+        return Err(MembershipError::SlotToCome(node.slot));
     }
     check_organisations(membership)?;
     check_members(membership)?;
@@ -151,16 +151,16 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipFault> 
     }
     let parameters = &membership.parameters;
     if !MAX_LIFETIME_RANGE_MS.contains(&parameters.max_lifetime_ms) {
-        return Err(MembershipFault::Parameter("max_lifetime_ms"));
+        return Err(MembershipError::Parameter("max_lifetime_ms"));
     }
     let approvals = usize::try_from(parameters.approvals).unwrap_or(usize::MAX);
     if approvals == 0 || approvals > membership.organisations.len() {
-        return Err(MembershipFault::Parameter("approvals"));
+        return Err(MembershipError::Parameter("approvals"));
     }
     Ok(())
 }
 
-fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> Result<(), MembershipFault> {
+fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> Result<(), MembershipError> {
     check_count(list, nodes.len(), MAX_NODES)?;
     check_sorted(list, nodes, |node| &node.slot, |node| node.slot.to_string())?;
     check_unique(list, "key", nodes, |node| node.key, |node| node.name.clone())?;
@@ -175,7 +175,7 @@ fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> R
     Ok(())
 }
 
-fn check_organisations(membership: &Membership) -> Result<(), MembershipFault> {
+fn check_organisations(membership: &Membership) -> Result<(), MembershipError> {
     let organisations = &membership.organisations;
     check_count("organisations", organisations.len(), MAX_MEMBERS)?;
     check_sorted("organisations", organisations, |one| &one.name, |one| one.name.clone())?;
@@ -189,7 +189,7 @@ fn check_organisations(membership: &Membership) -> Result<(), MembershipFault> {
     organisations.iter().try_for_each(|one| check_key(&one.name, &one.key))
 }
 
-fn check_members(membership: &Membership) -> Result<(), MembershipFault> {
+fn check_members(membership: &Membership) -> Result<(), MembershipError> {
     let members = &membership.members;
     check_count("members", members.len(), MAX_MEMBERS)?;
     check_sorted("members", members, |member| &member.key, |member| member.name.clone())?;
@@ -208,9 +208,9 @@ fn check_members(membership: &Membership) -> Result<(), MembershipFault> {
     Ok(())
 }
 
-fn check_count(list: &'static str, count: usize, cap: usize) -> Result<(), MembershipFault> {
+fn check_count(list: &'static str, count: usize, cap: usize) -> Result<(), MembershipError> {
     if count > cap {
-        Err(MembershipFault::TooMany(list))
+        Err(MembershipError::TooMany(list))
     } else {
         Ok(())
     }
@@ -221,10 +221,10 @@ fn check_sorted<'a, T, K: Ord + ?Sized + 'a>(
     entries: &'a [T],
     key: impl Fn(&'a T) -> &'a K,
     name: impl Fn(&T) -> String,
-) -> Result<(), MembershipFault> {
+) -> Result<(), MembershipError> {
     let mut pairs = entries.iter().zip(entries.iter().skip(1));
     match pairs.find(|(earlier, later)| key(earlier) >= key(later)) {
-        Some((_, later)) => Err(MembershipFault::Unsorted { list, at: name(later) }),
+        Some((_, later)) => Err(MembershipError::Unsorted { list, at: name(later) }),
         None => Ok(()),
     }
 }
@@ -235,10 +235,10 @@ fn check_unique<T, K: Ord>(
     entries: &[T],
     key: impl Fn(&T) -> K,
     name: impl Fn(&T) -> String,
-) -> Result<(), MembershipFault> {
+) -> Result<(), MembershipError> {
     let mut seen = std::collections::BTreeSet::new();
     match entries.iter().find(|entry| !seen.insert(key(entry))) {
-        Some(entry) => Err(MembershipFault::Shared {
+        Some(entry) => Err(MembershipError::Shared {
             list,
             what,
             at: name(entry),
@@ -247,12 +247,12 @@ fn check_unique<T, K: Ord>(
     }
 }
 
-fn check_key(name: &str, key: &quipu_crypto::key::PublicKey) -> Result<(), MembershipFault> {
+fn check_key(name: &str, key: &quipu_crypto::key::PublicKey) -> Result<(), MembershipError> {
     key.check_enrolment()
-        .map_err(|_| MembershipFault::UnsoundKey(name.to_owned()))
+        .map_err(|_| MembershipError::UnsoundKey(name.to_owned()))
 }
 
-fn check_organisation_exists(name: &str, organisation: &str, membership: &Membership) -> Result<(), MembershipFault> {
+fn check_organisation_exists(name: &str, organisation: &str, membership: &Membership) -> Result<(), MembershipError> {
     let found = membership
         .organisations
         .iter()
@@ -260,7 +260,7 @@ fn check_organisation_exists(name: &str, organisation: &str, membership: &Member
     if found {
         Ok(())
     } else {
-        Err(MembershipFault::UnknownOrganisation {
+        Err(MembershipError::UnknownOrganisation {
             name: name.to_owned(),
             organisation: organisation.to_owned(),
         })
@@ -306,9 +306,9 @@ impl ChainTip {
         block: &Block,
         record: &MembershipRecord,
         ancestors: Option<&dyn Ancestors>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), BlockValidationError> {
         match record {
-            MembershipRecord::Genesis(_) => Err(ChangeFault::GenesisAgain.into()),
+            MembershipRecord::Genesis(_) => Err(MembershipChangeError::GenesisAgain.into()),
             MembershipRecord::Joint { membership, request } => {
                 self.check_joint(block.header().time, membership, request)?;
                 Ok(check_membership(&request.request.membership)?)
@@ -323,29 +323,34 @@ impl ChainTip {
         }
     }
 
-    fn check_joint(&self, time: TimeMs, membership: &Membership, signed: &SignedRequest) -> Result<(), ChangeFault> {
+    fn check_joint(
+        &self,
+        time: TimeMs,
+        membership: &Membership,
+        signed: &SignedRequest,
+    ) -> Result<(), MembershipChangeError> {
         let (before, request) = (&self.in_force, &signed.request);
         if !before.membership.parameters.certificates {
-            return Err(ChangeFault::CertificatesOff);
+            return Err(MembershipChangeError::CertificatesOff);
         }
         if before.pending_change.is_some() {
-            return Err(ChangeFault::ChangeUnderWay);
+            return Err(MembershipChangeError::ChangeUnderWay);
         }
         if request.network != self.header.network {
-            return Err(ChangeFault::RequestNetwork);
+            return Err(MembershipChangeError::RequestNetwork);
         }
         if time >= request.expires_at {
-            return Err(ChangeFault::RequestExpired(request.expires_at));
+            return Err(MembershipChangeError::RequestExpired(request.expires_at));
         }
         if (request.expected_height, request.expected_hash) != (before.height, before.hash) {
-            return Err(ChangeFault::RequestExpected(request.expected_height));
+            return Err(MembershipChangeError::RequestExpected(request.expected_height));
         }
         let asked = &request.membership;
         if !asked.outgoing.is_empty() || *membership != before.membership.joined_with(asked) {
-            return Err(ChangeFault::NotAsAsked);
+            return Err(MembershipChangeError::NotAsAsked);
         }
         if asked.parameters.state_proofs != before.membership.parameters.state_proofs {
-            return Err(ChangeFault::StateProofsChange);
+            return Err(MembershipChangeError::StateProofsChange);
         }
         check_slots(&before.membership, asked)?;
         check_approvals(&before.membership, &request.hash(), &signed.approvals)
@@ -358,35 +363,35 @@ impl ChainTip {
         request: Hash,
         certificate: &Certificate,
         ancestors: Option<&dyn Ancestors>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), BlockValidationError> {
         let before = &self.in_force;
         let asked = before.pending_change.as_ref().filter(|asked| asked.request == request);
         let Some(asked) = asked.filter(|_| before.height == joint) else {
-            return Err(ChangeFault::NoJoint(joint).into());
+            return Err(MembershipChangeError::NoJoint(joint).into());
         };
         if membership != asked.membership.as_ref() {
-            return Err(ChangeFault::NotTheAsked.into());
+            return Err(MembershipChangeError::NotTheAsked.into());
         }
         // A certificate under the joint membership is for the `Joint` block or a descendant, so it proves that the
         // `Joint` block is committed.
         if certificate.membership != joint {
-            return Err(ChangeFault::NotUnderJoint.into());
+            return Err(MembershipChangeError::NotUnderJoint.into());
         }
         self.check_certificate(certificate, ancestors)
     }
 }
 
 /// Peers record a node's watermark by slot, so a slot must never refer to a different data directory.
-fn check_slots(before: &Membership, asked: &Membership) -> Result<(), ChangeFault> {
+fn check_slots(before: &Membership, asked: &Membership) -> Result<(), MembershipChangeError> {
     if asked.next_slot < before.next_slot {
-        return Err(ChangeFault::SlotAgain(asked.next_slot));
+        return Err(MembershipChangeError::SlotAgain(asked.next_slot));
     }
     for node in &asked.nodes {
         match before.node(node.slot) {
             Some(known) if known.incarnation != node.incarnation => {
-                return Err(ChangeFault::AnotherDirectory(node.slot));
+                return Err(MembershipChangeError::AnotherDirectory(node.slot));
             }
-            None if node.slot < before.next_slot => return Err(ChangeFault::SlotAgain(node.slot)),
+            None if node.slot < before.next_slot => return Err(MembershipChangeError::SlotAgain(node.slot)),
             _ => {}
         }
     }
@@ -397,24 +402,24 @@ pub(super) fn check_approvals(
     membership: &Membership,
     request: &Hash,
     approvals: &[(String, Signature)],
-) -> Result<(), ChangeFault> {
+) -> Result<(), MembershipChangeError> {
     for ((earlier, _), (later, _)) in approvals.iter().zip(approvals.iter().skip(1)) {
         if earlier >= later {
-            return Err(ChangeFault::ApprovalUnsorted(later.clone()));
+            return Err(MembershipChangeError::ApprovalUnsorted(later.clone()));
         }
     }
     for (name, signature) in approvals {
         let organisation = membership.organisations.iter().find(|listed| listed.name == *name);
         let Some(organisation) = organisation else {
-            return Err(ChangeFault::ApprovalUnknown(name.clone()));
+            return Err(MembershipChangeError::ApprovalUnknown(name.clone()));
         };
         if !signature::verify(&organisation.key, request, signature) {
-            return Err(ChangeFault::ApprovalSignature(name.clone()));
+            return Err(MembershipChangeError::ApprovalSignature(name.clone()));
         }
     }
     let need = membership.parameters.approvals;
     if u32::try_from(approvals.len()).is_ok_and(|have| have < need) {
-        return Err(ChangeFault::TooFewApprovals {
+        return Err(MembershipChangeError::TooFewApprovals {
             have: approvals.len(),
             need,
         });

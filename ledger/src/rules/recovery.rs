@@ -5,15 +5,15 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot, TimeMs};
 
-use super::reconfiguration::{ChangeFault, check_approvals, check_membership};
-use super::{ChainTip, Fault};
+use super::reconfiguration::{MembershipChangeError, check_approvals, check_membership};
+use super::{BlockValidationError, ChainTip};
 use crate::block::Block;
 use crate::membership::{Membership, MembershipRecord};
 use crate::recovery::{RECOVERY_TERM_JUMP, SignedRecovery};
 
 /// The reason why a forced recovery block is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecoveryFault {
+pub enum RecoveryBlockError {
     /// The term is low enough that the excluded nodes might reach it.
     #[error("its term is less than {} above the parent's term", RECOVERY_TERM_JUMP)]
     TermTooNear,
@@ -40,7 +40,7 @@ pub enum RecoveryFault {
     NotAsAsked,
     /// The organisations' approvals are invalid or too few.
     #[error(transparent)]
-    Approvals(ChangeFault),
+    Approvals(MembershipChangeError),
 }
 
 impl ChainTip {
@@ -57,39 +57,40 @@ impl ChainTip {
         block: &Block,
         membership: &Membership,
         signed: &SignedRecovery,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), BlockValidationError> {
         let (header, before, request) = (block.header(), &self.in_force, &signed.request);
         let certificate = block.body().certificate.as_ref();
         let certified = certificate.map_or(Height::ZERO, |certificate| certificate.height);
         let faults = [
             (
                 header.term < self.header.term.plus(RECOVERY_TERM_JUMP),
-                RecoveryFault::TermTooNear,
+                RecoveryBlockError::TermTooNear,
             ),
-            (request.network != self.header.network, RecoveryFault::Network),
+            (request.network != self.header.network, RecoveryBlockError::Network),
             (
                 header.time >= request.expires_at,
-                RecoveryFault::Expired(request.expires_at),
+                RecoveryBlockError::Expired(request.expires_at),
             ),
-            (request.tip != self.id(), RecoveryFault::Tip(request.tip)),
+            (request.tip != self.id(), RecoveryBlockError::Tip(request.tip)),
             (
                 (request.expected_height, request.expected_hash) != (before.height, before.hash),
-                RecoveryFault::Expected(request.expected_height),
+                RecoveryBlockError::Expected(request.expected_height),
             ),
             (
                 request.certified != certified,
-                RecoveryFault::Certified(request.certified),
+                RecoveryBlockError::Certified(request.certified),
             ),
         ];
         if let Some((_, fault)) = faults.into_iter().find(|(wrong, _)| *wrong) {
             return Err(fault.into());
         }
         let asked = before.membership.recovered(request.survivor, &request.learners);
-        let asked = asked.ok_or(RecoveryFault::UnknownNode(request.survivor))?;
+        let asked = asked.ok_or(RecoveryBlockError::UnknownNode(request.survivor))?;
         if *membership != asked {
-            return Err(RecoveryFault::NotAsAsked.into());
+            return Err(RecoveryBlockError::NotAsAsked.into());
         }
-        check_approvals(&before.membership, &request.hash(), &signed.approvals).map_err(RecoveryFault::Approvals)?;
+        check_approvals(&before.membership, &request.hash(), &signed.approvals)
+            .map_err(RecoveryBlockError::Approvals)?;
         Ok(check_membership(membership)?)
     }
 }

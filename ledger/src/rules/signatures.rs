@@ -7,7 +7,7 @@
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::signature::{self, SignedHash};
 
-use super::ProposerClaims;
+use super::ProposerSignatures;
 use crate::block::Block;
 use crate::transaction::SignedTransaction;
 
@@ -25,12 +25,12 @@ pub struct BadTransaction {
     /// The transaction's id.
     pub id: TransactionId,
     /// Why the transaction is invalid.
-    pub fault: TransactionFault,
+    pub fault: TransactionValidationError,
 }
 
 /// The reason why a transaction makes its block invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransactionFault {
+pub enum TransactionValidationError {
     /// The transaction was signed for another network.
     #[error("it was signed for another network")]
     WrongNetwork,
@@ -39,7 +39,7 @@ pub enum TransactionFault {
     WrongSignature,
 }
 
-impl TransactionFault {
+impl TransactionValidationError {
     /// The stable, machine-readable code of this error.
     #[must_use]
     pub const fn code(self) -> &'static str {
@@ -68,11 +68,11 @@ pub fn check_unverified(
     blocks: &[&Block],
     mut verified: impl FnMut(&SignedTransaction) -> bool,
 ) -> Result<(), BadTransaction> {
-    let mut batch: Vec<(Place, SignedHash)> = Vec::new();
+    let mut batch: Vec<(TransactionLocation, SignedHash)> = Vec::new();
     for block in blocks {
         let header = block.header();
         for (position, transaction) in (0_u32..).zip(block.transactions()) {
-            let place = Place {
+            let place = TransactionLocation {
                 height: header.height,
                 position,
                 id: transaction.id(),
@@ -80,7 +80,7 @@ pub fn check_unverified(
             if transaction.body().network != header.network {
                 // Verify the pending batch first, so that the earliest error is reported.
                 verify_pending(&mut batch)?;
-                return Err(place.with_error(TransactionFault::WrongNetwork));
+                return Err(place.with_error(TransactionValidationError::WrongNetwork));
             }
             if !verified(transaction) {
                 batch.push((place, transaction.signed_hash()));
@@ -100,7 +100,7 @@ pub fn check_unverified(
 /// batch. If that fails, [`check_unverified`] and [`ProposerSignatures::check`] identify the invalid one.
 pub fn collect_signatures(
     blocks: &[&Block],
-    proposers: &ProposerClaims,
+    proposers: &ProposerSignatures,
     mut verified: impl FnMut(&SignedTransaction) -> bool,
 ) -> Option<Vec<SignedHash>> {
     let mut claims = proposers.claims().to_vec();
@@ -118,14 +118,14 @@ pub fn collect_signatures(
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct TransactionLocation {
     height: Height,
     position: u32,
     id: TransactionId,
 }
 
-impl Place {
-    const fn with_error(self, fault: TransactionFault) -> BadTransaction {
+impl TransactionLocation {
+    const fn with_error(self, fault: TransactionValidationError) -> BadTransaction {
         BadTransaction {
             height: self.height,
             position: self.position,
@@ -135,14 +135,14 @@ impl Place {
     }
 }
 
-fn verify_pending(batch: &mut Vec<(Place, SignedHash)>) -> Result<(), BadTransaction> {
-    let (places, claims): (Vec<Place>, Vec<SignedHash>) = batch.drain(..).unzip();
+fn verify_pending(batch: &mut Vec<(TransactionLocation, SignedHash)>) -> Result<(), BadTransaction> {
+    let (places, claims): (Vec<TransactionLocation>, Vec<SignedHash>) = batch.drain(..).unzip();
     if signature::verify_batch(&claims) {
         return Ok(());
     }
     let verdicts = signature::verify_each(&claims);
     match places.iter().zip(verdicts).find(|(_, good)| !good) {
-        Some((place, _)) => Err(place.with_error(TransactionFault::WrongSignature)),
+        Some((place, _)) => Err(place.with_error(TransactionValidationError::WrongSignature)),
         None => Ok(()),
     }
 }

@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
-use super::{ArrivalError, Deceit};
-use crate::block::{Block, Executed, Header};
+use super::{InvalidSyncData, StateSyncError};
+use crate::block::{Block, ExecutionCommitment, Header};
 use crate::result::{self, Outcome, TransactionResult};
 use crate::store::schema::ResultsRecord;
-use crate::store::{Gap, PastRecord, Store, StoreError};
-use crate::sync::PastBlock;
+use crate::store::{BackfillRecord, Gap, Store, StoreError};
+use crate::sync::BackfillBlock;
 use crate::transaction::SignedTransaction;
 
 impl Store {
@@ -26,7 +26,12 @@ impl Store {
     /// # Errors
     /// [`StoreError::NotHere`] if block `last` was pruned or not fetched yet. Other errors if a block or record is
     /// corrupt.
-    pub fn backfill_blocks(&self, first: Height, last: Height, max_bytes: usize) -> Result<Vec<PastBlock>, StoreError> {
+    pub fn backfill_blocks(
+        &self,
+        first: Height,
+        last: Height,
+        max_bytes: usize,
+    ) -> Result<Vec<BackfillBlock>, StoreError> {
         let view = self.view()?;
         let mut past = Vec::new();
         let (mut bytes, mut height) = (0_usize, last);
@@ -42,7 +47,7 @@ impl Store {
             bytes = bytes
                 .saturating_add(block.size())
                 .saturating_add(results.outcomes.len());
-            past.push(PastBlock {
+            past.push(BackfillBlock {
                 block: block.encode(),
                 outcomes: results.outcomes,
             });
@@ -54,13 +59,13 @@ impl Store {
 }
 
 /// Verifies old blocks from peers and writes them into a store's gap.
-pub struct Past {
+pub struct Backfill {
     store: Store,
     /// Received blocks, in descending order, whose results cannot be verified until the blocks below them arrive.
     pending: Vec<(Block, Vec<Outcome>)>,
 }
 
-impl Past {
+impl Backfill {
     /// Creates a backfill for `store`.
     #[must_use]
     pub const fn new(store: Store) -> Self {
@@ -88,21 +93,21 @@ impl Past {
     /// # Errors
     /// [`StateSyncError::Deceit`] if a block or its results do not match the headers. Any error discards all pending
     /// blocks.
-    pub fn add(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
+    pub fn add(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
         self.add_blocks(past).inspect_err(|_| self.forget())
     }
 
-    fn add_blocks(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
-        for PastBlock { block, outcomes } in past {
+    fn add_blocks(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+        for BackfillBlock { block, outcomes } in past {
             let Some((first, height)) = self.wanted().filter(|(first, last)| first <= last) else {
                 break;
             };
             let block = expect_block(&self.store, height, &block)?;
             if outcomes.len() != block.transactions().len() {
-                return Err(Deceit::Results { height }.into());
+                return Err(InvalidSyncData::Results { height }.into());
             }
             self.pending.push((block, outcomes));
-            let gap = self.store.gap().ok_or(Deceit::Results { height })?;
+            let gap = self.store.gap().ok_or(InvalidSyncData::Results { height })?;
             let below = self.commitment_below(&gap)?;
             if height == below.height.next().max(first) {
                 self.store_pending(gap, below)?;
@@ -113,7 +118,7 @@ impl Past {
 
     /// The next known execution commitment below the top of the gap: the one in the header of the gap's last block or,
     /// if that lies below the gap, the stored one just under the gap.
-    fn commitment_below(&self, gap: &Gap) -> Result<Executed, StoreError> {
+    fn commitment_below(&self, gap: &Gap) -> Result<ExecutionCommitment, StoreError> {
         let named = header(&self.store, gap.last.height)?.executed;
         let Some(under) = gap.first.previous().filter(|under| *under >= named.height) else {
             return Ok(named);
@@ -122,7 +127,7 @@ impl Past {
     }
 
     /// Verifies the pending results between the commitments `below` and `gap.last`, and stores the blocks.
-    fn store_pending(&mut self, gap: Gap, below: Executed) -> Result<(), ArrivalError> {
+    fn store_pending(&mut self, gap: Gap, below: ExecutionCommitment) -> Result<(), StateSyncError> {
         let mut blocks = std::mem::take(&mut self.pending);
         blocks.reverse();
         let states = known_state_hashes(&self.store, below, gap.last)?;
@@ -136,18 +141,18 @@ impl Past {
                 .map(|(id, outcome)| TransactionResult { id, outcome: *outcome });
             chain = result::results_chain(&chain, &results.collect::<Vec<_>>());
             let (state_digest, state_root) = states.get(&height).copied().unwrap_or_default();
-            let executed = Executed {
+            let executed = ExecutionCommitment {
                 height,
                 state_digest,
                 results_chain: chain,
                 state_root,
             };
             let results = ResultsRecord { executed, outcomes };
-            records.push(PastRecord { block, results });
+            records.push(BackfillRecord { block, results });
         }
         if chain != gap.last.results_chain {
             let height = gap.last.height;
-            return Err(Deceit::Results { height }.into());
+            return Err(InvalidSyncData::Results { height }.into());
         }
         let rest = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
         Ok(self.store.put_backfill(&records, rest)?)
@@ -155,16 +160,16 @@ impl Past {
 }
 
 /// Decodes a block and checks that it matches the stored header at `height`.
-pub(super) fn expect_block(store: &Store, height: Height, bytes: &[u8]) -> Result<Block, ArrivalError> {
-    let block = Block::decode(bytes).map_err(|_| Deceit::Block { height })?;
+pub(super) fn expect_block(store: &Store, height: Height, bytes: &[u8]) -> Result<Block, StateSyncError> {
+    let block = Block::decode(bytes).map_err(|_| InvalidSyncData::Block { height })?;
     if store.block_id(height)? != Some(block.id()) {
-        return Err(Deceit::Block { height }.into());
+        return Err(InvalidSyncData::Block { height }.into());
     }
     Ok(block)
 }
 
 pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError> {
-    let damage = crate::store::BlockDamage::NoHeader;
+    let damage = crate::store::BlockCorruption::NoHeader;
     store.header(height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
@@ -172,8 +177,8 @@ pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError
 /// header's commitment, or from the next height if that block has no transactions.
 fn known_state_hashes(
     store: &Store,
-    below: Executed,
-    last: Executed,
+    below: ExecutionCommitment,
+    last: ExecutionCommitment,
 ) -> Result<BTreeMap<Height, (Hash, Hash)>, StoreError> {
     let mut states = BTreeMap::from([(last.height, (last.state_digest, last.state_root))]);
     let mut height = below.height.next();

@@ -9,32 +9,32 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::download::{chain_tip, committed_height};
-use super::header_batch::Known;
-use super::{ArrivalError, Deceit};
+use super::header_batch::VerifiedHeaders;
+use super::{InvalidSyncData, StateSyncError};
 use crate::block::Header;
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
 use crate::store::Store;
-use crate::sync::HeaderRun;
+use crate::sync::HeaderBatch;
 
 /// The highest block that peers have proven final, with the verified headers that lead to it.
-pub struct Outlook {
+pub struct CertifiedTip {
     store: Store,
     tip: ChainTip,
-    known: Known,
+    known: VerifiedHeaders,
 }
 
-impl Outlook {
+impl CertifiedTip {
     /// Starts at the last block that is committed in `store`.
     ///
     /// # Errors
     /// If the store fails.
-    pub fn new(store: &Store) -> Result<Self, ArrivalError> {
+    pub fn new(store: &Store) -> Result<Self, StateSyncError> {
         let from = committed_height(store)?.max(store.view()?.height());
         Ok(Self {
             store: store.clone(),
             tip: chain_tip(store, from)?,
-            known: Known::default(),
+            known: VerifiedHeaders::default(),
         })
     }
 
@@ -48,8 +48,8 @@ impl Outlook {
     ///
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend the current tip, or are not certified.
-    pub fn add(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
-        let judged = run.verify(&self.tip, self).map_err(Deceit::from)?;
+    pub fn add(&mut self, run: HeaderBatch) -> Result<(), StateSyncError> {
+        let judged = run.verify(&self.tip, self).map_err(InvalidSyncData::from)?;
         self.tip = judged.tip;
         self.known.headers.extend(judged.known.headers);
         self.known.memberships.extend(judged.known.memberships);
@@ -57,7 +57,7 @@ impl Outlook {
     }
 }
 
-impl Ancestors for Outlook {
+impl Ancestors for CertifiedTip {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let known = self.known.headers.get(&height).cloned();
         known.or_else(|| Ancestors::header(&self.store, height))

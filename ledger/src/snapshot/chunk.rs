@@ -8,7 +8,7 @@ use quipu_crypto::hash::{Context, Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::journal::Entry;
+use crate::journal::JournalEntry;
 use crate::limits::{CHUNK_BYTES, FULL_CHUNK_BYTES, MAX_CHUNK_BYTES};
 use crate::state::{StateKey, StoredValue};
 use crate::store::schema::{decode_index, decode_state_value};
@@ -64,11 +64,11 @@ impl Chunk {
     ///
     /// # Errors
     /// If the bytes are not a list of journal entries.
-    pub fn decode_entries(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, DecodeError> {
+    pub fn decode_entries(bytes: &[u8]) -> Result<Vec<(u64, JournalEntry)>, DecodeError> {
         let chunk: Self = codec::decode(bytes, MAX_CHUNK_BYTES)?;
         let entries = chunk.records.into_iter();
         entries
-            .map(|(key, value)| Ok((decode_index(&key)?, Entry::decode(&value)?)))
+            .map(|(key, value)| Ok((decode_index(&key)?, JournalEntry::decode(&value)?)))
             .collect()
     }
 

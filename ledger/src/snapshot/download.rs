@@ -13,14 +13,14 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 use quipu_crypto::key::PublicKey;
 
-use super::backfill::{Past, expect_block, header};
+use super::backfill::{Backfill, expect_block, header};
 use super::chunk::Chunk;
-use super::{ArrivalError, Deceit, file_error};
+use super::{InvalidSyncData, StateSyncError, file_error};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
-use crate::store::{BlockDamage, Executor, Gap, LogChange, Store, StoreError, StoreOptions};
-use crate::sync::{HeaderRun, PastBlock, SignedManifest};
+use crate::store::{BlockCorruption, Executor, Gap, LogChange, Store, StoreError, StoreOptions};
+use crate::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 
 /// The subdirectory with the staging store.
 const STORE: &str = "store";
@@ -31,7 +31,7 @@ const CHUNKS: &str = "chunks";
 
 /// What a [`SnapshotDownload`] needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum NextFetch {
     /// A snapshot manifest, from any peer.
     Manifest,
     /// The chunk with this hash.
@@ -54,14 +54,14 @@ pub enum Wanted {
 /// 5. [`Self::install`] replaces the node's store with the new one.
 ///
 /// The node fetches older blocks afterwards, while it is already active ([`Backfill`]).
-pub struct Arrival {
+pub struct SnapshotDownload {
     dir: PathBuf,
     store: Store,
     tip: ChainTip,
     manifest: Option<SignedManifest>,
     /// The manifest's chunks that have not been downloaded yet.
     missing: BTreeSet<Hash>,
-    backfill: Past,
+    backfill: Backfill,
     /// The executed height that the staging store inherited from the node's own store.
     base: Height,
     /// The height that the node knows to be committed. The new store must reach it.
@@ -70,12 +70,12 @@ pub struct Arrival {
     replay_window_ms: u64,
 }
 
-impl Arrival {
+impl SnapshotDownload {
     /// Starts or resumes a download in the staging directory `dir`. `own` is the node's current store.
     ///
     /// # Errors
     /// If a store or file operation fails.
-    pub fn open(dir: &Path, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
+    pub fn open(dir: &Path, own: &Store, settings: &StoreOptions) -> Result<Self, StateSyncError> {
         let place = dir.join(STORE);
         fs::create_dir_all(dir.join(CHUNKS)).map_err(file_error(dir))?;
         let begun = Store::open_with(&place, settings).ok();
@@ -90,7 +90,7 @@ impl Arrival {
         let mut arrival = Self {
             replay_window_ms: store.replay_window_ms()?,
             tip: chain_tip(&store, store.tip().height)?,
-            backfill: Past::new(store.clone()),
+            backfill: Backfill::new(store.clone()),
             dir: dir.to_owned(),
             store,
             manifest: None,
@@ -121,29 +121,29 @@ impl Arrival {
     ///
     /// # Errors
     /// If the store fails.
-    pub fn wanted(&self) -> Result<Wanted, ArrivalError> {
+    pub fn wanted(&self) -> Result<NextFetch, StateSyncError> {
         let Some(image) = self.manifest.as_ref().map(|signed| signed.manifest.height) else {
-            return Ok(Wanted::Manifest);
+            return Ok(NextFetch::Manifest);
         };
         if let Some(hash) = self.missing.first() {
-            return Ok(Wanted::Chunk(*hash));
+            return Ok(NextFetch::Chunk(*hash));
         }
         // The snapshot can only be verified once a certified header commits to the result at its height or later.
         let tip = self.tip.id().height;
         if self.tip.header().executed.height < image || tip <= self.base || tip < self.committed {
-            return Ok(Wanted::Headers(tip.next()));
+            return Ok(NextFetch::Headers(tip.next()));
         }
         let named = self.tip.header().executed.height;
         let mut above = self.tip.id().height;
         while above > named.max(self.base) {
             if !self.store.has_body(above)? {
-                return Ok(Wanted::Blocks(named.max(self.base).next(), above));
+                return Ok(NextFetch::Blocks(named.max(self.base).next(), above));
             }
             above = above.previous().unwrap_or_default();
         }
         match self.backfill.wanted() {
-            Some((first, last)) if !self.has_replay_window(image)? => Ok(Wanted::Blocks(first, last)),
-            _ => Ok(Wanted::Nothing),
+            Some((first, last)) if !self.has_replay_window(image)? => Ok(NextFetch::Blocks(first, last)),
+            _ => Ok(NextFetch::Nothing),
         }
     }
 
@@ -151,8 +151,8 @@ impl Arrival {
     ///
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend it, or are not certified.
-    pub fn add_headers(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
-        let judged = run.verify(&self.tip, &self.store).map_err(Deceit::from)?;
+    pub fn add_headers(&mut self, run: HeaderBatch) -> Result<(), StateSyncError> {
+        let judged = run.verify(&self.tip, &self.store).map_err(InvalidSyncData::from)?;
         let (tip, links) = (judged.tip.id(), &judged.links);
         self.store.append_headers(links, &judged.certificate, tip)?;
         self.tip = judged.tip;
@@ -170,10 +170,10 @@ impl Arrival {
     /// # Errors
     /// [`InvalidSyncData::Manifest`] if the manifest belongs to another network or is not signed by `sender`. With
     /// throwaway keys, a peer could send false snapshots repeatedly without being blamed.
-    pub fn add_manifest(&mut self, signed: SignedManifest, sender: &PublicKey) -> Result<(), ArrivalError> {
+    pub fn add_manifest(&mut self, signed: SignedManifest, sender: &PublicKey) -> Result<(), StateSyncError> {
         let is_own = signed.signer == *sender && signed.is_signed();
         if signed.manifest.network != self.store.network() || !is_own {
-            return Err(Deceit::Manifest.into());
+            return Err(InvalidSyncData::Manifest.into());
         }
         let path = self.dir.join(MANIFEST);
         write_atomically(&path, &signed.encode())?;
@@ -186,9 +186,9 @@ impl Arrival {
     ///
     /// # Errors
     /// [`InvalidSyncData::Chunk`] if `bytes` do not have this hash.
-    pub fn add_chunk(&mut self, hash: Hash, bytes: &[u8]) -> Result<(), ArrivalError> {
+    pub fn add_chunk(&mut self, hash: Hash, bytes: &[u8]) -> Result<(), StateSyncError> {
         if Chunk::hash(bytes) != hash {
-            return Err(Deceit::Chunk(hash).into());
+            return Err(InvalidSyncData::Chunk(hash).into());
         }
         write_atomically(&self.chunk_file(hash), bytes)?;
         self.missing.remove(&hash);
@@ -199,8 +199,8 @@ impl Arrival {
     ///
     /// # Errors
     /// [`InvalidSyncData::Block`] or [`InvalidSyncData::Results`] if they do not match the headers.
-    pub fn add_blocks(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
-        let Wanted::Blocks(first, last) = self.wanted()? else {
+    pub fn add_blocks(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+        let NextFetch::Blocks(first, last) = self.wanted()? else {
             return Ok(());
         };
         if last <= self.tip.header().executed.height {
@@ -208,7 +208,7 @@ impl Arrival {
         }
         let mut blocks = Vec::new();
         let mut height = last;
-        for PastBlock { block, .. } in past {
+        for BackfillBlock { block, .. } in past {
             if height < first {
                 break;
             }
@@ -230,10 +230,10 @@ impl Arrival {
     /// # Errors
     /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
     /// holds either the old store or the new one.
-    pub fn install(self, own: Store, data: &Path, beside: &[&str]) -> Result<(), ArrivalError> {
+    pub fn install(self, own: Store, data: &Path, beside: &[&str]) -> Result<(), StateSyncError> {
         let committed = committed_height(&own)?;
         if self.store.block_id(committed)? != own.block_id(committed)? {
-            return Err(ArrivalError::Conflict(committed));
+            return Err(StateSyncError::Conflict(committed));
         }
         self.store.copy_raft_state(&own)?;
         self.store.flush()?;
@@ -267,7 +267,7 @@ impl Arrival {
     ///
     /// # Errors
     /// If the manifest file cannot be removed.
-    pub fn forget_manifest(&mut self) -> Result<(), ArrivalError> {
+    pub fn forget_manifest(&mut self) -> Result<(), StateSyncError> {
         let path = self.dir.join(MANIFEST);
         fs::remove_file(&path).map_err(file_error(&path))?;
         self.manifest = None;
@@ -279,7 +279,7 @@ impl Arrival {
     ///
     /// # Errors
     /// If the chunk directory cannot be listed or a file cannot be removed.
-    pub fn forget_other_chunks(&self) -> Result<(), ArrivalError> {
+    pub fn forget_other_chunks(&self) -> Result<(), StateSyncError> {
         let listed = self.manifest.iter().flat_map(|signed| &signed.manifest.chunks);
         let listed: BTreeSet<PathBuf> = listed.map(|hash| self.chunk_file(*hash)).collect();
         let chunks = self.dir.join(CHUNKS);
@@ -293,7 +293,7 @@ impl Arrival {
     }
 
     /// Deletes the staging store and recreates it from the node's own store.
-    pub(super) fn reset_staging_store(self, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
+    pub(super) fn reset_staging_store(self, own: &Store, settings: &StoreOptions) -> Result<Self, StateSyncError> {
         let Self {
             dir,
             store,
@@ -351,7 +351,7 @@ fn is_resumable(store: &Store, own: &Store) -> bool {
 
 /// Creates the staging store as a copy of `own`, truncated to its executed height. If `own` has a gap, the copy starts
 /// from block 0 instead, because a store can have only one gap.
-fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, ArrivalError> {
+fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, StateSyncError> {
     if place.exists() {
         fs::remove_dir_all(place).map_err(file_error(place))?;
     }
@@ -371,22 +371,22 @@ fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> R
 }
 
 /// The chain tip of `store` as of `height`.
-pub(super) fn chain_tip(store: &Store, height: Height) -> Result<ChainTip, ArrivalError> {
+pub(super) fn chain_tip(store: &Store, height: Height) -> Result<ChainTip, StateSyncError> {
     let header = header(store, height)?;
     let in_force = block(store, header.membership)?;
     let hash = header.hash();
     let restored = ChainTip::restore(header, hash, store.frontier_to(height)?, &in_force);
-    let damage = BlockDamage::NoMembership;
+    let damage = BlockCorruption::NoMembership;
     Ok(restored.map_err(|_| StoreError::DamagedBlock { height, damage })?)
 }
 
 pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> {
-    let damage = BlockDamage::NoHeader;
+    let damage = BlockCorruption::NoHeader;
     store.block(height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
 /// Writes a file atomically, through a temporary file and a rename.
-fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StateSyncError> {
     let draft = path.with_extension("new");
     let _leftover = fs::remove_file(&draft);
     let write = || {

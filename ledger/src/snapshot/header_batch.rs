@@ -10,19 +10,19 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 
 use super::backfill::header;
-use crate::block::{Block, BlockError, Header, Kind};
-use crate::certificate::{self, Certificate, CertificateFault};
+use crate::block::{Block, BlockError, BlockKind, Header};
+use crate::certificate::{self, Certificate, CertificateError};
 use crate::codec;
 use crate::limits::{BLOCK_BATCH_BYTES, MAX_HEADER_BATCH, MAX_HEADER_BYTES};
 use crate::membership::Membership;
-use crate::rules::{Ancestors, ChainTip, Fault, ProposerClaims};
+use crate::rules::{Ancestors, BlockValidationError, ChainTip, ProposerSignatures};
 use crate::store::schema::{Family, decode_height_key, height_key};
 use crate::store::{Store, StoreError};
-use crate::sync::{HeaderLink, HeaderRun};
+use crate::sync::{HeaderBatch, HeaderLink};
 
 /// Why a header batch is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RunFault {
+pub enum HeaderBatchError {
     /// The batch is empty.
     #[error("the batch has no headers")]
     Empty,
@@ -40,7 +40,7 @@ pub enum RunFault {
         /// The height of the invalid header.
         height: Height,
         /// The rule that it breaks.
-        fault: Box<Fault>,
+        fault: Box<BlockValidationError>,
     },
     /// The certificate does not prove the last header final.
     #[error("the certificate of header {height}: {fault}")]
@@ -48,12 +48,12 @@ pub enum RunFault {
         /// The height of the last header.
         height: Height,
         /// Why the certificate is invalid.
-        fault: CertificateFault,
+        fault: CertificateError,
     },
 }
 
 /// A header batch that has passed verification.
-pub(crate) struct Judged {
+pub(crate) struct VerifiedHeaderBatch {
     /// The chain tip after the last header.
     pub(crate) tip: ChainTip,
     /// The verified headers, in ascending order of height.
@@ -61,7 +61,7 @@ pub(crate) struct Judged {
     /// The commit certificate of the last header.
     pub(crate) certificate: Certificate,
     /// The same headers in decoded form, for verifying later batches.
-    pub(super) known: Known,
+    pub(super) known: VerifiedHeaders,
 }
 
 impl Store {
@@ -70,7 +70,7 @@ impl Store {
     ///
     /// # Errors
     /// If a record is corrupt.
-    pub fn header_run(&self, first: Height) -> Result<Option<HeaderRun>, StoreError> {
+    pub fn header_run(&self, first: Height) -> Result<Option<HeaderBatch>, StoreError> {
         let (mut most, mut longer) = (MAX_HEADER_BATCH, None);
         while let Some(run) = self.header_batch_up_to(first, most)? {
             if most == 1 || run.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
@@ -84,7 +84,7 @@ impl Store {
         Ok(longer)
     }
 
-    fn header_batch_up_to(&self, first: Height, most: usize) -> Result<Option<HeaderRun>, StoreError> {
+    fn header_batch_up_to(&self, first: Height, most: usize) -> Result<Option<HeaderBatch>, StoreError> {
         let most = u64::try_from(most).unwrap_or(u64::MAX);
         let mut last = None;
         // End at the last certificate in the first half of the range or, failing that, at the first one after it.
@@ -108,15 +108,15 @@ impl Store {
             links.push(self.header_link(height)?);
             height = height.next();
         }
-        Ok(Some(HeaderRun { links, certificate }))
+        Ok(Some(HeaderBatch { links, certificate }))
     }
 
     fn header_link(&self, height: Height) -> Result<HeaderLink, StoreError> {
         let record = self.header_record(height)?;
         let kind = header(self, height)?.kind;
         let body = match kind {
-            Kind::Membership => self.block(height)?.map(|block| block.body_bytes().to_vec().into()),
-            Kind::Opening | Kind::Transactions => None,
+            BlockKind::Membership => self.block(height)?.map(|block| block.body_bytes().to_vec().into()),
+            BlockKind::Opening | BlockKind::Transactions => None,
         };
         Ok(HeaderLink {
             header: record.header,
@@ -126,7 +126,7 @@ impl Store {
     }
 }
 
-impl HeaderRun {
+impl HeaderBatch {
     /// The approximate encoded size, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
@@ -138,21 +138,25 @@ impl HeaderRun {
     }
 
     /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
-    pub(crate) fn verify(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<Judged, RunFault> {
+    pub(crate) fn verify(
+        self,
+        tip: &ChainTip,
+        stored: &dyn Ancestors,
+    ) -> Result<VerifiedHeaderBatch, HeaderBatchError> {
         let mut tip = tip.clone();
-        let mut ahead = Ahead::new(stored);
-        let mut claims = ProposerClaims::default();
+        let mut ahead = ExtendedAncestors::new(stored);
+        let mut claims = ProposerSignatures::default();
         let mut links = Vec::with_capacity(self.links.len());
         for link in self.links {
             let height = tip.id().height.next();
-            let form = |error| RunFault::Form { height, error };
-            let rule = |fault: Fault| RunFault::Rule {
+            let form = |error| HeaderBatchError::Form { height, error };
+            let rule = |fault: BlockValidationError| HeaderBatchError::Rule {
                 height,
                 fault: Box::new(fault),
             };
             tip = if let Some(body) = &link.body {
                 let block = Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form)?;
-                if block.header().kind != Kind::Membership {
+                if block.header().kind != BlockKind::Membership {
                     return Err(form(BlockError::WrongKind));
                 }
                 tip.check_with_ancestors(&block, &ahead).map_err(rule)?
@@ -169,14 +173,17 @@ impl HeaderRun {
             ahead.extend(&tip);
             links.push((height, tip.id().hash, link));
         }
-        let height = links.last().map(|(height, ..)| *height).ok_or(RunFault::Empty)?;
-        claims.check().map_err(|(height, fault)| RunFault::Rule {
+        let height = links
+            .last()
+            .map(|(height, ..)| *height)
+            .ok_or(HeaderBatchError::Empty)?;
+        claims.check().map_err(|(height, fault)| HeaderBatchError::Rule {
             height,
             fault: Box::new(fault),
         })?;
         certificate::verify(&self.certificate, tip.header(), tip.membership())
-            .map_err(|fault| RunFault::Certificate { height, fault })?;
-        Ok(Judged {
+            .map_err(|fault| HeaderBatchError::Certificate { height, fault })?;
+        Ok(VerifiedHeaderBatch {
             tip,
             links,
             certificate: self.certificate,
@@ -187,34 +194,34 @@ impl HeaderRun {
 
 /// Verified headers and the memberships among them, by height.
 #[derive(Default)]
-pub(super) struct Known {
+pub(super) struct VerifiedHeaders {
     pub(super) headers: BTreeMap<Height, (Hash, Header)>,
     pub(super) memberships: BTreeMap<Height, Arc<Membership>>,
 }
 
 /// The stored chain, extended by the headers verified so far.
-struct Ahead<'a> {
+struct ExtendedAncestors<'a> {
     stored: &'a dyn Ancestors,
-    known: Known,
+    known: VerifiedHeaders,
 }
 
-impl<'a> Ahead<'a> {
+impl<'a> ExtendedAncestors<'a> {
     fn new(stored: &'a dyn Ancestors) -> Self {
-        let known = Known::default();
+        let known = VerifiedHeaders::default();
         Self { stored, known }
     }
 
     fn extend(&mut self, tip: &ChainTip) {
         let id = tip.id();
         self.known.headers.insert(id.height, (id.hash, tip.header().clone()));
-        if tip.header().kind == Kind::Membership {
+        if tip.header().kind == BlockKind::Membership {
             let membership = Arc::clone(tip.membership());
             self.known.memberships.insert(id.height, membership);
         }
     }
 }
 
-impl Ancestors for Ahead<'_> {
+impl Ancestors for ExtendedAncestors<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let ahead = self.known.headers.get(&height).cloned();
         ahead.or_else(|| self.stored.header(height))

@@ -9,11 +9,11 @@ use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{ArrivalError, file_error};
+use super::{StateSyncError, file_error};
 
 /// Exchanges the directories `made` and `data`. The files named in `beside` must stay in `data`, so they are first
 /// copied into `made`.
-pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), ArrivalError> {
+pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), StateSyncError> {
     for name in beside {
         let (from, to) = (data.join(name), made.join(name));
         fs::copy(&from, &to)
@@ -27,6 +27,6 @@ pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), 
     [made, data].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
 }
 
-fn sync_dir(dir: &Path) -> Result<(), ArrivalError> {
+fn sync_dir(dir: &Path) -> Result<(), StateSyncError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
 }

@@ -9,29 +9,29 @@ use std::io::{self, ErrorKind};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 use quipu_crypto::merkle::Frontier;
 
 use super::backfill::header;
 use super::chunk::Chunk;
-use super::download::{Arrival, block};
-use super::{ArrivalError, Deceit, file_error};
-use crate::block::Executed;
-use crate::execute::{Remembered, replay_boundary};
-use crate::journal::{Entry, Journal};
+use super::download::{SnapshotDownload, block};
+use super::{InvalidSyncData, StateSyncError, file_error};
+use crate::block::ExecutionCommitment;
+use crate::execute::{ReplayKey, replay_boundary};
+use crate::journal::{Journal, JournalEntry};
 use crate::result::{Outcome, Reason};
-use crate::store::{Executor, Store, StoreError, StoreOptions, Workers};
-use crate::sync::{Manifest, SignedManifest};
+use crate::store::{ExecutionPool, Executor, Store, StoreError, StoreOptions};
+use crate::sync::{SignedManifest, SnapshotManifest};
 
 /// The result of restoring a store from a snapshot.
-pub enum Assembled {
+pub enum RestoreOutcome {
     /// The snapshot is valid, and the store has executed up to its tip.
-    Whole(Arrival),
+    Whole(SnapshotDownload),
     /// The signed snapshot is invalid. The download continues with another manifest.
-    Deceived(Arrival, Box<SignedManifest>, Deceit),
+    Deceived(SnapshotDownload, Box<SignedManifest>, InvalidSyncData),
 }
 
-impl Arrival {
+impl SnapshotDownload {
     /// Loads the snapshot, executes the later blocks and checks the result against the certified headers. `own` is the
     /// node's current store.
     ///
@@ -41,18 +41,18 @@ impl Arrival {
         mut self,
         own: &Store,
         settings: &StoreOptions,
-        workers: Workers,
-    ) -> Result<Assembled, ArrivalError> {
+        workers: ExecutionPool,
+    ) -> Result<RestoreOutcome, StateSyncError> {
         let Some(signed) = self.manifest().cloned().map(Box::new) else {
-            return Ok(Assembled::Whole(self));
+            return Ok(RestoreOutcome::Whole(self));
         };
         let manifest = &signed.manifest;
         if header(self.store(), manifest.height)?.hash() != manifest.block {
-            let deceit = Deceit::History(manifest.height);
+            let deceit = InvalidSyncData::History(manifest.height);
             self.forget_manifest()?;
-            return Ok(Assembled::Deceived(self, signed, deceit));
+            return Ok(RestoreOutcome::Deceived(self, signed, deceit));
         }
-        let deceit = Deceit::State(manifest.height);
+        let deceit = InvalidSyncData::State(manifest.height);
         let named = first_commitment_from(self.store(), manifest.height)?;
         match self.load_snapshot(manifest)? {
             Some((executed, lattice)) if named.height > executed.height || named == executed => {
@@ -62,7 +62,7 @@ impl Arrival {
             }
             _ => {
                 self.forget_manifest()?;
-                return Ok(Assembled::Deceived(self, signed, deceit));
+                return Ok(RestoreOutcome::Deceived(self, signed, deceit));
             }
         }
         let mut executor = Executor::open_with(self.store(), workers)?;
@@ -77,12 +77,12 @@ impl Arrival {
             // Discard everything that was derived from the invalid state.
             let mut arrival = self.reset_staging_store(own, settings)?;
             arrival.forget_manifest()?;
-            return Ok(Assembled::Deceived(arrival, signed, deceit));
+            return Ok(RestoreOutcome::Deceived(arrival, signed, deceit));
         }
         self.execute_to(&mut executor, self.tip().height)?;
         drop(executor);
         self.store().flush()?;
-        Ok(Assembled::Whole(self))
+        Ok(RestoreOutcome::Whole(self))
     }
 
     fn execute_to(&self, executor: &mut Executor, last: Height) -> Result<(), StoreError> {
@@ -94,10 +94,13 @@ impl Arrival {
 
     /// Loads the chunks and rebuilds the replay-protection set. Returns the execution commitment at the snapshot's
     /// height and the LtHash behind its state digest, or `None` if the chunks are malformed.
-    fn load_snapshot(&self, manifest: &Manifest) -> Result<Option<(Executed, LatticeHash)>, ArrivalError> {
+    fn load_snapshot(
+        &self,
+        manifest: &SnapshotManifest,
+    ) -> Result<Option<(ExecutionCommitment, LtHash)>, StateSyncError> {
         let store = self.store();
         store.clear_state()?;
-        let (mut lattice, mut last) = (LatticeHash::new(), None);
+        let (mut lattice, mut last) = (LtHash::new(), None);
         let digesting = header(store, Height::ZERO)?.digesting();
         let (state, journal) = manifest.parts();
         for hash in state {
@@ -119,7 +122,7 @@ impl Arrival {
             return Ok(None);
         };
         self.rebuild_replay_protection(manifest.height)?;
-        let executed = Executed {
+        let executed = ExecutionCommitment {
             height: manifest.height,
             state_digest: lattice.digest(),
             results_chain: store.executed_at(manifest.height)?.unwrap_or_default().results_chain,
@@ -130,7 +133,7 @@ impl Arrival {
 
     /// Reads a downloaded chunk. It was verified on arrival, so a hash mismatch is the local disk's fault, not a
     /// peer's.
-    fn read_chunk(&self, hash: Hash) -> Result<Vec<u8>, ArrivalError> {
+    fn read_chunk(&self, hash: Hash) -> Result<Vec<u8>, StateSyncError> {
         let path = self.chunk_file(hash);
         let bytes = fs::read(&path).map_err(file_error(&path))?;
         if Chunk::hash(&bytes) != hash {
@@ -144,7 +147,7 @@ impl Arrival {
     }
 
     /// Rebuilds the state journal from its entries. Returns the state root, or `None` if the entries are invalid.
-    fn load_journal(&self, chunks: &[Hash], height: Height) -> Result<Option<Hash>, ArrivalError> {
+    fn load_journal(&self, chunks: &[Hash], height: Height) -> Result<Option<Hash>, StateSyncError> {
         let mut journal = Journal::restore(Vec::new(), Frontier::new());
         for hash in chunks {
             let Ok(entries) = Chunk::decode_entries(&self.read_chunk(*hash)?) else {
@@ -157,7 +160,7 @@ impl Arrival {
             if !follow {
                 return Ok(None);
             }
-            let entries: Vec<Entry> = entries.into_iter().map(|(_, entry)| entry).collect();
+            let entries: Vec<JournalEntry> = entries.into_iter().map(|(_, entry)| entry).collect();
             self.store().put_journal_entries(&mut journal, &entries)?;
         }
         let genesis = block(self.store(), Height::ZERO)?;
@@ -171,7 +174,7 @@ impl Arrival {
     }
 
     /// Rebuilds the replay-protection set as of height `image` from the blocks up to that height.
-    fn rebuild_replay_protection(&self, image: Height) -> Result<(), ArrivalError> {
+    fn rebuild_replay_protection(&self, image: Height) -> Result<(), StateSyncError> {
         let store = self.store();
         let boundary = replay_boundary(header(store, image)?.time);
         let mut at = Some(image);
@@ -185,8 +188,8 @@ impl Arrival {
             let known = block.transactions().iter().zip(&outcomes);
             let known =
                 known.filter(|(_, outcome)| !matches!(outcome, Outcome::Failed(Reason::Expired | Reason::Duplicate)));
-            let entries = known.map(|(transaction, _)| Remembered::of(transaction));
-            let entries: Vec<Remembered> = entries.filter(|entry| entry.expires_at > boundary).collect();
+            let entries = known.map(|(transaction, _)| ReplayKey::of(transaction));
+            let entries: Vec<ReplayKey> = entries.filter(|entry| entry.expires_at > boundary).collect();
             store.put_replay_keys(&entries)?;
             at = height.previous();
         }
@@ -195,7 +198,7 @@ impl Arrival {
 }
 
 /// The first execution commitment in a header whose executed height is at least `height`.
-fn first_commitment_from(store: &Store, height: Height) -> Result<Executed, StoreError> {
+fn first_commitment_from(store: &Store, height: Height) -> Result<ExecutionCommitment, StoreError> {
     let mut at = height.next();
     loop {
         let named = header(store, at)?.executed;

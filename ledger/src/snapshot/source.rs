@@ -11,19 +11,19 @@ use quipu_crypto::hash::Hash;
 use super::chunk::Chunk;
 use crate::limits::MAX_CHUNKS;
 use crate::store::schema::Family;
-use crate::store::{Offered, ReadView, Store, StoreError};
-use crate::sync::Manifest;
+use crate::store::{ReadView, SnapshotPin, Store, StoreError};
+use crate::sync::SnapshotManifest;
 
 /// The state at one height, divided into chunks for peers to download.
-pub struct Image<'s> {
+pub struct StateSnapshot<'s> {
     view: ReadView<'s>,
-    manifest: Manifest,
+    manifest: SnapshotManifest,
     /// The column family and first key of each chunk.
     chunk_starts: BTreeMap<Hash, (Family, Box<[u8]>)>,
-    _offered: Offered<'s>,
+    _offered: SnapshotPin<'s>,
 }
 
-impl<'s> Image<'s> {
+impl<'s> StateSnapshot<'s> {
     /// Takes a snapshot of the current state, reading all of it once to hash the chunks. Returns `None` if it would
     /// have more than [`MAX_CHUNKS`] chunks.
     ///
@@ -35,7 +35,7 @@ impl<'s> Image<'s> {
         // Use the last block with transactions: a header will eventually commit to its result, but no block is made
         // just to commit to the result of an empty one.
         let height = store.last_change(view.height())?;
-        let mut manifest = Manifest {
+        let mut manifest = SnapshotManifest {
             network: store.network(),
             height,
             block: store.header_at(height)?.hash(),
@@ -46,7 +46,7 @@ impl<'s> Image<'s> {
         let mut begins = BTreeMap::new();
         for family in [Family::State, Family::Journal] {
             let mut next: Box<[u8]> = Box::default();
-            while let Some(Read { chunk, first, after }) = read_chunk(&view, family, &next)? {
+            while let Some(LocatedChunk { chunk, first, after }) = read_chunk(&view, family, &next)? {
                 if manifest.chunks.len() == MAX_CHUNKS {
                     return Ok(None);
                 }
@@ -71,7 +71,7 @@ impl<'s> Image<'s> {
 
     /// The manifest, which lists the snapshot's chunks.
     #[must_use]
-    pub const fn manifest(&self) -> &Manifest {
+    pub const fn manifest(&self) -> &SnapshotManifest {
         &self.manifest
     }
 
@@ -88,7 +88,7 @@ impl<'s> Image<'s> {
 }
 
 /// A chunk and its position in the column family.
-struct Read {
+struct LocatedChunk {
     chunk: Chunk,
     first: Box<[u8]>,
     /// The smallest key above the chunk's last one, where the next chunk's scan starts.
@@ -96,7 +96,7 @@ struct Read {
 }
 
 /// Reads the chunk that starts with the first record at or after `from`.
-fn read_chunk(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option<Read>, StoreError> {
+fn read_chunk(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option<LocatedChunk>, StoreError> {
     let mut chunk = Chunk::default();
     let mut first = None;
     let mut last: Box<[u8]> = Box::default();
@@ -110,5 +110,5 @@ fn read_chunk(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option
         }
     }
     let after = [&last, [0].as_slice()].concat().into();
-    Ok(first.map(|first| Read { chunk, first, after }))
+    Ok(first.map(|first| LocatedChunk { chunk, first, after }))
 }

@@ -15,7 +15,7 @@ use crate::codec;
 
 /// A store's identity and progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct StoreSummary {
     /// The network that the chain belongs to.
     pub network: NetworkId,
     /// The incarnation of the node that owns the store.
@@ -33,9 +33,9 @@ impl Store {
     ///
     /// # Errors
     /// If the newest certificate or the record of the executed height is corrupt.
-    pub fn summary(&self) -> Result<Standing, StoreError> {
+    pub fn summary(&self) -> Result<StoreSummary, StoreError> {
         let newest = self.newest_certificate()?;
-        Ok(Standing {
+        Ok(StoreSummary {
             network: self.network(),
             incarnation: self.incarnation(),
             tip: self.tip(),

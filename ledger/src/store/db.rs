@@ -18,7 +18,7 @@ use rocksdb::{
 };
 
 use self::options::StoreOptions;
-use self::scan::{Scan, ScanSource};
+use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
 use crate::store::schema::{FORMAT_VERSION, Family, meta};
 
@@ -51,7 +51,7 @@ pub(crate) struct Database {
 }
 
 /// How to open a database.
-pub(super) enum Mode<'p> {
+pub(super) enum OpenMode<'p> {
     /// Read-write, creating the database if it is missing.
     Create,
     /// Read-write.
@@ -69,24 +69,24 @@ pub(super) enum Mode<'p> {
 
 impl Database {
     /// Opens the database in `dir`.
-    pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &Mode<'_>) -> Result<Self, OpenError> {
-        let create = matches!(mode, Mode::Create);
+    pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &OpenMode<'_>) -> Result<Self, OpenError> {
+        let create = matches!(mode, OpenMode::Create);
         if !create && !has_store(dir)? {
             return Err(OpenError::NoStore { dir: dir.to_owned() });
         }
         let families = options::families(settings);
         let opened = match mode {
-            Mode::Create | Mode::Write => {
+            OpenMode::Create | OpenMode::Write => {
                 let mut database = options::database(settings, None);
                 database.create_if_missing(create);
                 database.create_missing_column_families(create);
                 DB::open_cf_descriptors(&database, dir, families)
             }
-            Mode::Read(scratch) => {
+            OpenMode::Read(scratch) => {
                 let database = options::database(settings, Some(scratch));
                 DB::open_cf_descriptors_read_only(&database, dir, families, false)
             }
-            Mode::Tables { scratch, direct } => {
+            OpenMode::Tables { scratch, direct } => {
                 let mut database = options::database(settings, Some(scratch));
                 // Point the WAL directory at one without logs, so that the WAL is not replayed into memory a second
                 // time. This needs a secondary instance: in read-only mode, RocksDB 11.8 rejects missing WAL files that
@@ -102,7 +102,7 @@ impl Database {
         Ok(Self {
             db,
             dir: dir.to_owned(),
-            writable: matches!(mode, Mode::Create | Mode::Write),
+            writable: matches!(mode, OpenMode::Create | OpenMode::Write),
             cache_sampler: AtomicU32::new(0),
         })
     }
@@ -190,7 +190,7 @@ impl Database {
         family: Family,
         snapshot: Option<&'d Snapshot<'d>>,
         how: ReadOptions,
-    ) -> Result<Scan<'d>, StoreError> {
+    ) -> Result<FamilyScan<'d>, StoreError> {
         let source = ScanSource {
             snapshot,
             ..self.scan_source(family)?
@@ -266,7 +266,7 @@ impl Database {
         if !options::is_log(family) {
             return self.check_tables(family, range, go_on);
         }
-        read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| read_error(family, error))
+        read_range(FamilyScan::Lookups(source, Ok(None)), range, go_on).map_err(|error| read_error(family, error))
     }
 
     /// Compacts the key range from `first` to `end`, which frees the space of deleted records.
@@ -346,7 +346,7 @@ fn has_store(dir: &Path) -> Result<bool, StoreError> {
 }
 
 fn read_range(
-    mut records: Scan<'_>,
+    mut records: FamilyScan<'_>,
     (first, last): (&[u8], &[u8]),
     go_on: impl Fn() -> bool,
 ) -> Result<(), rocksdb::Error> {
@@ -371,7 +371,7 @@ fn read_format(bytes: &[u8]) -> u32 {
 
 /// Classifies a failure to open: locked, another format version (which may have other column families), corruption, or
 /// any other RocksDB error.
-fn classify_open_error(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
+fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) -> OpenError {
     let text = error.as_ref();
     let is_locked = text.contains("While lock file") && !text.contains("No locks available");
     if is_locked || text.contains("lock hold by current process") {
@@ -381,8 +381,8 @@ fn classify_open_error(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> O
         return OpenError::Store(StoreError::Database(text.to_owned()));
     }
     let scratch = match mode {
-        Mode::Read(scratch) | Mode::Tables { scratch, .. } => Some(*scratch),
-        Mode::Create | Mode::Write => None,
+        OpenMode::Read(scratch) | OpenMode::Tables { scratch, .. } => Some(*scratch),
+        OpenMode::Create | OpenMode::Write => None,
     };
     let names = [Family::Meta.name()];
     let settings = options::database(&StoreOptions::default(), scratch);
@@ -414,7 +414,7 @@ mod tests {
     /// Compacts three tables of one family, and returns the number of tables left.
     fn tables_after_a_merge(before: impl FnOnce(&Database)) -> u64 {
         let dir = tempfile::tempdir().unwrap();
-        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
         for value in [b"1", b"2", b"3"] {
             let mut batch = WriteBatch::default();
             batch.put_cf(database.family(Family::State).unwrap(), b"key", value);
@@ -435,7 +435,7 @@ mod tests {
                 block_cache: 16 * 1024,
                 ..StoreOptions::default()
             };
-            let database = Database::open(dir.path(), &settings, &Mode::Create).unwrap();
+            let database = Database::open(dir.path(), &settings, &OpenMode::Create).unwrap();
             let mut batch = WriteBatch::default();
             for key in (0..400_000_u64).step_by(2) {
                 batch.put_cf(database.family(family).unwrap(), key.to_be_bytes(), [7; 100]);
@@ -459,7 +459,7 @@ mod tests {
     #[test]
     fn what_is_read_once_seldom_stays_in_the_cache_and_what_is_in_demand_does() {
         let dir = tempfile::tempdir().unwrap();
-        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
         let mut batch = WriteBatch::default();
         for key in 0..10_000_u32 {
             batch.put_cf(database.family(Family::State).unwrap(), key.to_be_bytes(), [7; 100]);

@@ -138,7 +138,7 @@ pub enum StoreError {
         /// The height of the block.
         height: Height,
         /// What is wrong with it.
-        damage: BlockDamage,
+        damage: BlockCorruption,
     },
     /// A record is corrupt or missing.
     #[error("record {key} in {family} is damaged: {error}")]
@@ -148,7 +148,7 @@ pub enum StoreError {
         /// The key, escaped.
         key: String,
         /// What is wrong with it.
-        error: RecordDamage,
+        error: RecordCorruption,
     },
     /// RocksDB returned an error.
     #[error("the database failed: {0}")]
@@ -174,7 +174,7 @@ impl StoreError {
             self,
             Self::Disk(_)
                 | Self::DamagedBlock {
-                    damage: BlockDamage::NotRead(_),
+                    damage: BlockCorruption::NotRead(_),
                     ..
                 }
         )
@@ -200,7 +200,7 @@ impl StoreError {
             | Self::Disk(message)
             | Self::Poisoned(message)
             | Self::DamagedBlock {
-                damage: BlockDamage::NotRead(message) | BlockDamage::Unreadable(message),
+                damage: BlockCorruption::NotRead(message) | BlockCorruption::Unreadable(message),
                 ..
             } => Some(message),
             _ => None,
@@ -230,16 +230,16 @@ pub(super) fn is_missing_file(message: &str) -> bool {
     causes.iter().any(|cause| message.contains(cause))
 }
 
-const fn describe_failure(damage: &BlockDamage) -> &'static str {
+const fn describe_failure(damage: &BlockCorruption) -> &'static str {
     match damage {
-        BlockDamage::NotRead(_) => "cannot be read",
+        BlockCorruption::NotRead(_) => "cannot be read",
         _ => "is damaged",
     }
 }
 
 /// What is wrong with a stored block.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BlockDamage {
+pub enum BlockCorruption {
     /// RocksDB reports corruption when reading the header or the body.
     #[error("the database cannot read it: {0}")]
     Unreadable(String),
@@ -274,7 +274,7 @@ pub enum BlockDamage {
 
 /// What is wrong with a stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecordDamage {
+pub enum RecordCorruption {
     /// The record cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),

@@ -18,12 +18,12 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
-use self::repair::{Named, block_read_error};
+use self::repair::{ExpectedHashes, block_read_error};
 use super::db::{Database, Durability};
-use super::error::{BlockDamage, StoreError};
+use super::error::{BlockCorruption, StoreError};
 use super::schema::{
-    Family, HeaderRecord, PromiseRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key, height_key,
-    meta,
+    Family, HeaderRecord, PeerWatermarkRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key,
+    height_key, meta,
 };
 use super::{Store, decoded, read_meta, schema};
 use crate::block::{Block, Header};
@@ -54,7 +54,7 @@ pub enum LogChange {
         /// The peer.
         peer: Slot,
         /// The highest values seen from that peer.
-        promise: PromiseRecord,
+        promise: PeerWatermarkRecord,
     },
     /// Sets the node's start counter.
     Start(u64),
@@ -94,7 +94,7 @@ pub(super) fn read_id(database: &Database, height: Height) -> Result<BlockId, St
 pub(super) fn missing_header(height: Height) -> StoreError {
     StoreError::DamagedBlock {
         height,
-        damage: BlockDamage::NoHeader,
+        damage: BlockCorruption::NoHeader,
     }
 }
 
@@ -109,14 +109,14 @@ fn id_of(header: &Header, hash: Hash) -> BlockId {
 /// Decodes a header record, and checks the header against the stored hash and against `height`.
 pub(super) fn check_header(height: Height, bytes: &[u8]) -> Result<(HeaderRecord, Header), StoreError> {
     let damaged = |damage| StoreError::DamagedBlock { height, damage };
-    let record = decode_header_record(bytes).map_err(|error| damaged(BlockDamage::Record(error)))?;
+    let record = decode_header_record(bytes).map_err(|error| damaged(BlockCorruption::Record(error)))?;
     if Hash::of(Context::Header, &[&record.header]) != record.hash {
-        return Err(damaged(BlockDamage::Hash));
+        return Err(damaged(BlockCorruption::Hash));
     }
     let header: Header =
-        codec::decode(&record.header, MAX_HEADER_BYTES).map_err(|error| damaged(BlockDamage::Record(error)))?;
+        codec::decode(&record.header, MAX_HEADER_BYTES).map_err(|error| damaged(BlockCorruption::Record(error)))?;
     if header.height != height {
-        return Err(damaged(BlockDamage::Height(header.height)));
+        return Err(damaged(BlockCorruption::Height(header.height)));
     }
     Ok((record, header))
 }
@@ -136,7 +136,7 @@ impl Store {
         let mut tip = self.tip();
         // The blocks appended in this batch, which a later truncation in the same batch cannot read from the database.
         let mut fresh: BTreeMap<Height, BlockId> = BTreeMap::new();
-        let mut named = Named::new();
+        let mut named = ExpectedHashes::new();
         for change in changes {
             match change {
                 LogChange::Append(block) => {
@@ -237,7 +237,7 @@ impl Store {
             // Both blocks were replaced between the two reads.
             return self.block(height);
         }
-        let (height, damage) = (above, BlockDamage::Chain);
+        let (height, damage) = (above, BlockCorruption::Chain);
         Err(StoreError::DamagedBlock { height, damage })
     }
 
@@ -250,9 +250,9 @@ impl Store {
         let body = self.0.database.get(Family::Bodies, &height_key(height));
         let body = body
             .map_err(|error| block_read_error(height, error))?
-            .ok_or_else(|| self.missing_body_error(height, damaged(BlockDamage::NoBody)))?;
+            .ok_or_else(|| self.missing_body_error(height, damaged(BlockCorruption::NoBody)))?;
         let block = Block::from_parts(record.header, record.signature, body);
-        block.map(Some).map_err(|error| damaged(BlockDamage::Block(error)))
+        block.map(Some).map_err(|error| damaged(BlockCorruption::Block(error)))
     }
 
     /// Reads the header at `height`. Returns `None` above the tip.
@@ -311,7 +311,7 @@ impl Store {
         while height <= last {
             let Some(block) = self.read_block(height)? else { break };
             if block.header().previous != below {
-                let damage = BlockDamage::Chain;
+                let damage = BlockCorruption::Chain;
                 return Err(StoreError::DamagedBlock { height, damage });
             }
             bytes = bytes.saturating_add(block.size());
@@ -425,7 +425,7 @@ impl Store {
     ///
     /// # Errors
     /// If a record is corrupt.
-    pub fn peer_watermarks(&self) -> Result<BTreeMap<Slot, PromiseRecord>, StoreError> {
+    pub fn peer_watermarks(&self) -> Result<BTreeMap<Slot, PeerWatermarkRecord>, StoreError> {
         let mut promises = BTreeMap::new();
         let mut records = self.0.database.iterate(Family::Meta)?;
         records.seek(meta::PROMISE);

@@ -9,10 +9,10 @@ use quipu_crypto::merkle::{Frontier, MAX_PATH};
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
 
-use crate::block::Executed;
+use crate::block::ExecutionCommitment;
 use crate::codec::{self, DecodeError};
-use crate::execute::Remembered;
-use crate::journal::{Link, Place};
+use crate::execute::ReplayKey;
+use crate::journal::{ActiveEntry, KeyLink};
 use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_ENTRY_BYTES, MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
 use crate::operation::Version;
 use crate::result::Outcome;
@@ -141,7 +141,7 @@ pub struct SignedRecord {
 
 /// A peer's watermark: the highest values that this node has seen from it. It lets the peer detect lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PromiseRecord {
+pub struct PeerWatermarkRecord {
     /// Highest start counter.
     pub start: u64,
     /// Highest term in which the peer voted.
@@ -168,7 +168,7 @@ pub struct HeaderRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultsRecord {
     /// The execution commitment after this height.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The outcome of each transaction, in block order.
     pub outcomes: Vec<Outcome>,
 }
@@ -219,7 +219,7 @@ pub fn decode_peer_watermark_key(bytes: &[u8]) -> Result<Slot, DecodeError> {
 ///
 /// # Errors
 /// If the bytes are malformed.
-pub fn decode_peer_watermark(bytes: &[u8]) -> Result<PromiseRecord, DecodeError> {
+pub fn decode_peer_watermark(bytes: &[u8]) -> Result<PeerWatermarkRecord, DecodeError> {
     // Five varints of 64 bits and a hash.
     codec::decode(bytes, 5 * 10 + HASH_LENGTH)
 }
@@ -362,7 +362,7 @@ pub fn decode_index(bytes: &[u8]) -> Result<u64, DecodeError> {
 /// Value in `places`: the index of a key's current journal entry, then the entry's contents. Its key is a [`StateKey`],
 /// or empty for the sentinel that precedes all keys.
 #[must_use]
-pub fn encode_place(index: u64, link: &Link) -> Vec<u8> {
+pub fn encode_place(index: u64, link: &KeyLink) -> Vec<u8> {
     codec::encode_sized(&(index, link), 96)
 }
 
@@ -370,7 +370,7 @@ pub fn encode_place(index: u64, link: &Link) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are malformed.
-pub fn decode_place(bytes: &[u8]) -> Result<Place, DecodeError> {
+pub fn decode_place(bytes: &[u8]) -> Result<ActiveEntry, DecodeError> {
     codec::decode(bytes, MAX_ENTRY_BYTES)
 }
 
@@ -402,7 +402,7 @@ pub fn decode_frontier(bytes: &[u8]) -> Result<Frontier, DecodeError> {
 /// Key in `recent`: `expires_at` (8 bytes), then the id. The value is empty. Keys sort by expiry, so eviction is one
 /// range deletion. A transaction contains both parts, so checking it takes one point lookup.
 #[must_use]
-pub fn recent_key(entry: &Remembered) -> [u8; 40] {
+pub fn recent_key(entry: &ReplayKey) -> [u8; 40] {
     let mut key = [0; 40];
     let (expires_at, id) = key.split_at_mut(8);
     expires_at.copy_from_slice(&entry.expires_at.0.to_be_bytes());
@@ -414,9 +414,9 @@ pub fn recent_key(entry: &Remembered) -> [u8; 40] {
 ///
 /// # Errors
 /// If the input is not 40 bytes long.
-pub fn decode_recent_key(bytes: &[u8]) -> Result<Remembered, DecodeError> {
+pub fn decode_recent_key(bytes: &[u8]) -> Result<ReplayKey, DecodeError> {
     let (expires_at, id) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Malformed)?;
-    Ok(Remembered {
+    Ok(ReplayKey {
         expires_at: TimeMs(u64::from_be_bytes(*expires_at)),
         id: decode_id(id)?,
     })

@@ -10,7 +10,7 @@ use quipu_crypto::signature::{self, Signature};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::evidence::{Guilty, Said};
+use crate::evidence::{Offence, VerifiedEvidence};
 use crate::limits::{MAX_CHUNKS, MAX_SNAPSHOT_MANIFEST_BYTES};
 use crate::membership::Membership;
 use crate::receipt::Signer;
@@ -18,7 +18,7 @@ use crate::voter_set::Voter;
 
 /// The description of a state snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct SnapshotManifest {
     /// The network that the snapshot belongs to.
     pub network: NetworkId,
     /// The height of the last block with transactions. Later empty blocks have the same state.
@@ -38,14 +38,14 @@ pub struct Manifest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedManifest {
     /// The manifest.
-    pub manifest: Manifest,
+    pub manifest: SnapshotManifest,
     /// The public key of the node that offers the snapshot.
     pub signer: PublicKey,
     /// That node's signature over [`SnapshotManifest::hash`].
     pub signature: Signature,
 }
 
-impl Manifest {
+impl SnapshotManifest {
     /// Splits the chunk hashes into those of the state and those of the journal.
     #[must_use]
     pub fn parts(&self) -> (&[Hash], &[Hash]) {
@@ -89,15 +89,15 @@ impl SignedManifest {
     /// Identifies the node to blame if the snapshot is false. Returns `None` if no node in `membership` has the
     /// signer's key, or the signature is invalid. Does not check the snapshot itself.
     #[must_use]
-    pub fn accuse(&self, membership: &Membership) -> Option<Guilty> {
+    pub fn accuse(&self, membership: &Membership) -> Option<VerifiedEvidence> {
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
         let node = nodes.find(|node| node.key == self.signer)?;
-        let Manifest { height, block, .. } = self.manifest;
-        self.is_signed().then(|| Guilty {
+        let SnapshotManifest { height, block, .. } = self.manifest;
+        self.is_signed().then(|| VerifiedEvidence {
             slot: node.slot,
             node: Signer::from_voter(&Voter::from_node(node)),
             key: node.key,
-            said: Said::Image { height, block },
+            said: Offence::Image { height, block },
         })
     }
 

@@ -14,11 +14,11 @@ use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::limits::BLOCK_BATCH_BYTES;
 use crate::result::Outcome;
-use crate::store::{BlockDamage, OpenError, Store, StoreError};
-use crate::verify::{self, Finding, Refusal, VerifyError};
+use crate::store::{BlockCorruption, OpenError, Store, StoreError};
+use crate::verify::{self, AuditFinding, RawOpenError, VerifyError};
 
 /// A read-only store whose chain can be exported.
-pub struct Chain {
+pub struct ExportSource {
     store: Store,
     last: BlockId,
     /// The newest certificate, which may not be included in any block yet.
@@ -29,13 +29,13 @@ pub struct Chain {
 
 /// The reason why a store's chain cannot be exported.
 #[derive(Debug, thiserror::Error)]
-pub enum ChainError {
+pub enum ExportSourceError {
     /// The path has no store, or the store cannot be used at the moment.
     #[error(transparent)]
     Place(VerifyError),
     /// The store is too corrupt to read.
     #[error("{0}")]
-    Damaged(Finding),
+    Damaged(AuditFinding),
     /// The store cannot be opened or read.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -72,40 +72,42 @@ pub enum ChainError {
     },
 }
 
-impl From<StoreError> for ChainError {
+impl From<StoreError> for ExportSourceError {
     fn from(error: StoreError) -> Self {
         Self::Open(error.into())
     }
 }
 
-impl Chain {
+impl ExportSource {
     /// Opens the store in `dir`, which may be a stopped node's directory, its data directory, or a backup.
     ///
     /// # Errors
     /// If there is no usable store, or its chain is incomplete.
-    pub fn open(dir: &Path) -> Result<Self, ChainError> {
+    pub fn open(dir: &Path) -> Result<Self, ExportSourceError> {
         let place = verify::find_database(dir).map_err(|refusal| match refusal {
-            Refusal::Error(error) => ChainError::Place(error),
-            Refusal::Damage(finding) => ChainError::Damaged(finding),
+            RawOpenError::Error(error) => ExportSourceError::Place(error),
+            RawOpenError::Damage(finding) => ExportSourceError::Damaged(finding),
         })?;
-        let scratch = tempfile::tempdir().map_err(ChainError::Scratch)?;
+        let scratch = tempfile::tempdir().map_err(ExportSourceError::Scratch)?;
         let store = Store::open_read_only(&place, scratch.path())?;
         if let Some(gap) = store.gap() {
             let (first, last) = (gap.first, gap.last.height);
-            return Err(ChainError::Gap { first, last });
+            return Err(ExportSourceError::Gap { first, last });
         }
         if store.pruned() > Height::ZERO {
-            return Err(ChainError::Pruned { from: store.pruned() });
+            return Err(ExportSourceError::Pruned { from: store.pruned() });
         }
         let certificate = store.newest_certificate()?;
         let certified = certificate.as_ref().map_or(Height::ZERO, |newest| newest.height);
         let known = certified.max(store.commit_hint()?).max(store.view()?.height());
         let tip = store.tip().height;
-        let last = store.block_id(known)?.ok_or(ChainError::Truncated { tip, known })?;
+        let last = store
+            .block_id(known)?
+            .ok_or(ExportSourceError::Truncated { tip, known })?;
         if let Some(newest) = &certificate
             && store.block_id(certified)?.is_none_or(|id| id.hash != newest.hash)
         {
-            return Err(ChainError::OtherBlock { height: certified });
+            return Err(ExportSourceError::OtherBlock { height: certified });
         }
         Ok(Self {
             store,
@@ -124,8 +126,8 @@ impl Chain {
     /// Iterates over the blocks to export, in order. The newest certificate is yielded with the block that it
     /// certifies.
     #[must_use]
-    pub fn blocks(&self) -> Blocks<'_> {
-        Blocks {
+    pub fn blocks(&self) -> ExportBlocks<'_> {
+        ExportBlocks {
             chain: self,
             buffered: VecDeque::new(),
             next: Some(Height::ZERO),
@@ -143,15 +145,15 @@ impl Chain {
 }
 
 /// An iterator that reads a store's blocks in batches. It ends after the first error.
-pub struct Blocks<'s> {
-    chain: &'s Chain,
+pub struct ExportBlocks<'s> {
+    chain: &'s ExportSource,
     /// The blocks that have been read but not yet yielded.
     buffered: VecDeque<Block>,
     /// The next height to read, or `None` at the end.
     next: Option<Height>,
 }
 
-impl Blocks<'_> {
+impl ExportBlocks<'_> {
     /// Reads a batch of blocks starting at `first`.
     fn read_batch(&mut self, first: Height) -> Result<(), StoreError> {
         let last = self.chain.last.height;
@@ -159,7 +161,7 @@ impl Blocks<'_> {
         let read = blocks.last().map(|block| block.header().height);
         let read = read.ok_or(StoreError::DamagedBlock {
             height: first,
-            damage: BlockDamage::NoHeader,
+            damage: BlockCorruption::NoHeader,
         })?;
         self.next = (read < last).then_some(read.next());
         self.buffered = blocks.into();
@@ -167,7 +169,7 @@ impl Blocks<'_> {
     }
 }
 
-impl<'s> Iterator for Blocks<'s> {
+impl<'s> Iterator for ExportBlocks<'s> {
     type Item = Result<(Block, Option<&'s Certificate>), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {

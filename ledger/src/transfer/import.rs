@@ -10,10 +10,11 @@ use quipu_crypto::id::{Height, Incarnation};
 
 use crate::backup::{self, BackupError, STORE_DIR};
 use crate::block::Block;
-use crate::export::{ExportError, Exported, Reader};
+use crate::export::{ExportError, ExportReader, ExportedBlock};
 use crate::store::{OpenError, Store};
 use crate::verify::{
-    self, Finding, Kind, Level, Place, Progress, RawBlock, Report, Source, Step, VerifyError, VerifyOptions,
+    self, AuditFinding, BlockSource, FindingKind, FindingLocation, Level, RawBlock, VerifyError, VerifyOptions,
+    VerifyPhase, VerifyProgress, VerifyReport,
 };
 
 /// Verifies an export against the genesis block. `length` is the input's size in bytes, if known, and is used only to
@@ -25,14 +26,14 @@ pub fn verify(
     (input, length): (impl Read, u64),
     genesis: &Block,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
     let level = options.level;
     match read((input, length), genesis, |blocks| {
         verify::run_source(blocks, genesis, options, progress)
     })? {
         Ok(report) => report,
-        Err(finding) => Ok(Report::refused(level, vec![finding])),
+        Err(finding) => Ok(VerifyReport::refused(level, vec![finding])),
     }
 }
 
@@ -44,9 +45,9 @@ pub fn verify(
 pub fn read<T>(
     (input, length): (impl Read, u64),
     genesis: &Block,
-    reader: impl FnOnce(&mut dyn Source) -> T,
-) -> Result<Result<T, Finding>, VerifyError> {
-    let mut blocks = match Blocks::begin(input, length, genesis)? {
+    reader: impl FnOnce(&mut dyn BlockSource) -> T,
+) -> Result<Result<T, AuditFinding>, VerifyError> {
+    let mut blocks = match ExportBlockSource::begin(input, length, genesis)? {
         Ok(blocks) => blocks,
         Err(finding) => return Ok(Err(finding)),
     };
@@ -66,11 +67,11 @@ pub fn import(
     genesis: &Block,
     dir: &Path,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
-    let mut blocks = match Blocks::begin(input, length, genesis)? {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
+    let mut blocks = match ExportBlockSource::begin(input, length, genesis)? {
         Ok(blocks) => blocks,
-        Err(finding) => return Ok(Report::refused(Level::Replay, vec![finding])),
+        Err(finding) => return Ok(VerifyReport::refused(Level::Replay, vec![finding])),
     };
     let made = dir.join("made");
     let into = (made.as_path(), Incarnation::default());
@@ -83,7 +84,7 @@ pub fn import(
 }
 
 /// Turns the store in `made` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
-fn write_backup(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), BackupError> {
+fn write_backup(made: &Path, dir: &Path, progress: &mut dyn FnMut(VerifyProgress)) -> Result<(), BackupError> {
     let store = Store::open(made)?;
     store.checkpoint(&dir.join(STORE_DIR)).map_err(OpenError::from)?;
     drop(store);
@@ -91,28 +92,28 @@ fn write_backup(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> 
         path: made.to_owned(),
         source,
     })?;
-    let step = Step::Files;
+    let step = VerifyPhase::Files;
     backup::seal(dir, "import", &mut |done, total| {
-        progress(Progress { step, done, total });
+        progress(VerifyProgress { step, done, total });
     })?;
     Ok(())
 }
 
 /// An adapter that supplies an export's blocks to the verifier.
-struct Blocks<R> {
-    reader: Reader<R>,
+struct ExportBlockSource<R> {
+    reader: ExportReader<R>,
     /// The genesis block, read ahead to check the network.
-    first: Option<Result<Exported, ExportError>>,
+    first: Option<Result<ExportedBlock, ExportError>>,
     length: u64,
     count: u64,
     /// An I/O error of the input. It is reported as an error, not as a finding about the export.
     input_error: Option<ExportError>,
 }
 
-impl<R: Read> Blocks<R> {
+impl<R: Read> ExportBlockSource<R> {
     /// Starts reading. Returns a finding if the export belongs to another network.
-    fn begin(input: R, length: u64, genesis: &Block) -> Result<Result<Self, Finding>, VerifyError> {
-        let mut reader = Reader::begin(input).map_err(VerifyError::Export)?;
+    fn begin(input: R, length: u64, genesis: &Block) -> Result<Result<Self, AuditFinding>, VerifyError> {
+        let mut reader = ExportReader::begin(input).map_err(VerifyError::Export)?;
         let first = reader.next();
         if let Some(Ok(first)) = &first
             && let Some(finding) = verify::check_genesis_network(first.clone().into(), genesis)
@@ -135,8 +136,8 @@ impl<R: Read> Blocks<R> {
     }
 }
 
-impl<R: Read> Source for Blocks<R> {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl<R: Read> BlockSource for ExportBlockSource<R> {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         let error = match self.first.take().or_else(|| self.reader.next()) {
             None => return Ok(None),
             Some(Ok(exported)) => {
@@ -146,11 +147,11 @@ impl<R: Read> Source for Blocks<R> {
             Some(Err(error)) => error,
         };
         let kind = match error {
-            ExportError::Cut { .. } => Kind::Truncated,
-            _ => Kind::DamagedBlock,
+            ExportError::Cut { .. } => FindingKind::Truncated,
+            _ => FindingKind::DamagedBlock,
         };
-        let finding = Finding {
-            place: Place::Height(height),
+        let finding = AuditFinding {
+            place: FindingLocation::Height(height),
             kind: kind.code(),
             detail: error.to_string(),
         };
@@ -173,8 +174,8 @@ impl<R: Read> Source for Blocks<R> {
     }
 }
 
-impl From<Exported> for RawBlock {
-    fn from(exported: Exported) -> Self {
+impl From<ExportedBlock> for RawBlock {
+    fn from(exported: ExportedBlock) -> Self {
         Self {
             header: exported.header,
             hash: Some(exported.id.hash),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
-use crate::block::{Header, Kind};
+use crate::block::{BlockKind, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
@@ -25,38 +25,38 @@ const HEADER_SLOT_BYTES: u16 = 320;
 const MIN_CACHED_HEADERS: u16 = 1024;
 
 /// The validated chain up to the tip.
-pub(super) struct Trail {
+pub(super) struct VerifiedAncestors {
     /// The headers below `first`, at fixed offsets.
     file: File,
     first: Height,
     /// The headers from `first` to the tip.
     recent: VecDeque<(Hash, Header)>,
-    memberships: Memberships,
-    failure: Failure,
+    memberships: MembershipFile,
+    failure: DeferredIoError,
 }
 
 /// Every membership so far, in a file. One can take megabytes, and each added member creates another.
-struct Memberships {
+struct MembershipFile {
     file: File,
     /// The offset and length of each membership in the file, by height.
     offsets: BTreeMap<Height, (u64, usize)>,
     end: u64,
     /// The last membership used. Consecutive certificates usually share one.
     last: RefCell<(Height, Arc<Membership>)>,
-    failure: Failure,
+    failure: DeferredIoError,
 }
 
 /// An error of reading a file, kept for later: [`Ancestors`] can only say that a block is not there.
-type Failure = RefCell<Option<io::Error>>;
+type DeferredIoError = RefCell<Option<io::Error>>;
 
-impl Trail {
+impl VerifiedAncestors {
     /// Starts with block 0, and creates the temporary files in `scratch`.
     pub(super) fn new(scratch: &Path, genesis: &ChainTip) -> io::Result<Self> {
         let mut trail = Self {
             file: tempfile::tempfile_in(scratch)?,
             first: Height::ZERO,
             recent: VecDeque::new(),
-            memberships: Memberships::new(scratch, genesis.membership())?,
+            memberships: MembershipFile::new(scratch, genesis.membership())?,
             failure: RefCell::new(None),
         };
         trail.extend(genesis)?;
@@ -71,7 +71,7 @@ impl Trail {
 
     /// Adds a validated block.
     pub(super) fn extend(&mut self, tip: &ChainTip) -> io::Result<()> {
-        if tip.header().kind == Kind::Membership {
+        if tip.header().kind == BlockKind::Membership {
             self.memberships.push(tip.id().height, tip.membership())?;
         }
         self.recent.push_back((tip.id().hash, tip.header().clone()));
@@ -92,7 +92,7 @@ impl Trail {
     }
 }
 
-impl Memberships {
+impl MembershipFile {
     fn new(scratch: &Path, genesis: &Arc<Membership>) -> io::Result<Self> {
         Ok(Self {
             file: tempfile::tempfile_in(scratch)?,
@@ -126,7 +126,7 @@ impl Memberships {
     }
 }
 
-fn read(file: &File, bytes: &mut [u8], at: u64, failure: &Failure) -> Option<()> {
+fn read(file: &File, bytes: &mut [u8], at: u64, failure: &DeferredIoError) -> Option<()> {
     let read = file.read_exact_at(bytes, at);
     read.map_err(|error| failure.replace(Some(error))).ok()
 }
@@ -135,7 +135,7 @@ fn header_offset(height: Height) -> u64 {
     height.get().saturating_mul(u64::from(HEADER_SLOT_BYTES))
 }
 
-impl Ancestors for Trail {
+impl Ancestors for VerifiedAncestors {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         if height >= self.first {
             let at = usize::try_from(height.since(self.first)).ok()?;
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_membership_that_is_no_longer_in_memory_is_read_again() {
-        let mut memberships = Memberships::new(&std::env::temp_dir(), &membership(0)).unwrap();
+        let mut memberships = MembershipFile::new(&std::env::temp_dir(), &membership(0)).unwrap();
         for number in 0..5 {
             let height = Height(u64::from(number) * 7);
             memberships.push(height, &membership(number)).unwrap();

@@ -5,11 +5,13 @@
 
 use std::path::Path;
 
-use super::report::{Finding, Kind, Place, Progress, Report, Step, VerifyError, VerifyOptions};
+use super::report::{
+    AuditFinding, FindingKind, FindingLocation, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress, VerifyReport,
+};
 use super::run;
-use crate::backup::{self, BackupError, FileFault, MANIFEST_FILE, Manifest, STORE_DIR};
+use crate::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
 use crate::block::Block;
-use crate::store::Standing;
+use crate::store::StoreSummary;
 
 /// Verifies the backup in `dir` against the block `genesis`. Compares every file with the manifest and, only if they
 /// all match, continues with [`run`].
@@ -20,12 +22,12 @@ pub fn run_backup(
     dir: &Path,
     genesis: &Block,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<Report, VerifyError> {
-    let manifest = match Manifest::read(dir) {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<VerifyReport, VerifyError> {
+    let manifest = match BackupManifest::read(dir) {
         Ok(manifest) => manifest,
         Err(error @ (BackupError::NoManifest { .. } | BackupError::Manifest { .. })) => {
-            return Ok(Report::refused(
+            return Ok(VerifyReport::refused(
                 options.level,
                 vec![manifest_finding(error.to_string())],
             ));
@@ -33,8 +35,8 @@ pub fn run_backup(
         Err(error) => return Err(VerifyError::Backup(error)),
     };
     let faults = manifest.compare(dir, &mut |done, total| {
-        progress(Progress {
-            step: Step::Files,
+        progress(VerifyProgress {
+            step: VerifyPhase::Files,
             done,
             total,
         });
@@ -43,7 +45,7 @@ pub fn run_backup(
     if !faults.is_empty() {
         let findings = faults.into_iter().take(options.max_findings);
         let findings = findings.map(|(name, fault)| file_finding(name, fault)).collect();
-        return Ok(Report::refused(options.level, findings));
+        return Ok(VerifyReport::refused(options.level, findings));
     }
     let data = dir.join(STORE_DIR);
     let mut report = run(&data, genesis, options, progress)?;
@@ -61,21 +63,21 @@ pub fn run_backup(
     Ok(report)
 }
 
-fn manifest_finding(detail: String) -> Finding {
-    Kind::WrongManifest.at(Place::File(MANIFEST_FILE.to_owned()), detail)
+fn manifest_finding(detail: String) -> AuditFinding {
+    FindingKind::WrongManifest.at(FindingLocation::File(MANIFEST_FILE.to_owned()), detail)
 }
 
-fn file_finding(name: String, fault: FileFault) -> Finding {
+fn file_finding(name: String, fault: FileMismatch) -> AuditFinding {
     let kind = match fault {
-        FileFault::Missing => Kind::MissingFile,
-        FileFault::Unknown => Kind::ExtraFile,
-        FileFault::Length { .. } | FileFault::Content => Kind::ChangedFile,
+        FileMismatch::Missing => FindingKind::MissingFile,
+        FileMismatch::Unknown => FindingKind::ExtraFile,
+        FileMismatch::Length { .. } | FileMismatch::Content => FindingKind::ChangedFile,
     };
-    kind.at(Place::File(name), fault.to_string())
+    kind.at(FindingLocation::File(name), fault.to_string())
 }
 
 /// Describes each field in which the manifest (`said`) differs from the store (`found`).
-fn differences(said: &Standing, found: &Standing) -> Vec<String> {
+fn differences(said: &StoreSummary, found: &StoreSummary) -> Vec<String> {
     let lines = [
         ("network", said.network.to_string(), found.network.to_string()),
         (

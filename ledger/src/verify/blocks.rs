@@ -5,31 +5,31 @@
 
 use quipu_crypto::id::Height;
 
-use super::partial::Absent;
-use super::raw_store::{Copy, Cursor, Flaw};
+use super::partial::AbsentBodies;
+use super::raw_store::{RawCursor, RawStore, RecordReadError};
 use super::records;
-use super::report::{Finding, Kind, Level};
+use super::report::{AuditFinding, FindingKind, Level};
 use super::side_data::{executed_height, last_height};
-use super::source::{Packed, RawBlock, Source, is_transaction_record};
+use super::source::{BlockSource, PackedBlock, RawBlock, is_transaction_record};
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::store::schema::{Family, height_key, meta};
 
 /// Reads a copy's blocks from the first to the last.
-pub(super) struct Blocks<'c> {
-    copy: &'c Copy,
-    headers: Cursor<'c>,
+pub(super) struct StoredBlocks<'c> {
+    copy: &'c RawStore,
+    headers: RawCursor<'c>,
     /// `None` at the `headers` level, which looks up only the few bodies of opening and membership blocks.
-    bodies: Option<Cursor<'c>>,
+    bodies: Option<RawCursor<'c>>,
     /// Only at the `headers` level, where certificates are read together with the headers.
-    certificates: Option<Cursor<'c>>,
-    absent: Absent,
+    certificates: Option<RawCursor<'c>>,
+    absent: AbsentBodies,
     count: u64,
 }
 
-impl<'c> Blocks<'c> {
+impl<'c> StoredBlocks<'c> {
     /// Bodies in the ranges `absent` may be missing without a finding.
-    pub(super) fn new(copy: &'c Copy, level: Level, absent: Absent) -> Result<Self, Flaw> {
+    pub(super) fn new(copy: &'c RawStore, level: Level, absent: AbsentBodies) -> Result<Self, RecordReadError> {
         let (bodies, certificates) = match level {
             Level::Headers => (None, Some(copy.cursor(Family::Certificates)?)),
             Level::Bodies | Level::Replay => (Some(copy.cursor(Family::Bodies)?), None),
@@ -45,13 +45,13 @@ impl<'c> Blocks<'c> {
     }
 
     /// Returns a finding if there are headers or bodies above the missing block `end`.
-    fn check_no_later_blocks(&self, end: Height) -> Option<Finding> {
+    fn check_no_later_blocks(&self, end: Height) -> Option<AuditFinding> {
         for (cursor, what) in [(Some(&self.headers), "headers"), (self.bodies.as_ref(), "bodies")] {
-            match cursor.map_or(Ok(None), Cursor::item) {
+            match cursor.map_or(Ok(None), RawCursor::item) {
                 Ok(None) => {}
                 Ok(Some(_)) => {
                     let detail = format!("it is missing, but there are {what} of later blocks");
-                    return Some(Kind::Truncated.at_height(end, detail));
+                    return Some(FindingKind::Truncated.at_height(end, detail));
                 }
                 Err(flaw) => return Some(read_finding(flaw, end, Family::Headers)),
             }
@@ -60,19 +60,19 @@ impl<'c> Blocks<'c> {
     }
 }
 
-impl Source for Blocks<'_> {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl BlockSource for StoredBlocks<'_> {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         let packed = self.read_packed(height)?;
         packed.map(|packed| packed.unpack(height)).transpose()
     }
 
-    fn read_packed(&mut self, height: Height) -> Result<Option<Packed>, Finding> {
+    fn read_packed(&mut self, height: Height) -> Result<Option<PackedBlock>, AuditFinding> {
         let key = height_key(height);
         let flawed = |family| move |flaw| read_finding(flaw, height, family);
         let header = self.headers.take(&key).map_err(flawed(Family::Headers))?;
         let body = self.bodies.as_mut().map(|bodies| bodies.take(&key)).transpose();
         let mut body = body.map_err(flawed(Family::Bodies))?.flatten();
-        let lacks = |what| Err(Kind::Truncated.at_height(height, what));
+        let lacks = |what| Err(FindingKind::Truncated.at_height(height, what));
         let header = match (header, &body) {
             (None, None) => return Ok(None),
             (None, Some(_)) => return lacks("its header is missing, but its body is there"),
@@ -91,7 +91,7 @@ impl Source for Blocks<'_> {
         if needs_body && body.is_none() && !self.absent.covers(height) {
             return lacks("its body is missing, but its header is there");
         }
-        Ok(Some(Packed::Record {
+        Ok(Some(PackedBlock::Record {
             header,
             body,
             certificate,
@@ -107,11 +107,11 @@ impl Source for Blocks<'_> {
         hint.max(executed_height(self.copy).unwrap_or_default())
     }
 
-    fn beyond(&mut self, end: Height) -> Vec<Finding> {
+    fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
         let mut findings = Vec::new();
         if let Some(text) = self.copy.wal_corruption() {
             let detail = format!("the copy ends before this block, and the database is damaged: {text}");
-            findings.push(Kind::DamagedDatabase.at_height(end, detail));
+            findings.push(FindingKind::DamagedDatabase.at_height(end, detail));
         }
         findings.extend(self.check_no_later_blocks(end));
         let hint = records::height_in_meta(self.copy, meta::COMMIT).unwrap_or_default();
@@ -124,28 +124,28 @@ impl Source for Blocks<'_> {
         for (claimed, what) in claims.into_iter().filter(|(claimed, _)| *claimed >= end) {
             let tip = end.previous().unwrap_or_default();
             let detail = format!("it is missing: the copy ends at block {tip}, but {what} block {claimed}");
-            findings.push(Kind::Truncated.at_height(end, detail));
+            findings.push(FindingKind::Truncated.at_height(end, detail));
         }
         findings
     }
 }
 
-fn read_finding(flaw: Flaw, height: Height, family: Family) -> Finding {
+fn read_finding(flaw: RecordReadError, height: Height, family: Family) -> AuditFinding {
     match flaw {
-        Flaw::Damage(text) => {
+        RecordReadError::Damage(text) => {
             let detail = format!("it cannot be read from {}: {text}", family.name());
-            Kind::DamagedDatabase.at_height(height, detail)
+            FindingKind::DamagedDatabase.at_height(height, detail)
         }
-        Flaw::Stray(key) => {
+        RecordReadError::Stray(key) => {
             let key = format!("{}/{}", family.name(), key.escape_ascii());
-            Kind::ExtraRecord.at_key(key, "the key is not a valid height")
+            FindingKind::ExtraRecord.at_key(key, "the key is not a valid height")
         }
     }
 }
 
 /// Validated blocks that have not been executed yet.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct ValidatedBatch {
     pub(super) blocks: Vec<Block>,
     /// The verified certificates of these blocks.
     pub(super) certificates: Vec<Certificate>,

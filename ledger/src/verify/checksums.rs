@@ -7,22 +7,22 @@ use std::path::Path;
 
 use quipu_crypto::id::Height;
 
-use super::blocks::Blocks;
-use super::partial::Absent;
-use super::raw_store::{Copy, Flaw};
+use super::blocks::StoredBlocks;
+use super::partial::AbsentBodies;
+use super::raw_store::{RawStore, RecordReadError};
 use super::records::scratch_store_error;
 use super::replay::Replay;
-use super::report::{Level, Progress, Step, VerifyError};
-use super::source::{Read, Source};
+use super::report::{Level, VerifyError, VerifyPhase, VerifyProgress};
+use super::source::{BlockSource, DecodedBlock};
 use crate::store::schema::Family;
-use crate::store::{Counts, Known};
+use crate::store::{DerivedReader, RecordChecksums};
 
 /// Whether the copy's records in `family` match the `expected` checksum. `replay` reads the records that the replay
 /// kept.
 pub(super) fn checksum_matches(
-    copy: &Copy,
-    replay: Known<'_>,
-    expected: &Counts,
+    copy: &RawStore,
+    replay: DerivedReader<'_>,
+    expected: &RecordChecksums,
     family: Family,
 ) -> Result<bool, VerifyError> {
     let mut found = expected.empty_with_same_key();
@@ -46,7 +46,7 @@ pub(super) fn checksum_matches(
     Ok(found.checksum(family) == expected.checksum(family))
 }
 
-fn add_to_checksum(copy: &Copy, family: Family, found: &mut Counts) -> Result<(), Flaw> {
+fn add_to_checksum(copy: &RawStore, family: Family, found: &mut RecordChecksums) -> Result<(), RecordReadError> {
     let mut records = copy.cursor(family)?;
     while let Some((key, value)) = records.item()? {
         found.add(family, key, value);
@@ -57,26 +57,27 @@ fn add_to_checksum(copy: &Copy, family: Family, found: &mut Counts) -> Result<()
 
 /// Replays the copy's already validated blocks up to `last` into `dir`, storing every record.
 pub(super) fn replay_storing_all(
-    copy: &Copy,
+    copy: &RawStore,
     dir: &Path,
     last: Height,
-    progress: &mut dyn FnMut(Progress),
+    progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<Replay, VerifyError> {
-    let whole = Absent::default();
-    let mut blocks = Blocks::new(copy, Level::Replay, whole).map_err(|flaw| VerifyError::Changed(flaw.to_string()))?;
+    let whole = AbsentBodies::default();
+    let mut blocks =
+        StoredBlocks::new(copy, Level::Replay, whole).map_err(|flaw| VerifyError::Changed(flaw.to_string()))?;
     let mut next = |height| match blocks
         .read(height)
         .and_then(|raw| raw.map(|raw| raw.decode_at(height)).transpose())
     {
-        Ok(Some(Read::Whole(block))) => Ok(block),
+        Ok(Some(DecodedBlock::Whole(block))) => Ok(block),
         Ok(_) => Err(VerifyError::Changed(format!("block {height} is missing"))),
         Err(finding) => Err(VerifyError::Changed(finding.to_string())),
     };
     let mut replay = Replay::storing_all(dir, &next(Height::ZERO)?)?;
     for height in (1..=last.get()).map(Height) {
         replay.execute(&[next(height)?], &[])?;
-        progress(Progress {
-            step: Step::Blocks,
+        progress(VerifyProgress {
+            step: VerifyPhase::Blocks,
             done: height.next().get(),
             total: last.next().get(),
         });

@@ -9,15 +9,17 @@ use std::path::Path;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::signature::Signature;
 
-use super::blocks::Blocks;
-use super::partial::Absent;
-use super::raw_store::{Copy, Refusal};
-use super::report::{Finding, Kind, Level, Place, Progress, Report, VerifyError, VerifyOptions};
-use super::scratch::Scratch;
-use super::source::{RawBlock, Read, Source};
+use super::blocks::StoredBlocks;
+use super::partial::AbsentBodies;
+use super::raw_store::{RawOpenError, RawStore};
+use super::report::{
+    AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyProgress, VerifyReport,
+};
+use super::scratch::ScratchDir;
+use super::source::{BlockSource, DecodedBlock, RawBlock};
 use super::{find_database, run_source, scratch_io_error};
-use crate::block::{Block, Header, Kind as BlockKind};
-use crate::evidence::{Evidence, Guilty, Lie, SignedHeader};
+use crate::block::{Block, BlockKind, Header};
+use crate::evidence::{Evidence, Misbehaviour, SignedHeader, VerifiedEvidence};
 use crate::store::Store;
 
 /// The maximum number of terms examined on each side of a fork. Any equivocation is in the first term that both share.
@@ -32,16 +34,16 @@ pub struct Comparison {
     /// The height of the last common block, or `None` if even block 0 differs.
     pub common: Option<Height>,
     /// The first chain's next block after `common`, or `None` if it ends there.
-    pub ours: Option<First>,
+    pub ours: Option<DivergentBlock>,
     /// The second chain's next block after `common`, or `None` if it ends there.
-    pub theirs: Option<First>,
+    pub theirs: Option<DivergentBlock>,
     /// Suspected equivocations: conflicting statements by one node, one from each chain. [`prove`] verifies them.
-    pub lies: Vec<Lie>,
+    pub lies: Vec<Misbehaviour>,
 }
 
 /// The first block that only one of two chains has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct First {
+pub struct DivergentBlock {
     /// The block's id, including the term in which it was proposed.
     pub id: BlockId,
     /// The slot of the leader that proposed it.
@@ -62,17 +64,17 @@ impl Comparison {
     /// Otherwise the fork is harmless: a leader may leave uncommitted blocks, which are replaced later. Chains with no
     /// common block belong to different networks, which the reports already say.
     #[must_use]
-    pub fn conflict(&self, ours: &Report, theirs: &Report) -> Option<Finding> {
+    pub fn conflict(&self, ours: &VerifyReport, theirs: &VerifyReport) -> Option<AuditFinding> {
         self.common?;
         let (one, other) = (self.ours?, self.theirs?);
-        let is_final = |report: &Report| report.certified.max(Some(report.committed)) >= Some(one.id.height);
+        let is_final = |report: &VerifyReport| report.certified.max(Some(report.committed)) >= Some(one.id.height);
         (is_final(ours) && is_final(theirs)).then(|| {
             let detail = format!(
                 "the chains have different blocks here, and both claim to be final: {} of term {}, and {} \
                      of term {}",
                 one.id.hash, one.id.term, other.id.hash, other.id.term
             );
-            Kind::Fork.at_height(one.id.height, detail)
+            FindingKind::Fork.at_height(one.id.height, detail)
         })
     }
 }
@@ -83,13 +85,13 @@ impl Comparison {
 /// # Errors
 /// Like [`run_source`].
 pub fn compare(
-    ours: &mut dyn Source,
-    theirs: &mut dyn Source,
+    ours: &mut dyn BlockSource,
+    theirs: &mut dyn BlockSource,
     genesis: &Block,
     options: VerifyOptions,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<(Report, Comparison), VerifyError> {
-    let mut pair = Pair {
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<(VerifyReport, Comparison), VerifyError> {
+    let mut pair = ComparingSource {
         ours,
         theirs,
         network: genesis.header().network,
@@ -105,38 +107,38 @@ pub fn compare(
 /// Builds evidence of `lie` that can be checked with the genesis alone, and verifies it. If the node's key is not in
 /// the genesis, the membership proof comes from the copy in `dir`. Returns `None` if the misbehaviour cannot be proven.
 #[must_use]
-pub fn prove(lie: &Lie, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence, Guilty)> {
+pub fn prove(lie: &Misbehaviour, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence, VerifiedEvidence)> {
     let evidence = Evidence::of_founder(lie.clone());
     if let Ok(guilty) = evidence.verify(genesis) {
         return Some((evidence, guilty));
     }
-    let scratch = Scratch::open(None).ok()?;
+    let scratch = ScratchDir::open(None).ok()?;
     let dir = find_database(dir?).ok()?;
     let store = Store::open_read_only(&dir, scratch.path()).ok()?;
     store.evidence(evidence.lie).ok()?
 }
 
 /// A copy, opened so that its blocks can be compared with another chain.
-pub struct Chain {
-    copy: Copy,
+pub struct OpenedCopy {
+    copy: RawStore,
     /// Holds RocksDB's info log.
-    _scratch: Scratch,
+    _scratch: ScratchDir,
 }
 
-impl Chain {
+impl OpenedCopy {
     /// Opens the copy in `dir`, like [`super::run`]. The inner result is a finding if the copy is too corrupt to open.
     ///
     /// # Errors
     /// If there is no copy, or the system cannot read it.
-    pub fn open(dir: &Path) -> Result<Result<Self, Finding>, VerifyError> {
-        let scratch = Scratch::open(None).map_err(scratch_io_error)?;
-        match Copy::open(dir, scratch.path()) {
+    pub fn open(dir: &Path) -> Result<Result<Self, AuditFinding>, VerifyError> {
+        let scratch = ScratchDir::open(None).map_err(scratch_io_error)?;
+        match RawStore::open(dir, scratch.path()) {
             Ok(copy) => Ok(Ok(Self {
                 copy,
                 _scratch: scratch,
             })),
-            Err(Refusal::Error(error)) => Err(error),
-            Err(Refusal::Damage(finding)) => Ok(Err(finding)),
+            Err(RawOpenError::Error(error)) => Err(error),
+            Err(RawOpenError::Damage(finding)) => Ok(Err(finding)),
         }
     }
 
@@ -153,29 +155,30 @@ impl Chain {
     ///
     /// # Errors
     /// A finding, if the copy's column families cannot be read.
-    pub fn blocks(&self, level: Level) -> Result<impl Source + '_, Finding> {
-        let absent = Absent::read(&self.copy);
-        Blocks::new(&self.copy, level, absent).map_err(|flaw| Kind::DamagedDatabase.at(Place::Copy, flaw.to_string()))
+    pub fn blocks(&self, level: Level) -> Result<impl BlockSource + '_, AuditFinding> {
+        let absent = AbsentBodies::read(&self.copy);
+        StoredBlocks::new(&self.copy, level, absent)
+            .map_err(|flaw| FindingKind::DamagedDatabase.at(FindingLocation::Copy, flaw.to_string()))
     }
 }
 
 /// A source that yields the blocks of `theirs`, and compares each with the block of `ours` at the same height.
-struct Pair<'s> {
-    ours: &'s mut dyn Source,
-    theirs: &'s mut dyn Source,
+struct ComparingSource<'s> {
+    ours: &'s mut dyn BlockSource,
+    theirs: &'s mut dyn BlockSource,
     network: NetworkId,
     /// The height and encoded header of the last common block.
     common: Option<(Height, Vec<u8>)>,
     /// Whether `ours` has no more blocks.
     ended: bool,
     /// The branches of `ours` and `theirs` above the last common block.
-    sides: Option<[Side; 2]>,
-    lies: Vec<Lie>,
+    sides: Option<[ForkBranch; 2]>,
+    lies: Vec<Misbehaviour>,
 }
 
 /// What is kept of one chain above the fork.
 #[derive(Default)]
-struct Side {
+struct ForkBranch {
     /// The first header, and its proposer's signature.
     first: Option<(Header, Option<Signature>)>,
     /// The last block seen on this branch.
@@ -184,8 +187,8 @@ struct Side {
     openings: BTreeMap<Term, (Block, BlockId)>,
 }
 
-impl Source for Pair<'_> {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl BlockSource for ComparingSource<'_> {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         let theirs = self.theirs.read(height);
         self.compare_at(height, theirs.as_ref().ok().and_then(Option::as_ref));
         theirs
@@ -199,12 +202,12 @@ impl Source for Pair<'_> {
         self.theirs.committed()
     }
 
-    fn beyond(&mut self, end: Height) -> Vec<Finding> {
+    fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
         self.theirs.beyond(end)
     }
 }
 
-impl Pair<'_> {
+impl ComparingSource<'_> {
     fn compare_at(&mut self, height: Height, theirs: Option<&RawBlock>) {
         let ours = if self.ended {
             None
@@ -230,7 +233,7 @@ impl Pair<'_> {
             };
             Some(id(block.decode_at(*height).ok()?.header()))
         });
-        let sides = self.sides.get_or_insert_with(|| [below; 2].map(Side::above));
+        let sides = self.sides.get_or_insert_with(|| [below; 2].map(ForkBranch::above));
         // Once `ours` has ended, there is nothing to compare beyond each branch's first block.
         for (side, block) in sides.iter_mut().zip(blocks) {
             if let Some(block) = block.filter(|_| side.first.is_none() || !self.ended) {
@@ -241,13 +244,14 @@ impl Pair<'_> {
         if let (Some(ours), Some(theirs)) = (ours, theirs)
             && self.lies.len() < MAX_SUSPECTED_EQUIVOCATIONS
         {
-            self.lies.extend(Lie::in_certificates(self.network, ours, theirs));
+            self.lies
+                .extend(Misbehaviour::in_certificates(self.network, ours, theirs));
         }
     }
 
     fn into_comparison(self) -> Comparison {
         let [ours, theirs] = self.sides.unwrap_or_default();
-        let signed = |side: &Side| {
+        let signed = |side: &ForkBranch| {
             let (header, signature) = side.first.clone()?;
             Some(SignedHeader {
                 header,
@@ -256,15 +260,15 @@ impl Pair<'_> {
         };
         let first = signed(&ours).zip(signed(&theirs));
         let mut lies = self.lies;
-        lies.extend(first.and_then(|(one, other)| Lie::in_headers(one, other)));
+        lies.extend(first.and_then(|(one, other)| Misbehaviour::in_headers(one, other)));
         for (term, (one, below)) in &ours.openings {
             let Some((other, there)) = theirs.openings.get(term) else {
                 continue;
             };
-            lies.extend(Lie::in_blocks(one, other).filter(|lie| !lies.contains(lie)));
-            lies.extend(Lie::in_openings((one, *below), (other, *there)));
+            lies.extend(Misbehaviour::in_blocks(one, other).filter(|lie| !lies.contains(lie)));
+            lies.extend(Misbehaviour::in_openings((one, *below), (other, *there)));
         }
-        let first = |side: Side| side.first.map(|(header, _)| First::of(&header));
+        let first = |side: ForkBranch| side.first.map(|(header, _)| DivergentBlock::of(&header));
         Comparison {
             common: self.common.map(|(height, _)| height),
             ours: first(ours),
@@ -274,7 +278,7 @@ impl Pair<'_> {
     }
 }
 
-impl Side {
+impl ForkBranch {
     fn above(below: Option<BlockId>) -> Self {
         let last = below.unwrap_or_default();
         Self {
@@ -301,7 +305,7 @@ impl Side {
         let header = read.header().clone();
         let below = std::mem::replace(&mut self.last, id(&header));
         self.first.get_or_insert((header, signature));
-        if let Read::Whole(block) = read
+        if let DecodedBlock::Whole(block) = read
             && block.header().kind == BlockKind::Opening
             && self.openings.len() < MAX_COMPARED_TERMS
         {
@@ -310,7 +314,7 @@ impl Side {
     }
 }
 
-impl First {
+impl DivergentBlock {
     fn of(header: &Header) -> Self {
         Self {
             id: id(header),

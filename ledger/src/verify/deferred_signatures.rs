@@ -11,12 +11,12 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::signature::Signature;
 
-use super::report::{Finding, Kind};
-use super::threads::Threads;
+use super::report::{AuditFinding, FindingKind};
+use super::threads::VerifyPool;
 use crate::block::Header;
 use crate::certificate::{self, Certificate};
 use crate::membership::Membership;
-use crate::rules::{Fault, ProposerClaims};
+use crate::rules::{BlockValidationError, ProposerSignatures};
 
 /// The number of signatures verified in one batch.
 const BATCH_SIZE: usize = 512;
@@ -25,14 +25,14 @@ const MAX_BATCHES: usize = 64;
 
 /// Proposer signatures that have not been checked yet.
 #[derive(Default)]
-pub(super) struct Claims {
+pub(super) struct DeferredSignatures {
     /// The batches in order, each with the height of its last header.
-    batches: VecDeque<(Height, ProposerClaims)>,
+    batches: VecDeque<(Height, ProposerSignatures)>,
     /// The newest certificate seen, with the header and membership needed to verify it.
     newest: Option<(Certificate, Header, Arc<Membership>)>,
 }
 
-impl Claims {
+impl DeferredSignatures {
     /// Defers the signature of a header that was proposed under `membership`.
     pub(super) fn push(
         &mut self,
@@ -40,9 +40,9 @@ impl Claims {
         header: &Header,
         hash: Hash,
         signature: Option<Signature>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), BlockValidationError> {
         if self.batches.back().is_none_or(|(_, piece)| piece.len() >= BATCH_SIZE) {
-            self.batches.push_back((header.height, ProposerClaims::default()));
+            self.batches.push_back((header.height, ProposerSignatures::default()));
         }
         if let Some((last, piece)) = self.batches.back_mut() {
             piece.push(membership, header, hash, signature)?;
@@ -68,13 +68,15 @@ impl Claims {
 
     /// Verifies the newest certificate, then the signatures that it does not cover. Returns the certified height and
     /// any findings.
-    pub(super) fn verify(&mut self, threads: &Threads) -> (Option<Height>, Vec<Finding>) {
+    pub(super) fn verify(&mut self, threads: &VerifyPool) -> (Option<Height>, Vec<AuditFinding>) {
         let mut findings = Vec::new();
         let certified = self.newest.take().and_then(|(certificate, header, membership)| {
             match certificate::verify(&certificate, &header, &membership) {
                 Ok(()) => Some(header.height),
                 Err(fault) => {
-                    findings.push(Kind::WrongCertificate.at_height(header.height, format!("its certificate: {fault}")));
+                    findings.push(
+                        FindingKind::WrongCertificate.at_height(header.height, format!("its certificate: {fault}")),
+                    );
                     None
                 }
             }
@@ -87,7 +89,7 @@ impl Claims {
         }
         let checked = threads.map(self.batches.drain(..).collect(), |(_, piece)| piece.check());
         let wrong = checked.into_iter().find_map(Result::err);
-        findings.extend(wrong.map(|(height, fault)| Finding::from_rule_violation(height, &fault)));
+        findings.extend(wrong.map(|(height, fault)| AuditFinding::from_rule_violation(height, &fault)));
         (certified, findings)
     }
 }

@@ -4,30 +4,30 @@
 //! every key, version and value hash.
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 
-use super::report::{Finding, Kind};
+use super::report::{AuditFinding, FindingKind};
 use crate::block::Header;
 use crate::membership::Membership;
 use crate::state::{StateKey, StoredValue, value_hash};
-use crate::store::Record;
+use crate::store::RawRecord;
 use crate::store::schema::{Family, decode_place, decode_state_value};
 
 /// Computes the state digest under the settings in this header and membership. The inner result is a finding if a
 /// record is invalid. `records` must read a column family in key order.
-pub(super) fn compute<E, R: Iterator<Item = Result<Record, E>>>(
+pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
     (header, membership): (&Header, &Membership),
     records: impl Fn(Family) -> Result<R, E>,
-) -> Result<Result<Hash, Finding>, E> {
+) -> Result<Result<Hash, AuditFinding>, E> {
     let changed = |family: Family, key: &[u8], what: &str| {
         Ok(Err(
-            Kind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)
+            FindingKind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)
         ))
     };
     let has_journal = membership.parameters.state_proofs;
-    let is_of_a_key = |place: &Result<Record, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
+    let is_of_a_key = |place: &Result<RawRecord, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
     let mut places = records(Family::Places)?.filter(is_of_a_key);
-    let mut lattice = LatticeHash::new();
+    let mut lattice = LtHash::new();
     for record in records(Family::State)? {
         let (bytes, value) = record?;
         let (Ok(key), Ok(stored)) = (StateKey::from_bytes(&bytes), decode_state_value(&value)) else {

@@ -6,20 +6,23 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 
-use super::ancestors::Trail;
-use super::blocks::Batch;
-use super::deferred_signatures::Claims;
-use super::pipeline::{Flow, Opened};
-use super::raw_store::Copy;
+use super::ancestors::VerifiedAncestors;
+use super::blocks::ValidatedBatch;
+use super::deferred_signatures::DeferredSignatures;
+use super::pipeline::{BlockPipeline, PreparedBlock};
+use super::raw_store::RawStore;
 use super::records::Findings;
 use super::replay::Replay;
-use super::report::{Finding, Kind, Level, Place, Progress, Report, Step, VerifyError, VerifyOptions};
-use super::scratch::Checked;
-use super::snapshot::Suspect;
-use super::source::{Read, Source};
-use super::threads::Threads;
+use super::report::{
+    AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress,
+    VerifyReport,
+};
+use super::scratch::SavedProgress;
+use super::snapshot::SnapshotCheck;
+use super::source::{BlockSource, DecodedBlock};
+use super::threads::VerifyPool;
 use super::{network_mismatch, partial, scratch_io_error};
-use crate::block::Kind as BlockKind;
+use crate::block::BlockKind;
 use crate::certificate::{self, Certificate};
 use crate::rules::{Ancestors, ChainTip};
 
@@ -28,58 +31,58 @@ const SAVE_INTERVAL_JOBS: u32 = 64;
 
 /// The state of one verification run.
 pub(super) struct Audit<'a> {
-    pub(super) threads: Threads,
-    pub(super) source: &'a mut dyn Source,
+    pub(super) threads: VerifyPool,
+    pub(super) source: &'a mut dyn BlockSource,
     /// The copy that the blocks come from, if the source has stored records too.
-    pub(super) copy: Option<&'a Copy>,
+    pub(super) copy: Option<&'a RawStore>,
     pub(super) options: VerifyOptions,
-    pub(super) progress: &'a mut dyn FnMut(Progress),
+    pub(super) progress: &'a mut dyn FnMut(VerifyProgress),
     /// The last block that passed validation.
     pub(super) tip: ChainTip,
-    pub(super) ancestors: Trail,
-    pub(super) batch: Batch,
-    pub(super) deferred_signatures: Claims,
+    pub(super) ancestors: VerifiedAncestors,
+    pub(super) batch: ValidatedBatch,
+    pub(super) deferred_signatures: DeferredSignatures,
     /// `None` if transactions are not executed.
     pub(super) replay: Option<Replay>,
     /// The block up to which an earlier run has verified the chain, or block 0.
-    pub(super) checked: Checked,
+    pub(super) checked: SavedProgress,
     /// The number of finished jobs.
     pub(super) jobs: u32,
     pub(super) chain_findings: Findings,
     pub(super) record_findings: Findings,
-    pub(super) report: Report,
+    pub(super) report: VerifyReport,
     /// The copy's executed height, at which its records are compared with the replay. `None` if the copy never executed
     /// anything, or crashed before its first flush.
     pub(super) stored_at: Option<Height>,
     /// The last block whose body is absent and might hold election votes. Only a certificate can vouch for it.
     pub(super) last_without_body: Option<Height>,
     /// The signed snapshot to check against the replay, if any.
-    pub(super) snapshot_check: Option<Suspect>,
+    pub(super) snapshot_check: Option<SnapshotCheck>,
 }
 
 impl<'a> Audit<'a> {
     pub(super) fn new(
-        source: &'a mut dyn Source,
+        source: &'a mut dyn BlockSource,
         tip: ChainTip,
-        trail: Trail,
+        trail: VerifiedAncestors,
         options: VerifyOptions,
-        progress: &'a mut dyn FnMut(Progress),
+        progress: &'a mut dyn FnMut(VerifyProgress),
     ) -> Result<Self, VerifyError> {
         Ok(Self {
-            threads: Threads::new()?,
+            threads: VerifyPool::new()?,
             source,
             copy: None,
             progress,
             tip,
             ancestors: trail,
-            batch: Batch::default(),
-            deferred_signatures: Claims::default(),
+            batch: ValidatedBatch::default(),
+            deferred_signatures: DeferredSignatures::default(),
             replay: None,
-            checked: Checked::default(),
+            checked: SavedProgress::default(),
             jobs: 0,
             chain_findings: Findings::new(options.max_findings),
             record_findings: Findings::new(options.max_findings),
-            report: Report::empty(options.level),
+            report: VerifyReport::empty(options.level),
             stored_at: None,
             last_without_body: None,
             snapshot_check: None,
@@ -93,7 +96,7 @@ impl<'a> Audit<'a> {
         if !self.check_genesis()? {
             return Ok(());
         }
-        let mut flow = Flow::new(self.options.level, self.checked.height, self.threads.clone());
+        let mut flow = BlockPipeline::new(self.options.level, self.checked.height, self.threads.clone());
         while let Some(job) = flow.next(self.source, &self.tip)? {
             for opened in job.opened {
                 if let Err(finding) = self.accept(opened)? {
@@ -131,7 +134,7 @@ impl<'a> Audit<'a> {
     /// Loads the progress that an earlier run has saved in the scratch directory.
     fn resume(&mut self) -> Result<(), VerifyError> {
         let scratch = self.options.scratch.as_deref();
-        let noted = scratch.and_then(|dir| Checked::read(dir, self.options.level));
+        let noted = scratch.and_then(|dir| SavedProgress::read(dir, self.options.level));
         let executed = self.replay.as_ref().map(|replay| replay.checked);
         self.checked = match self.options.level {
             Level::Replay => executed,
@@ -161,7 +164,7 @@ impl<'a> Audit<'a> {
             return Ok(());
         }
         let BlockId { height, hash, .. } = self.tip.id();
-        let checked = Checked { height, hash };
+        let checked = SavedProgress { height, hash };
         checked.write(scratch, self.options.level).map_err(scratch_io_error)
     }
 
@@ -174,7 +177,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Ends the verification because the next block is invalid.
-    fn end_at(&mut self, finding: Finding) {
+    fn end_at(&mut self, finding: AuditFinding) {
         self.chain_findings.push(finding);
         if self.tip.id().height < self.checked.height {
             let text = "signatures below the first finding: they were skipped because an earlier verification had \
@@ -187,15 +190,18 @@ impl<'a> Audit<'a> {
     fn check_genesis(&mut self) -> Result<bool, VerifyError> {
         let found = self.source.read(Height::ZERO);
         let wrong = match found.and_then(|found| found.map(|raw| raw.decode_at(Height::ZERO)).transpose()) {
-            Ok(Some(Read::Header { .. })) | Ok(None) => Some(Kind::Truncated.at_height(Height::ZERO, "it is missing")),
-            Ok(Some(Read::Whole(block))) if block.hash() != self.tip.id().hash => {
-                let damaged = || Kind::DamagedBlock.at_height(Height::ZERO, "it does not match the genesis file");
+            Ok(Some(DecodedBlock::Header { .. })) | Ok(None) => {
+                Some(FindingKind::Truncated.at_height(Height::ZERO, "it is missing"))
+            }
+            Ok(Some(DecodedBlock::Whole(block))) if block.hash() != self.tip.id().hash => {
+                let damaged =
+                    || FindingKind::DamagedBlock.at_height(Height::ZERO, "it does not match the genesis file");
                 Some(network_mismatch(&block, &self.tip).unwrap_or_else(damaged))
             }
-            Ok(Some(Read::Whole(block))) if block.signature().is_some() => {
-                Some(Kind::DamagedBlock.at_height(Height::ZERO, "it has a signature, but block 0 must not be signed"))
-            }
-            Ok(Some(Read::Whole(_))) => None,
+            Ok(Some(DecodedBlock::Whole(block))) if block.signature().is_some() => Some(
+                FindingKind::DamagedBlock.at_height(Height::ZERO, "it has a signature, but block 0 must not be signed"),
+            ),
+            Ok(Some(DecodedBlock::Whole(_))) => None,
             Err(finding) => Some(finding),
         };
         if let Some(finding) = wrong {
@@ -211,7 +217,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Validates the next block and makes it the tip. The inner result is the finding if it is invalid.
-    fn accept(&mut self, opened: Result<Opened, Finding>) -> Result<Result<(), Finding>, VerifyError> {
+    fn accept(&mut self, opened: Result<PreparedBlock, AuditFinding>) -> Result<Result<(), AuditFinding>, VerifyError> {
         let (certificate, tip) = match opened.and_then(|opened| self.validate(opened)) {
             Ok(good) => good,
             Err(finding) => return Ok(Err(finding)),
@@ -230,12 +236,12 @@ impl<'a> Audit<'a> {
     }
 
     /// Checks a block against the chain rules. The pipeline has already checked most signatures.
-    fn validate(&mut self, opened: Opened) -> Result<(Option<Certificate>, ChainTip), Finding> {
+    fn validate(&mut self, opened: PreparedBlock) -> Result<(Option<Certificate>, ChainTip), AuditFinding> {
         let height = self.tip.id().height.next();
-        let broken = |fault| Finding::from_rule_violation(height, &fault);
+        let broken = |fault| AuditFinding::from_rule_violation(height, &fault);
         let signed = opened.signed_under == Some(self.tip.membership_height());
         let tip = match opened.read {
-            Read::Whole(block) => {
+            DecodedBlock::Whole(block) => {
                 let tip = match signed {
                     true => self.tip.check_except_signature(&block, &self.ancestors),
                     false => self.tip.check_with_ancestors(&block, &self.ancestors),
@@ -247,10 +253,10 @@ impl<'a> Audit<'a> {
                 self.batch.blocks.push(block);
                 tip
             }
-            Read::Header { .. } if self.replay.is_some() => {
-                return Err(Kind::Truncated.at_height(height, "its body is missing, but its header is there"));
+            DecodedBlock::Header { .. } if self.replay.is_some() => {
+                return Err(FindingKind::Truncated.at_height(height, "its body is missing, but its header is there"));
             }
-            Read::Header {
+            DecodedBlock::Header {
                 header,
                 hash,
                 signature,
@@ -289,16 +295,16 @@ impl<'a> Audit<'a> {
             Err(fault) => {
                 let detail = format!("its certificate: {fault}");
                 self.record_findings
-                    .push(Kind::WrongCertificate.at_height(header.height, detail));
+                    .push(FindingKind::WrongCertificate.at_height(header.height, detail));
             }
         }
     }
 
     /// Executes the blocks validated since the last call, and updates the report and the progress.
     pub(super) fn execute_batch(&mut self) -> Result<(), VerifyError> {
-        let Batch { blocks, certificates } = std::mem::take(&mut self.batch);
+        let ValidatedBatch { blocks, certificates } = std::mem::take(&mut self.batch);
         let partial = self.copy.filter(|_| self.options.level == Level::Replay);
-        let wrong: Vec<Finding> = match (&mut self.replay, partial) {
+        let wrong: Vec<AuditFinding> = match (&mut self.replay, partial) {
             (Some(replay), _) => replay.execute(&blocks, &certificates)?,
             (None, Some(copy)) => blocks
                 .iter()
@@ -310,8 +316,8 @@ impl<'a> Audit<'a> {
         self.report.add_blocks(&blocks);
         (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
         let done = self.report.height.next().get();
-        (self.progress)(Progress {
-            step: Step::Blocks,
+        (self.progress)(VerifyProgress {
+            step: VerifyPhase::Blocks,
             done,
             total: self.source.count().max(done),
         });
@@ -326,7 +332,7 @@ impl<'a> Audit<'a> {
         for finding in findings {
             let wrong = finding
                 .height()
-                .filter(|_| finding.kind != Kind::WrongCertificate.code());
+                .filter(|_| finding.kind != FindingKind::WrongCertificate.code());
             if let Some(last) = wrong.and_then(Height::previous) {
                 good = false;
                 let hash = self.ancestors.header(last).map(|(hash, _)| hash);
@@ -344,7 +350,7 @@ impl<'a> Audit<'a> {
         if let Some((height, expected)) = expected.filter(|expect| expect.1 != tip.hash) {
             let detail = format!("block {expected} was expected, the copy has {}", tip.hash);
             self.chain_findings
-                .push(Kind::UnexpectedBlock.at_height(height, detail));
+                .push(FindingKind::UnexpectedBlock.at_height(height, detail));
         }
     }
 
@@ -356,18 +362,19 @@ impl<'a> Audit<'a> {
         let tip = self.tip.id().height;
         if let Some((expected, _)) = self.options.expect.filter(|expect| expect.0 > tip) {
             let detail = format!("the copy ends at block {tip}, but block {expected} was expected");
-            self.chain_findings.push(Kind::Cut.at_height(height, detail));
+            self.chain_findings.push(FindingKind::Cut.at_height(height, detail));
         }
     }
 
-    pub(super) fn finish(mut self) -> Result<Report, VerifyError> {
+    pub(super) fn finish(mut self) -> Result<VerifyReport, VerifyError> {
         self.ancestors.check().map_err(scratch_io_error)?;
         // Report corruption that was seen when opening the copy, even if no read ran into it.
         let unsaid = self.chain_findings.is_empty() && self.record_findings.is_empty();
         let damage = self.copy.and_then(|copy| copy.damage.as_ref());
         if let Some(text) = damage.filter(|_| unsaid) {
             let detail = format!("the database is damaged: {text}");
-            self.chain_findings.push(Kind::DamagedDatabase.at(Place::Copy, detail));
+            self.chain_findings
+                .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail));
         }
         self.chain_findings.append(self.record_findings);
         self.report

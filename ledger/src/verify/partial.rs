@@ -8,11 +8,11 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::digest;
-use super::raw_store::{Copy, Cursor};
+use super::raw_store::{RawCursor, RawStore};
 use super::records::{Findings, height_in_meta};
-use super::report::{Finding, Kind, Place};
+use super::report::{AuditFinding, FindingKind, FindingLocation};
 use super::side_data::last_height;
-use crate::block::{Block, Executed, Header};
+use crate::block::{Block, ExecutionCommitment, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::result::{self, TransactionResult};
@@ -23,15 +23,15 @@ use crate::transaction::SignedTransaction;
 
 /// The ranges of bodies that a copy declares absent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Absent {
+pub(super) struct AbsentBodies {
     gap: Option<Gap>,
     pruned: Height,
 }
 
-impl Absent {
+impl AbsentBodies {
     /// Reads the copy's gap and pruning markers. They are ignored if no body is actually missing, so that a forged
     /// marker alone cannot prevent a replay.
-    pub(super) fn read(copy: &Copy) -> Self {
+    pub(super) fn read(copy: &RawStore) -> Self {
         let gap = copy.get(Family::Meta, meta::GAP).ok().flatten();
         let said = Self {
             gap: gap.and_then(|bytes| codec::decode(&bytes, 128).ok()),
@@ -87,13 +87,14 @@ impl Absent {
 }
 
 /// Checks that a block's stored outcomes extend the previous height's results chain to the stored value.
-pub(super) fn check_results(copy: &Copy, block: &Block) -> Option<Finding> {
+pub(super) fn check_results(copy: &RawStore, block: &Block) -> Option<AuditFinding> {
     let height = block.header().height;
     let below = stored_results(copy, height.previous()?)?;
-    let wrong = |what: &str| Some(Kind::ChangedRecord.at_height(height, format!("its results record {what}")));
+    let wrong = |what: &str| Some(FindingKind::ChangedRecord.at_height(height, format!("its results record {what}")));
     let Some(found) = stored_results(copy, height) else {
         let executed = stored_executed_height(copy);
-        return (height <= executed).then(|| Kind::MissingRecord.at_height(height, "its results record is missing"));
+        return (height <= executed)
+            .then(|| FindingKind::MissingRecord.at_height(height, "its results record is missing"));
     };
     if found.outcomes.len() != block.transactions().len() {
         return wrong("has a different number of results than the block has transactions");
@@ -111,35 +112,36 @@ pub(super) fn check_results(copy: &Copy, block: &Block) -> Option<Finding> {
 }
 
 /// Checks a header's execution commitment against the copy's results at that height, if it has any.
-pub(super) fn check_commitment(copy: &Copy, header: &Header) -> Option<Finding> {
+pub(super) fn check_commitment(copy: &RawStore, header: &Header) -> Option<AuditFinding> {
     let found = stored_results(copy, header.executed.height)?;
     (found.executed != header.executed).then(|| {
         let detail = format!(
             "its execution commitment for height {} does not match the stored results",
             header.executed.height
         );
-        Kind::WrongExecuted.at_height(header.height, detail)
+        FindingKind::WrongExecuted.at_height(header.height, detail)
     })
 }
 
 /// Checks the state's digest against the stored one and against the headers. Returns a note for the report if no header
 /// commits to it.
 pub(super) fn check_state(
-    copy: &Copy,
+    copy: &RawStore,
     chain: &dyn Ancestors,
     tip: &ChainTip,
     findings: &mut Findings,
 ) -> Option<String> {
-    let executed: Executed = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
-    let records = |family| copy.cursor(family).map(Cursor::records);
+    let executed: ExecutionCommitment = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
+    let records = |family| copy.cursor(family).map(RawCursor::records);
     match digest::compute((tip.header(), tip.membership()), records) {
         Ok(Ok(digest)) if digest == executed.state_digest => {}
-        Ok(Ok(_)) => findings.push(Kind::ChangedRecord.at(
-            Place::Copy,
+        Ok(Ok(_)) => findings.push(FindingKind::ChangedRecord.at(
+            FindingLocation::Copy,
             "the state does not have the digest that is stored with it: a value was changed, added or removed",
         )),
         Ok(Err(finding)) => findings.push(finding),
-        Err(flaw) => findings.push(Kind::DamagedDatabase.at(Place::Copy, format!("the state cannot be read: {flaw}"))),
+        Err(flaw) => findings
+            .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the state cannot be read: {flaw}"))),
     }
     // Find a header that commits to this height. Failing that, an earlier commitment will do if only empty blocks
     // follow it.
@@ -173,7 +175,7 @@ pub(super) fn check_state(
 pub(super) fn report_not_certified(bare: Height, membership: &Membership, findings: &mut Findings) -> Option<String> {
     if membership.parameters.certificates {
         let detail = "its body is missing, and no certificate shows that its header is final";
-        findings.push(Kind::NotCertified.at_height(bare, detail));
+        findings.push(FindingKind::NotCertified.at_height(bare, detail));
         return None;
     }
     Some(format!(
@@ -182,21 +184,21 @@ pub(super) fn report_not_certified(bare: Height, membership: &Membership, findin
     ))
 }
 
-fn compare_digest(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<String> {
+fn compare_digest(named: Hash, executed: &ExecutionCommitment, findings: &mut Findings) -> Option<String> {
     if named != executed.state_digest {
         let detail = "the stored state after this block does not match the digest in the headers";
-        findings.push(Kind::WrongExecuted.at_height(executed.height, detail));
+        findings.push(FindingKind::WrongExecuted.at_height(executed.height, detail));
     }
     None
 }
 
-fn stored_results(copy: &Copy, height: Height) -> Option<ResultsRecord> {
+fn stored_results(copy: &RawStore, height: Height) -> Option<ResultsRecord> {
     let bytes = copy.get(Family::Results, &height_key(height)).ok()??;
     decode_results_record(&bytes).ok()
 }
 
-fn stored_executed_height(copy: &Copy) -> Height {
+fn stored_executed_height(copy: &RawStore) -> Height {
     let executed = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
-    let executed = executed.and_then(|bytes| codec::decode::<Executed>(&bytes, 256).ok());
+    let executed = executed.and_then(|bytes| codec::decode::<ExecutionCommitment>(&bytes, 256).ok());
     executed.map_or(Height::ZERO, |executed| executed.height)
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use quipu_crypto::id::Height;
 
-use super::report::{Finding, Level, Place, VerifyError};
-use super::source::{Packed, RawBlock, Read, Source};
-use super::threads::{Pending, Threads};
-use crate::block::{Block, Kind as BlockKind};
+use super::report::{AuditFinding, FindingLocation, Level, VerifyError};
+use super::source::{BlockSource, DecodedBlock, PackedBlock, RawBlock};
+use super::threads::{TaskHandle, VerifyPool};
+use crate::block::{Block, BlockKind};
 use crate::certificate::Certificate;
 use crate::membership::Membership;
-use crate::rules::{ChainTip, ProposerClaims, signatures};
+use crate::rules::{ChainTip, ProposerSignatures, signatures};
 
 /// A job is full at this many bytes: about two thousand small transactions, or one batch of signatures.
 const JOB_BYTES: usize = 512 * 1024;
@@ -22,48 +22,48 @@ const JOB_BYTES: usize = 512 * 1024;
 const JOB_BLOCKS: usize = 1024;
 
 /// Reads ahead from a source, and prepares its blocks on a thread pool.
-pub(super) struct Flow {
+pub(super) struct BlockPipeline {
     level: Level,
-    threads: Threads,
+    threads: VerifyPool,
     /// An earlier run has checked the transaction signatures up to this height.
     checked: Height,
     /// The next height to be read.
     next: Height,
     /// The jobs in flight, oldest first.
-    in_flight: VecDeque<Pending<Job>>,
+    in_flight: VecDeque<TaskHandle<DecodeJob>>,
     max_in_flight: usize,
     ended: bool,
     /// The finding with which the source ended, if any.
-    flaw: Option<Finding>,
+    flaw: Option<AuditFinding>,
 }
 
 /// Consecutive blocks that one thread decodes and checks.
-pub(super) struct Job {
+pub(super) struct DecodeJob {
     level: Level,
     checked: Height,
     first: Height,
-    packed: Vec<Packed>,
+    packed: Vec<PackedBlock>,
     /// The membership in force when the job was created. `in_force` is its height.
     membership: Arc<Membership>,
     in_force: Height,
     /// The decoded blocks in order, up to the first that cannot be decoded.
-    pub(super) opened: Vec<Result<Opened, Finding>>,
+    pub(super) opened: Vec<Result<PreparedBlock, AuditFinding>>,
 }
 
 /// A decoded block with the results of its signature checks.
-pub(super) struct Opened {
-    pub(super) read: Read,
+pub(super) struct PreparedBlock {
+    pub(super) read: DecodedBlock,
     /// The block's own certificate, not yet verified.
     pub(super) certificate: Option<Certificate>,
     /// The height of the membership under which the proposer's signature was verified, or `None` if it was not.
     pub(super) signed_under: Option<Height>,
     /// The finding for the block's first invalid transaction, if any.
-    pub(super) bad: Option<Finding>,
+    pub(super) bad: Option<AuditFinding>,
 }
 
-impl Flow {
+impl BlockPipeline {
     /// Starts at block 1. Transaction signatures are skipped up to height `checked`.
-    pub(super) fn new(level: Level, checked: Height, threads: Threads) -> Self {
+    pub(super) fn new(level: Level, checked: Height, threads: VerifyPool) -> Self {
         Self {
             level,
             max_in_flight: threads.count().saturating_mul(2).saturating_add(2),
@@ -77,20 +77,24 @@ impl Flow {
     }
 
     /// Returns the next finished job, or `None` once the source has ended. `tip` is the last validated block.
-    pub(super) fn next(&mut self, source: &mut dyn Source, tip: &ChainTip) -> Result<Option<Job>, VerifyError> {
+    pub(super) fn next(
+        &mut self,
+        source: &mut dyn BlockSource,
+        tip: &ChainTip,
+    ) -> Result<Option<DecodeJob>, VerifyError> {
         while !self.ended && self.in_flight.len() < self.max_in_flight {
             self.submit_job(source, tip);
         }
-        self.in_flight.pop_front().map(Pending::join).transpose()
+        self.in_flight.pop_front().map(TaskHandle::join).transpose()
     }
 
     /// The height above the last block, and the source's finding at that height, if any.
-    pub(super) fn end(self) -> (Height, Option<Finding>) {
+    pub(super) fn end(self) -> (Height, Option<AuditFinding>) {
         (self.next, self.flaw)
     }
 
-    fn submit_job(&mut self, source: &mut dyn Source, tip: &ChainTip) {
-        let mut job = Job {
+    fn submit_job(&mut self, source: &mut dyn BlockSource, tip: &ChainTip) {
+        let mut job = DecodeJob {
             level: self.level,
             checked: self.checked,
             first: self.next,
@@ -118,7 +122,7 @@ impl Flow {
     }
 }
 
-impl Job {
+impl DecodeJob {
     /// Decodes the blocks, and checks the signatures that can be checked without the rest of the chain.
     fn run(mut self) -> Self {
         let mut height = self.first;
@@ -136,12 +140,12 @@ impl Job {
         self
     }
 
-    fn decode_block(&self, mut raw: RawBlock, height: Height) -> Result<Opened, Finding> {
+    fn decode_block(&self, mut raw: RawBlock, height: Height) -> Result<PreparedBlock, AuditFinding> {
         if self.level == Level::Headers && raw.is_of_transactions() {
             raw.body = None;
         }
         let certificate = raw.certificate.take();
-        Ok(Opened {
+        Ok(PreparedBlock {
             read: raw.decode_at(height)?,
             certificate,
             signed_under: None,
@@ -151,14 +155,14 @@ impl Job {
 
     /// Checks the proposer signatures made under the job's membership. The keys of later memberships are not known yet.
     fn check_proposers(&mut self) {
-        let mut claims = ProposerClaims::default();
+        let mut claims = ProposerSignatures::default();
         let mut claimed = Vec::new();
         for opened in self.opened.iter_mut().flatten() {
             let (header, hash, signature) = match &opened.read {
-                Read::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
+                DecodedBlock::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
                 // A later certificate may make this check unnecessary.
-                Read::Header { .. } if self.level == Level::Headers => continue,
-                Read::Header {
+                DecodedBlock::Header { .. } if self.level == Level::Headers => continue,
+                DecodedBlock::Header {
                     header,
                     hash,
                     signature,
@@ -181,16 +185,16 @@ impl Job {
 
     fn check_transactions(&mut self) {
         let whole = self.opened.iter().flatten().filter_map(|opened| match &opened.read {
-            Read::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
-            Read::Header { .. } => None,
+            DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
+            DecodedBlock::Header { .. } => None,
         });
         let Err(bad) = signatures::check(&whole.collect::<Vec<&Block>>()) else {
             return;
         };
         let mut blocks = self.opened.iter_mut().flatten();
         if let Some(opened) = blocks.find(|opened| opened.read.header().height == bad.height) {
-            opened.bad = Some(Finding {
-                place: Place::Height(bad.height),
+            opened.bad = Some(AuditFinding {
+                place: FindingLocation::Height(bad.height),
                 kind: bad.fault.code(),
                 detail: format!("transaction {} ({}): {}", bad.position, bad.id, bad.fault),
             });

@@ -13,16 +13,16 @@ use std::sync::OnceLock;
 
 use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
-use super::report::{Finding, Kind, Place, VerifyError};
+use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use crate::store::db::open_files;
 use crate::store::schema::{FORMAT_VERSION, Family, meta};
-use crate::store::{Record, Scan, ScanSource, is_environmental};
+use crate::store::{FamilyScan, RawRecord, ScanSource, is_environmental};
 
 /// The size limit of `CURRENT`, which holds one file name and which RocksDB reads into memory in full.
 const MAX_CURRENT_BYTES: u64 = 256;
 
 /// A copy's database, opened read-only.
-pub(super) struct Copy {
+pub(super) struct RawStore {
     db: DB,
     /// RocksDB's error, if the copy could only be opened by ignoring corruption.
     pub(super) damage: Option<String>,
@@ -31,23 +31,25 @@ pub(super) struct Copy {
 }
 
 /// Why a copy could not be opened.
-pub(crate) enum Refusal {
+pub(crate) enum RawOpenError {
     /// Verification cannot run. This says nothing about the copy's validity.
     Error(VerifyError),
     /// The copy is too corrupt to read.
-    Damage(Finding),
+    Damage(AuditFinding),
 }
 
-fn unreadable_format(why: &str) -> Refusal {
-    Refusal::Damage(Kind::DamagedDatabase.at_key("meta/format", format!("the record {why}")))
+fn unreadable_format(why: &str) -> RawOpenError {
+    RawOpenError::Damage(FindingKind::DamagedDatabase.at_key("meta/format", format!("the record {why}")))
 }
 
-fn unreadable(why: &str) -> Refusal {
-    Refusal::Damage(Kind::DamagedDatabase.at(Place::Copy, format!("the database cannot be opened: {why}")))
+fn unreadable(why: &str) -> RawOpenError {
+    RawOpenError::Damage(
+        FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the database cannot be opened: {why}")),
+    )
 }
 
 /// Classifies an error of opening the database in `dir`.
-fn not_opened(dir: &Path, message: &str) -> Refusal {
+fn not_opened(dir: &Path, message: &str) -> RawOpenError {
     if is_environmental(message) {
         return environment_error(dir.to_owned(), message);
     }
@@ -56,14 +58,14 @@ fn not_opened(dir: &Path, message: &str) -> Refusal {
 
 /// Why a record could not be read.
 #[derive(Clone, Debug)]
-pub(super) enum Flaw {
+pub(super) enum RecordReadError {
     /// RocksDB returned this error.
     Damage(String),
     /// There is an unexpected record with this key.
     Stray(Vec<u8>),
 }
 
-impl fmt::Display for Flaw {
+impl fmt::Display for RecordReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damage(text) => f.write_str(text),
@@ -72,15 +74,15 @@ impl fmt::Display for Flaw {
     }
 }
 
-impl From<VerifyError> for Refusal {
+impl From<VerifyError> for RawOpenError {
     fn from(error: VerifyError) -> Self {
         Self::Error(error)
     }
 }
 
-impl Copy {
+impl RawStore {
     /// Opens the copy in `dir`, which is a node's directory or its data directory.
-    pub(super) fn open(dir: &Path, scratch: &Path) -> Result<Self, Refusal> {
+    pub(super) fn open(dir: &Path, scratch: &Path) -> Result<Self, RawOpenError> {
         let dir = find_database(dir)?;
         let copy = Self::open_data(&dir, scratch)?;
         let format = copy.get(Family::Meta, meta::FORMAT);
@@ -92,7 +94,7 @@ impl Copy {
             .map(u32::from_be_bytes);
         match found {
             Some(FORMAT_VERSION) => Ok(copy),
-            Some(found) => Err(Refusal::Error(VerifyError::Format {
+            Some(found) => Err(RawOpenError::Error(VerifyError::Format {
                 dir,
                 found,
                 known: FORMAT_VERSION,
@@ -101,7 +103,7 @@ impl Copy {
         }
     }
 
-    fn open_data(dir: &Path, scratch: &Path) -> Result<Self, Refusal> {
+    fn open_data(dir: &Path, scratch: &Path) -> Result<Self, RawOpenError> {
         let mut strict = options(scratch);
         // Detect missing or truncated WAL files.
         strict.set_track_and_verify_wals_in_manifest(true);
@@ -155,12 +157,12 @@ impl Copy {
     }
 
     /// Every read error must pass through here.
-    fn on_read_error(&self, error: rocksdb::Error) -> Flaw {
+    fn on_read_error(&self, error: rocksdb::Error) -> RecordReadError {
         let message = error.into_string();
         if is_environmental(&message) {
             self.environment.get_or_init(|| message.clone());
         }
-        Flaw::Damage(message)
+        RecordReadError::Damage(message)
     }
 
     /// What stays unchecked if a family is read by point lookups.
@@ -176,7 +178,7 @@ impl Copy {
         })
     }
 
-    fn source(&self, family: Family) -> Result<ScanSource<'_>, Flaw> {
+    fn source(&self, family: Family) -> Result<ScanSource<'_>, RecordReadError> {
         Ok(ScanSource {
             db: &self.db,
             family,
@@ -192,21 +194,21 @@ impl Copy {
         self.damage.as_deref().filter(|text| !of_table(text))
     }
 
-    fn family(&self, family: Family) -> Result<&ColumnFamily, Flaw> {
-        let missing = || Flaw::Damage(format!("the column family {} is missing", family.name()));
+    fn family(&self, family: Family) -> Result<&ColumnFamily, RecordReadError> {
+        let missing = || RecordReadError::Damage(format!("the column family {} is missing", family.name()));
         self.db.cf_handle(family.name()).ok_or_else(missing)
     }
 
-    pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
+    pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         let found = self.db.get_cf_opt(self.family(family)?, key, &checksummed_read());
         found.map_err(|error| self.on_read_error(error))
     }
 
     /// A cursor over all records of a column family, in key order.
-    pub(super) fn cursor(&self, family: Family) -> Result<Cursor<'_>, Flaw> {
+    pub(super) fn cursor(&self, family: Family) -> Result<RawCursor<'_>, RecordReadError> {
         let mut iterator = self.source(family)?.scan(max_iterated_tables(), checksummed_read());
         iterator.seek([]);
-        Ok(Cursor {
+        Ok(RawCursor {
             copy: self,
             family,
             iterator,
@@ -229,19 +231,19 @@ impl Copy {
 type Item<'i> = (&'i [u8], &'i [u8]);
 
 /// Reads a family from its first key to its last.
-pub(super) struct Cursor<'c> {
-    copy: &'c Copy,
+pub(super) struct RawCursor<'c> {
+    copy: &'c RawStore,
     family: Family,
-    iterator: Scan<'c>,
+    iterator: FamilyScan<'c>,
 }
 
-impl Cursor<'_> {
+impl RawCursor<'_> {
     /// Returns the value of `key` and advances past it. Keys must be requested in ascending order. A record that would
     /// be skipped is reported as [`RecordReadError::Stray`].
-    pub(super) fn take(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
+    pub(super) fn take(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if let Some((found, value)) = self.iterator.item() {
             return match found.cmp(key) {
-                Ordering::Less => Err(Flaw::Stray(found.to_vec())),
+                Ordering::Less => Err(RecordReadError::Stray(found.to_vec())),
                 Ordering::Greater => self.passed_over(key),
                 Ordering::Equal => {
                     let value = value.to_vec();
@@ -259,7 +261,7 @@ impl Cursor<'_> {
     }
 
     /// The value of a key below the cursor. A scan by lookups can pass over a record that stands between two gaps.
-    fn passed_over(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
+    fn passed_over(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if self.iterator.uses_lookups() {
             return self.copy.get(self.family, key);
         }
@@ -267,7 +269,7 @@ impl Cursor<'_> {
     }
 
     /// The current record, or `None` at the end.
-    pub(super) fn item(&self) -> Result<Option<Item<'_>>, Flaw> {
+    pub(super) fn item(&self) -> Result<Option<Item<'_>>, RecordReadError> {
         match (self.iterator.item(), self.iterator.status()) {
             (Some(item), _) => Ok(Some(item)),
             (None, Ok(())) => Ok(None),
@@ -276,7 +278,7 @@ impl Cursor<'_> {
     }
 
     /// Iterates over the remaining records. After an error, the iterator repeats that error forever.
-    pub(super) fn records(mut self) -> impl Iterator<Item = Result<Record, Flaw>> {
+    pub(super) fn records(mut self) -> impl Iterator<Item = Result<RawRecord, RecordReadError>> {
         std::iter::from_fn(move || {
             let record = self.item().transpose()?.map(|(key, value)| (key.into(), value.into()));
             self.advance();
@@ -329,7 +331,7 @@ fn options(scratch: &Path) -> Options {
 }
 
 /// Finds a copy's database directory, and checks that no node is using it.
-pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, Refusal> {
+pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, RawOpenError> {
     let dir = locate(dir)?;
     check_not_in_use(&dir)?;
     Ok(dir)
@@ -337,7 +339,7 @@ pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, Refusal> {
 
 /// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory. A file that cannot be
 /// opened is an error, not a finding, because it says nothing about the copy.
-fn locate(dir: &Path) -> Result<PathBuf, Refusal> {
+fn locate(dir: &Path) -> Result<PathBuf, RawOpenError> {
     let places = [
         dir.to_owned(),
         dir.join("data"),
@@ -392,7 +394,7 @@ fn is_absent(error: &std::io::Error) -> bool {
 
 /// Rejects files that would make RocksDB hang or exhaust memory: pipes, devices and an oversized `CURRENT`. The copy is
 /// untrusted.
-fn reject_special_files(dir: &Path) -> Result<(), Refusal> {
+fn reject_special_files(dir: &Path) -> Result<(), RawOpenError> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().display();
@@ -414,8 +416,8 @@ fn is_store_file(name: &str) -> bool {
     name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "incarnation.toml"
 }
 
-fn environment_error(path: PathBuf, error: impl fmt::Display) -> Refusal {
-    Refusal::Error(VerifyError::Forbidden {
+fn environment_error(path: PathBuf, error: impl fmt::Display) -> RawOpenError {
+    RawOpenError::Error(VerifyError::Forbidden {
         path,
         reason: error.to_string(),
     })

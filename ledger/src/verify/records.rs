@@ -8,12 +8,12 @@ use std::cmp::Ordering;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
 
-use super::raw_store::{Copy, Cursor, Flaw};
-use super::report::{Finding, Kind, Place, VerifyError};
+use super::raw_store::{RawCursor, RawStore, RecordReadError};
+use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use crate::codec;
 use crate::state::StateKey;
 use crate::store::schema::{Family, SignedRecord, VoteRecord, meta};
-use crate::store::{Gap, Known, Record, Records, schema};
+use crate::store::{DerivedReader, Gap, RawRecord, RecordIter, schema};
 
 /// The column families that are derived from the chain alone, in the order in which they are compared.
 pub(super) const DERIVED: [Family; 8] = [
@@ -32,7 +32,7 @@ const DERIVED_META: [&[u8]; 3] = [meta::EXECUTED, meta::LATTICE, meta::FRONTIER]
 
 /// A list of findings that ignores additions beyond a maximum.
 pub(super) struct Findings {
-    list: Vec<Finding>,
+    list: Vec<AuditFinding>,
     max: usize,
 }
 
@@ -41,7 +41,7 @@ impl Findings {
         Self { list: Vec::new(), max }
     }
 
-    pub(super) fn push(&mut self, finding: Finding) {
+    pub(super) fn push(&mut self, finding: AuditFinding) {
         if !self.is_full() {
             self.list.push(finding);
         }
@@ -59,15 +59,15 @@ impl Findings {
         other.list.into_iter().for_each(|finding| self.push(finding));
     }
 
-    pub(super) fn into_list(self) -> Vec<Finding> {
+    pub(super) fn into_list(self) -> Vec<AuditFinding> {
         self.list
     }
 }
 
 /// Compares one derived column family of the copy with the replay.
 pub(super) fn compare(
-    copy: &Copy,
-    replay: Known<'_>,
+    copy: &RawStore,
+    replay: DerivedReader<'_>,
     family: Family,
     findings: &mut Findings,
 ) -> Result<(), VerifyError> {
@@ -82,20 +82,20 @@ pub(super) fn compare(
     };
     while !findings.is_full() {
         match diff_next(&found, next.as_ref(), family) {
-            Ok(Step::Equal) => {
+            Ok(RecordDiff::Equal) => {
                 found.advance();
                 next = advance(&mut expected)?;
             }
-            Ok(Step::End) => return Ok(()),
-            Ok(Step::Missing(finding)) => {
+            Ok(RecordDiff::End) => return Ok(()),
+            Ok(RecordDiff::Missing(finding)) => {
                 findings.push(finding);
                 next = advance(&mut expected)?;
             }
-            Ok(Step::Extra(finding)) => {
+            Ok(RecordDiff::Extra(finding)) => {
                 findings.push(finding);
                 found.advance();
             }
-            Ok(Step::Changed(finding)) => {
+            Ok(RecordDiff::Changed(finding)) => {
                 findings.push(finding);
                 found.advance();
                 next = advance(&mut expected)?;
@@ -109,27 +109,31 @@ pub(super) fn compare(
     Ok(())
 }
 
-enum Step {
+enum RecordDiff {
     Equal,
     End,
-    Missing(Finding),
-    Extra(Finding),
-    Changed(Finding),
+    Missing(AuditFinding),
+    Extra(AuditFinding),
+    Changed(AuditFinding),
 }
 
-fn diff_next(found: &Cursor<'_>, expected: Option<&Record>, family: Family) -> Result<Step, Flaw> {
-    let missing = |key: &[u8]| Step::Missing(finding(Kind::MissingRecord, family, key, MISSING));
-    let extra = |key: &[u8]| Step::Extra(finding(Kind::ExtraRecord, family, key, EXTRA));
+fn diff_next(
+    found: &RawCursor<'_>,
+    expected: Option<&RawRecord>,
+    family: Family,
+) -> Result<RecordDiff, RecordReadError> {
+    let missing = |key: &[u8]| RecordDiff::Missing(finding(FindingKind::MissingRecord, family, key, MISSING));
+    let extra = |key: &[u8]| RecordDiff::Extra(finding(FindingKind::ExtraRecord, family, key, EXTRA));
     Ok(match (found.item()?, expected) {
-        (None, None) => Step::End,
+        (None, None) => RecordDiff::End,
         (None, Some((key, _))) => missing(key),
         (Some((key, _)), None) => extra(key),
         (Some((found_key, found_value)), Some((key, value))) => match found_key.cmp(key) {
             Ordering::Less => extra(found_key),
             Ordering::Greater => missing(key),
-            Ordering::Equal if found_value == value.as_ref() => Step::Equal,
-            Ordering::Equal if family == Family::Results && lacks_digest(found_value, value) => Step::Equal,
-            Ordering::Equal => Step::Changed(finding(Kind::ChangedRecord, family, key, CHANGED)),
+            Ordering::Equal if found_value == value.as_ref() => RecordDiff::Equal,
+            Ordering::Equal if family == Family::Results && lacks_digest(found_value, value) => RecordDiff::Equal,
+            Ordering::Equal => RecordDiff::Changed(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
         },
     })
 }
@@ -152,62 +156,72 @@ const CHANGED: &str = "differs from the result of replaying the chain";
 
 /// After an iterator has failed, uses point lookups to find the first unreadable, missing or wrong record.
 fn first_unreadable(
-    copy: &Copy,
+    copy: &RawStore,
     family: Family,
-    mut next: Option<Record>,
-    expected: &mut Records<'_>,
-    flaw: &Flaw,
-) -> Result<Finding, VerifyError> {
+    mut next: Option<RawRecord>,
+    expected: &mut RecordIter<'_>,
+    flaw: &RecordReadError,
+) -> Result<AuditFinding, VerifyError> {
     while let Some((key, value)) = &next {
         match copy.get(family, key) {
             Ok(Some(found)) if found == value.as_ref() => next = advance(expected)?,
-            Ok(Some(_)) => return Ok(finding(Kind::ChangedRecord, family, key, CHANGED)),
-            Ok(None) => return Ok(finding(Kind::MissingRecord, family, key, MISSING)),
+            Ok(Some(_)) => return Ok(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
+            Ok(None) => return Ok(finding(FindingKind::MissingRecord, family, key, MISSING)),
             Err(flaw) => return Ok(damaged(family, next.as_ref(), &flaw)),
         }
     }
     Ok(damaged(family, None, flaw))
 }
 
-fn damaged(family: Family, at: Option<&Record>, flaw: &Flaw) -> Finding {
+fn damaged(family: Family, at: Option<&RawRecord>, flaw: &RecordReadError) -> AuditFinding {
     match at {
-        Some((key, _)) => finding(Kind::DamagedDatabase, family, key, &format!("cannot be read: {flaw}")),
+        Some((key, _)) => finding(
+            FindingKind::DamagedDatabase,
+            family,
+            key,
+            &format!("cannot be read: {flaw}"),
+        ),
         None => {
             let detail = format!("the column family {} cannot be read to its end: {flaw}", family.name());
-            Kind::DamagedDatabase.at(Place::Copy, detail)
+            FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail)
         }
     }
 }
 
 /// Builds a finding that identifies the record in user terms: by height, state key or transaction id.
-fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
-    let unknown = || Place::Key(format!("{}/{}", family.name(), key.escape_ascii()));
+fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFinding {
+    let unknown = || FindingLocation::Key(format!("{}/{}", family.name(), key.escape_ascii()));
     let (place, record) = match family {
         Family::Results => {
-            let place = schema::decode_height_key(key).map_or_else(|_| unknown(), Place::Height);
+            let place = schema::decode_height_key(key).map_or_else(|_| unknown(), FindingLocation::Height);
             (place, "its results record".to_owned())
         }
         Family::State => {
-            let place = StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| Place::Key(key.to_string()));
+            let place =
+                StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| FindingLocation::Key(key.to_string()));
             (place, "its value in the state".to_owned())
         }
         Family::History => match schema::decode_history_key(key) {
-            Ok((key, version)) => (Place::Key(key.to_string()), format!("its history entry of {version}")),
+            Ok((key, version)) => (
+                FindingLocation::Key(key.to_string()),
+                format!("its history entry of {version}"),
+            ),
             Err(_) => (unknown(), "the history entry".to_owned()),
         },
         Family::Transactions => {
-            let place = schema::decode_id(key).map_or_else(|_| unknown(), |id| Place::Key(id.to_string()));
+            let place = schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
             (place, "its position in the index of transactions".to_owned())
         }
         Family::Recent => match schema::decode_recent_key(key) {
             Ok(entry) => {
                 let what = format!("its replay-protection entry (until {})", entry.expires_at);
-                (Place::Key(entry.id.to_string()), what)
+                (FindingLocation::Key(entry.id.to_string()), what)
             }
             Err(_) => (unknown(), "the replay-protection entry".to_owned()),
         },
         Family::Places => {
-            let place = StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| Place::Key(key.to_string()));
+            let place =
+                StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| FindingLocation::Key(key.to_string()));
             (place, "its current entry in the state journal".to_owned())
         }
         Family::Journal => (unknown(), "the entry of the state journal".to_owned()),
@@ -218,14 +232,18 @@ fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
 }
 
 /// Whether the copy has no record at all that execution writes.
-pub(super) fn has_no_derived_records(copy: &Copy) -> bool {
-    let empty = |family| matches!(copy.cursor(family).as_ref().map(Cursor::item), Ok(Ok(None)));
+pub(super) fn has_no_derived_records(copy: &RawStore) -> bool {
+    let empty = |family| matches!(copy.cursor(family).as_ref().map(RawCursor::item), Ok(Ok(None)));
     let absent = |key| matches!(copy.get(Family::Meta, key), Ok(None));
     DERIVED.into_iter().all(empty) && DERIVED_META.into_iter().all(absent)
 }
 
 /// Compares the derived records in `meta` with the replay.
-pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findings) -> Result<(), VerifyError> {
+pub(super) fn compare_meta(
+    copy: &RawStore,
+    replay: DerivedReader<'_>,
+    findings: &mut Findings,
+) -> Result<(), VerifyError> {
     let mut expected = replay
         .records(Family::Meta)
         .map_err(|error| scratch_store_error(&error))?;
@@ -235,8 +253,8 @@ pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findin
         }
         match copy.get(Family::Meta, &key) {
             Ok(Some(found)) if found == value.as_ref() => {}
-            Ok(Some(_)) => findings.push(finding(Kind::ChangedRecord, Family::Meta, &key, CHANGED)),
-            Ok(None) => findings.push(finding(Kind::MissingRecord, Family::Meta, &key, MISSING)),
+            Ok(Some(_)) => findings.push(finding(FindingKind::ChangedRecord, Family::Meta, &key, CHANGED)),
+            Ok(None) => findings.push(finding(FindingKind::MissingRecord, Family::Meta, &key, MISSING)),
             Err(flaw) => findings.push(damaged(Family::Meta, Some(&(key, value)), &flaw)),
         }
     }
@@ -244,10 +262,10 @@ pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findin
 }
 
 /// Checks that the other records in `meta` are known and well-formed.
-pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Findings) {
+pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Findings) {
     for key in [meta::NETWORK, meta::INCARNATION] {
         if let Ok(None) = copy.get(Family::Meta, key) {
-            findings.push(finding(Kind::MissingRecord, Family::Meta, key, MISSING));
+            findings.push(finding(FindingKind::MissingRecord, Family::Meta, key, MISSING));
         }
     }
     let mut records = match copy.cursor(Family::Meta) {
@@ -268,11 +286,11 @@ pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Finding
     }
 }
 
-fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'static str)> {
+fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(FindingKind, &'static str)> {
     const FORM: &str = "is malformed";
     let sound = match key {
         meta::NETWORK if value != network.0.as_bytes() => {
-            return Some((Kind::ChangedRecord, "does not match the chain's network"));
+            return Some((FindingKind::ChangedRecord, "does not match the chain's network"));
         }
         meta::FORMAT | meta::NETWORK | meta::EXECUTED | meta::LATTICE | meta::FRONTIER => true,
         meta::INCARNATION => value.len() == 16,
@@ -284,18 +302,18 @@ fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Ki
         _ if key.starts_with(meta::PROMISE) => {
             schema::decode_peer_watermark_key(key).is_ok() && schema::decode_peer_watermark(value).is_ok()
         }
-        _ => return Some((Kind::ExtraRecord, "is not one that a node writes")),
+        _ => return Some((FindingKind::ExtraRecord, "is not one that a node writes")),
     };
-    (!sound).then_some((Kind::ChangedRecord, FORM))
+    (!sound).then_some((FindingKind::ChangedRecord, FORM))
 }
 
 /// Reads a height from `meta`. Returns `None` if it is absent or unreadable.
-pub(super) fn height_in_meta(copy: &Copy, key: &[u8]) -> Option<Height> {
+pub(super) fn height_in_meta(copy: &RawStore, key: &[u8]) -> Option<Height> {
     let bytes = copy.get(Family::Meta, key).ok().flatten()?;
     schema::decode_height_key(&bytes).ok()
 }
 
-fn advance(records: &mut Records<'_>) -> Result<Option<Record>, VerifyError> {
+fn advance(records: &mut RecordIter<'_>) -> Result<Option<RawRecord>, VerifyError> {
     records.next().transpose().map_err(|error| scratch_store_error(&error))
 }
 

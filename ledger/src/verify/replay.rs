@@ -7,26 +7,29 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_crypto::multiset_checksum::TallyKey;
+use quipu_crypto::multiset_checksum::MultisetChecksumKey;
 
 use super::digest;
-use super::report::{Finding, Kind, VerifyError};
-use super::scratch::Checked;
-use crate::block::{Block, Executed, Header};
+use super::report::{AuditFinding, FindingKind, VerifyError};
+use super::scratch::SavedProgress;
+use crate::block::{Block, ExecutionCommitment, Header};
 use crate::certificate::Certificate;
-use crate::store::{Counts, Executor, Known, LogChange, Store, StoreError, StoreOptions, Unread, Workers};
+use crate::store::{
+    DerivedReader, ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions,
+    WriteOnlyPolicy,
+};
 
 /// A store and its executor.
 pub(super) struct Replay {
     pub(super) store: Store,
     executor: Executor,
     /// The computed execution commitments from height `named` on, which is the last height that a header committed to.
-    commitments: VecDeque<Executed>,
+    commitments: VecDeque<ExecutionCommitment>,
     named: Height,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
-    pub(super) checked: Checked,
+    pub(super) checked: SavedProgress,
 }
 
 impl Replay {
@@ -42,10 +45,10 @@ impl Replay {
         remove(&dir)?;
         let unread = match last {
             Some(_) => {
-                let key = TallyKey::draw().map_err(|error| VerifyError::Scratch(error.to_string()))?;
-                Unread::Checksummed(Counts::new(key))
+                let key = MultisetChecksumKey::draw().map_err(|error| VerifyError::Scratch(error.to_string()))?;
+                WriteOnlyPolicy::Checksummed(RecordChecksums::new(key))
             }
-            None => Unread::Dropped,
+            None => WriteOnlyPolicy::Dropped,
         };
         Self::new(&dir, genesis, Incarnation::default(), &settings, unread)
     }
@@ -53,15 +56,21 @@ impl Replay {
     /// Creates a temporary replay in `dir` that stores every record.
     pub(super) fn storing_all(dir: &Path, genesis: &Block) -> Result<Self, VerifyError> {
         remove(dir)?;
-        Self::new(dir, genesis, Incarnation::default(), &settings(), Unread::Stored)
+        Self::new(
+            dir,
+            genesis,
+            Incarnation::default(),
+            &settings(),
+            WriteOnlyPolicy::Stored,
+        )
     }
 
     /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
     fn resume(dir: &Path, settings: &StoreOptions, last: Option<Height>) -> Option<Self> {
         let store = Store::open_with(dir, settings).ok()?;
-        let executor = Executor::open_with(&store, Workers::new(0).ok()?).ok()?;
+        let executor = Executor::open_with(&store, ExecutionPool::new(0).ok()?).ok()?;
         let checked = executor.last();
-        let lacks = last.is_some() && matches!(executor.write_only_policy(), Unread::Dropped);
+        let lacks = last.is_some() && matches!(executor.write_only_policy(), WriteOnlyPolicy::Dropped);
         if lacks || last.is_some_and(|last| last < checked.height) {
             return None;
         }
@@ -79,7 +88,7 @@ impl Replay {
             commitments,
             named: Height::ZERO,
             keeps_bodies: false,
-            checked: Checked {
+            checked: SavedProgress {
                 height: checked.height,
                 hash: checked.hash,
             },
@@ -88,7 +97,13 @@ impl Replay {
 
     /// Creates a replay whose store becomes a node's data.
     pub(super) fn for_import(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
-        let kept = Self::new(dir, genesis, incarnation, &StoreOptions::default(), Unread::Stored)?;
+        let kept = Self::new(
+            dir,
+            genesis,
+            incarnation,
+            &StoreOptions::default(),
+            WriteOnlyPolicy::Stored,
+        )?;
         Ok(Self {
             keeps_bodies: true,
             ..kept
@@ -100,12 +115,12 @@ impl Replay {
         genesis: &Block,
         incarnation: Incarnation,
         settings: &StoreOptions,
-        unread: Unread,
+        unread: WriteOnlyPolicy,
     ) -> Result<Self, VerifyError> {
         let network = genesis.header().network;
         let store = Store::create_with(dir, network, genesis, incarnation, settings)
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
-        let workers = Workers::new(0).map_err(|error| store_error(&error))?;
+        let workers = ExecutionPool::new(0).map_err(|error| store_error(&error))?;
         let executor = Executor::open_with_policy(&store, workers, unread).map_err(|error| store_error(&error))?;
         let commitments = VecDeque::from([executor.executed()]);
         Ok(Self {
@@ -114,7 +129,7 @@ impl Replay {
             commitments,
             named: Height::ZERO,
             keeps_bodies: false,
-            checked: Checked {
+            checked: SavedProgress {
                 height: Height::ZERO,
                 hash: genesis.hash(),
             },
@@ -122,7 +137,7 @@ impl Replay {
     }
 
     /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
-    pub(super) fn derived_records(&mut self) -> Result<(Known<'_>, Option<&Counts>), VerifyError> {
+    pub(super) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), VerifyError> {
         self.executor.derived_records().map_err(|error| store_error(&error))
     }
 
@@ -132,7 +147,7 @@ impl Replay {
         &mut self,
         blocks: &[Block],
         certificates: &[Certificate],
-    ) -> Result<Vec<Finding>, VerifyError> {
+    ) -> Result<Vec<AuditFinding>, VerifyError> {
         let new = |block: &&Block| block.header().height > self.checked.height;
         let new: Vec<Block> = blocks.iter().filter(new).cloned().collect();
         let appended = if self.keeps_bodies {
@@ -170,7 +185,7 @@ impl Replay {
 
     /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules
     /// require it to equal the one already checked.
-    fn check_commitment(&mut self, header: &Header) -> Option<Finding> {
+    fn check_commitment(&mut self, header: &Header) -> Option<AuditFinding> {
         let named = header.executed;
         if named.height == self.named {
             return None;
@@ -197,7 +212,7 @@ impl Replay {
             "its {what} for height {} differs from the result of replaying the chain",
             named.height
         );
-        Some(Kind::WrongExecuted.at_height(header.height, detail))
+        Some(FindingKind::WrongExecuted.at_height(header.height, detail))
     }
 }
 

@@ -11,8 +11,8 @@ use quipu_crypto::id::Height;
 use crate::backup::BackupError;
 use crate::block::{Block, Items};
 use crate::membership::MembershipRecord;
-use crate::recovery::Recovered;
-use crate::rules::Fault;
+use crate::recovery::RecoverySummary;
+use crate::rules::BlockValidationError;
 
 /// How thoroughly a chain is verified. Each level includes the checks of the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,9 +79,9 @@ impl Default for VerifyOptions {
 
 /// A progress update of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct VerifyProgress {
     /// The current phase, which determines the unit of `done` and `total`.
-    pub step: Step,
+    pub step: VerifyPhase,
     /// The units completed.
     pub done: u64,
     /// The total number of units, as far as it is known.
@@ -90,7 +90,7 @@ pub struct Progress {
 
 /// A phase of verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum VerifyPhase {
     /// Checking and replaying blocks. Progress counts blocks.
     Blocks,
     /// Comparing derived records with the replay. Progress counts column families.
@@ -101,7 +101,7 @@ pub enum Step {
 
 /// The result of verifying a chain or a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct VerifyReport {
     /// The level of the verification.
     pub level: Level,
     /// The height of the last valid block.
@@ -120,9 +120,9 @@ pub struct Report {
     pub certified: Option<Height>,
     /// The forced recoveries in the chain, in order. At each, the chain continues on the organisations' authority
     /// alone, and later certificates prove nothing about blocks that were lost there.
-    pub recoveries: Vec<Recovered>,
+    pub recoveries: Vec<RecoverySummary>,
     /// The problems found. Those in the chain come before those in stored records, each group by height or key.
-    pub findings: Vec<Finding>,
+    pub findings: Vec<AuditFinding>,
     /// The number of blocks with transactions above the newest certificate, for which only their proposer's signature
     /// vouches. Zero if the network makes no certificates.
     pub on_trust: u64,
@@ -133,7 +133,7 @@ pub struct Report {
     pub unchecked: Vec<String>,
 }
 
-impl Report {
+impl VerifyReport {
     /// The report before any block is verified.
     pub(super) const fn empty(level: Level) -> Self {
         Self {
@@ -154,7 +154,7 @@ impl Report {
     }
 
     /// The report for a copy that was rejected before any block was verified.
-    pub(crate) fn refused(level: Level, findings: Vec<Finding>) -> Self {
+    pub(crate) fn refused(level: Level, findings: Vec<AuditFinding>) -> Self {
         Self {
             findings,
             ..Self::empty(level)
@@ -167,7 +167,7 @@ impl Report {
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             self.transactions = self.transactions.saturating_add(count);
             self.certified = self.certified.max(certified_by(block));
-            self.recoveries.extend(Recovered::of(block));
+            self.recoveries.extend(RecoverySummary::of(block));
         }
     }
 
@@ -214,20 +214,20 @@ fn certified_by(block: &Block) -> Option<Height> {
 
 /// A problem that verification found in the chain or the copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct AuditFinding {
     /// The block, record or file that is affected.
-    pub place: Place,
+    pub place: FindingLocation,
     /// A stable code: that of a broken chain rule, or a [`FindingKind::code`].
     pub kind: &'static str,
     /// A human-readable description.
     pub detail: String,
 }
 
-impl Finding {
+impl AuditFinding {
     /// The finding for a block that breaks a chain rule.
-    pub(super) fn from_rule_violation(height: Height, fault: &Fault) -> Self {
+    pub(super) fn from_rule_violation(height: Height, fault: &BlockValidationError) -> Self {
         Self {
-            place: Place::Height(height),
+            place: FindingLocation::Height(height),
             kind: fault.code(),
             detail: fault.to_string(),
         }
@@ -237,8 +237,8 @@ impl Finding {
     #[must_use]
     pub const fn height(&self) -> Option<Height> {
         match &self.place {
-            Place::Height(height) => Some(*height),
-            Place::Key(_) | Place::File(_) | Place::Copy => None,
+            FindingLocation::Height(height) => Some(*height),
+            FindingLocation::Key(_) | FindingLocation::File(_) | FindingLocation::Copy => None,
         }
     }
 
@@ -246,26 +246,26 @@ impl Finding {
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match &self.place {
-            Place::Key(key) => Some(key),
-            Place::Height(_) | Place::File(_) | Place::Copy => None,
+            FindingLocation::Key(key) => Some(key),
+            FindingLocation::Height(_) | FindingLocation::File(_) | FindingLocation::Copy => None,
         }
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for AuditFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.place {
-            Place::Height(height) => write!(f, "block {height}: {}", self.detail),
-            Place::Key(key) => write!(f, "{key}: {}", self.detail),
-            Place::File(name) => write!(f, "file {name}: {}", self.detail),
-            Place::Copy => f.write_str(&self.detail),
+            FindingLocation::Height(height) => write!(f, "block {height}: {}", self.detail),
+            FindingLocation::Key(key) => write!(f, "{key}: {}", self.detail),
+            FindingLocation::File(name) => write!(f, "file {name}: {}", self.detail),
+            FindingLocation::Copy => f.write_str(&self.detail),
         }
     }
 }
 
 /// What a finding is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum FindingLocation {
     /// A block, or its results.
     Height(Height),
     /// A record: `namespace/key` in the state, a transaction id, or a column family and key such as `meta/format`.
@@ -278,7 +278,7 @@ pub enum Place {
 
 /// The kinds of findings other than broken chain rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum FindingKind {
     /// The copy belongs to a different network than the genesis file.
     WrongNetwork,
     /// The genesis file shares node keys with the copy's network, but is not the file that founded it.
@@ -317,7 +317,7 @@ pub enum Kind {
     ChangedFile,
 }
 
-impl Kind {
+impl FindingKind {
     /// The stable code that reports use for this kind.
     #[must_use]
     pub const fn code(self) -> &'static str {
@@ -343,16 +343,16 @@ impl Kind {
         }
     }
 
-    pub(crate) fn at_height(self, height: Height, detail: impl Into<String>) -> Finding {
-        self.at(Place::Height(height), detail)
+    pub(crate) fn at_height(self, height: Height, detail: impl Into<String>) -> AuditFinding {
+        self.at(FindingLocation::Height(height), detail)
     }
 
-    pub(crate) fn at_key(self, key: impl Into<String>, detail: impl Into<String>) -> Finding {
-        self.at(Place::Key(key.into()), detail)
+    pub(crate) fn at_key(self, key: impl Into<String>, detail: impl Into<String>) -> AuditFinding {
+        self.at(FindingLocation::Key(key.into()), detail)
     }
 
-    pub(crate) fn at(self, place: Place, detail: impl Into<String>) -> Finding {
-        Finding {
+    pub(crate) fn at(self, place: FindingLocation, detail: impl Into<String>) -> AuditFinding {
+        AuditFinding {
             place,
             kind: self.code(),
             detail: detail.into(),
@@ -396,7 +396,7 @@ pub enum VerifyError {
     },
     /// The given genesis block is invalid.
     #[error("the genesis file does not produce a valid block 0: {0}")]
-    Genesis(Fault),
+    Genesis(BlockValidationError),
     /// The file is not an export, or could not be read.
     #[error(transparent)]
     Export(crate::export::ExportError),

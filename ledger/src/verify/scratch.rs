@@ -24,20 +24,20 @@ const PROGRESS_FILE: &str = "checked";
 const PROGRESS_HEADER: &str = "quipu-checked 1\n";
 
 /// A scratch directory that this process has locked.
-pub(super) struct Scratch {
-    place: Place,
+pub(super) struct ScratchDir {
+    place: ScratchLocation,
     /// Held for as long as the directory is used.
     _lock: File,
 }
 
-enum Place {
+enum ScratchLocation {
     /// Removed on drop.
     Temporary(TempDir),
     /// Kept, so that a later verification can resume.
     Kept(PathBuf),
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Opens or creates the `given` directory. Without one, creates a temporary directory.
     pub(super) fn open(given: Option<&Path>) -> io::Result<Self> {
         match given {
@@ -80,7 +80,7 @@ impl Scratch {
             std::fs::write(&path, LOCK_CONTENTS)?;
         }
         Ok(Self {
-            place: Place::Kept(dir.to_owned()),
+            place: ScratchLocation::Kept(dir.to_owned()),
             _lock: lock,
         })
     }
@@ -100,27 +100,27 @@ impl Scratch {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         std::fs::rename(&unlocked, dir.path().join(LOCK))?;
         Ok(Self {
-            place: Place::Temporary(dir),
+            place: ScratchLocation::Temporary(dir),
             _lock: lock,
         })
     }
 
     pub(super) fn path(&self) -> &Path {
         match &self.place {
-            Place::Temporary(dir) => dir.path(),
-            Place::Kept(dir) => dir,
+            ScratchLocation::Temporary(dir) => dir.path(),
+            ScratchLocation::Kept(dir) => dir,
         }
     }
 }
 
 /// The block up to which an earlier run has checked signatures. Its hash covers all earlier blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Checked {
+pub(super) struct SavedProgress {
     pub(super) height: Height,
     pub(super) hash: Hash,
 }
 
-impl Checked {
+impl SavedProgress {
     /// Reads the progress saved by a run at this level or a higher one. Anything else, such as a malformed file, gives
     /// `None`.
     pub(super) fn read(scratch: &Path, level: Level) -> Option<Self> {
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn what_a_dead_process_left_is_removed_and_what_is_used_stays() {
         let parent = tempfile::tempdir().unwrap();
-        let used = Scratch::new(parent.path()).unwrap();
+        let used = ScratchDir::new(parent.path()).unwrap();
         let left = parent.path().join("quipu-verify-left");
         std::fs::create_dir_all(left.join("replay")).unwrap();
         std::fs::write(left.join("replay").join("CURRENT"), "x").unwrap();
@@ -195,7 +195,7 @@ mod tests {
         // A process that has made its directory and not yet its lock.
         std::fs::create_dir(parent.path().join("quipu-verify-new")).unwrap();
 
-        let second = Scratch::new(parent.path()).unwrap();
+        let second = ScratchDir::new(parent.path()).unwrap();
         assert!(!left.exists() && other.exists() && used.path().exists());
         assert_eq!(left_below(parent.path()), 4);
         drop((used, second));
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn a_directory_with_somebody_s_files_is_refused_and_left_as_it_is() {
         let parent = tempfile::tempdir().unwrap();
-        let scratch = Scratch::new(parent.path()).unwrap();
+        let scratch = ScratchDir::new(parent.path()).unwrap();
         let mode = std::fs::metadata(scratch.path()).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700, "a temporary one is closed to others");
 
@@ -213,13 +213,16 @@ mod tests {
         let dir = tempfile::Builder::new().permissions(closed).tempdir().unwrap();
         let theirs = dir.path().join("replay");
         std::fs::write(&theirs, "of the match").unwrap();
-        let refused = Scratch::open(Some(dir.path())).err().unwrap().to_string();
+        let refused = ScratchDir::open(Some(dir.path())).err().unwrap().to_string();
         assert!(refused.contains("use an empty directory"), "{refused}");
         assert_eq!(std::fs::read_to_string(&theirs).unwrap(), "of the match");
 
         std::fs::remove_file(&theirs).unwrap();
-        drop(Scratch::open(Some(dir.path())).unwrap());
+        drop(ScratchDir::open(Some(dir.path())).unwrap());
         std::fs::write(&theirs, "ours").unwrap();
-        assert!(Scratch::open(Some(dir.path())).is_ok(), "it goes on from what it left");
+        assert!(
+            ScratchDir::open(Some(dir.path())).is_ok(),
+            "it goes on from what it left"
+        );
     }
 }

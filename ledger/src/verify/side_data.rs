@@ -5,24 +5,24 @@
 use quipu_crypto::id::Height;
 
 use super::driver::Audit;
-use super::raw_store::Copy;
+use super::raw_store::RawStore;
 use super::records::{self, DERIVED, Findings};
-use super::report::{Finding, Kind, Level, Place, Progress, Step, VerifyError};
+use super::report::{AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyPhase, VerifyProgress};
 use super::{checksums, partial, replay};
-use crate::block::Executed;
+use crate::block::ExecutionCommitment;
 use crate::certificate::{self, Certificate};
 use crate::codec;
 use crate::limits::MAX_CERTIFICATE_BYTES;
 use crate::rules::Ancestors;
-use crate::store::Known;
+use crate::store::DerivedReader;
 use crate::store::schema::{Family, decode_height_key, height_key, meta};
 
 /// The executed height that the copy claims, or `None` if it has no derived records.
-pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
+pub(super) fn executed_height(copy: &RawStore) -> Option<Height> {
     let stored = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
     if let Some(executed) = stored
         .as_ref()
-        .and_then(|bytes| codec::decode::<Executed>(bytes, 256).ok())
+        .and_then(|bytes| codec::decode::<ExecutionCommitment>(bytes, 256).ok())
     {
         return Some(executed.height);
     }
@@ -34,7 +34,7 @@ pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
 }
 
 /// The greatest height key in `family`, or 0 if there is none or it cannot be read.
-pub(super) fn last_height(copy: &Copy, family: Family) -> Height {
+pub(super) fn last_height(copy: &RawStore, family: Family) -> Height {
     let last = copy.last_key(family);
     last.and_then(|key| decode_height_key(&key).ok()).unwrap_or_default()
 }
@@ -48,13 +48,13 @@ impl Audit<'_> {
         let dir = executed.store.dir().with_file_name("whole");
         let (known, counts) = executed.derived_records()?;
         records::compare_meta(copy, known, &mut self.record_findings)?;
-        (self.progress)(Progress {
-            step: Step::Records,
+        (self.progress)(VerifyProgress {
+            step: VerifyPhase::Records,
             done: 0,
             total: u64::try_from(DERIVED.len()).unwrap_or(u64::MAX),
         });
         let max = self.options.max_findings;
-        let exactly = |known: Known<'_>, family| {
+        let exactly = |known: DerivedReader<'_>, family| {
             let mut findings = Findings::new(max);
             records::compare(copy, known, family, &mut findings).map(|()| findings)
         };
@@ -141,7 +141,7 @@ impl Audit<'_> {
     }
 
     /// Verifies the stored certificates of all validated blocks.
-    fn verify_certificates(&mut self, copy: &Copy) {
+    fn verify_certificates(&mut self, copy: &RawStore) {
         let Ok(mut stored) = copy.cursor(Family::Certificates) else {
             return;
         };
@@ -159,27 +159,27 @@ impl Audit<'_> {
     }
 
     /// Reports the first height whose certificate cannot be read.
-    fn report_unreadable_certificate(&mut self, copy: &Copy) {
+    fn report_unreadable_certificate(&mut self, copy: &RawStore) {
         let readable = |height: u64| copy.get(Family::Certificates, &height_key(Height(height)));
         let first = (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|flaw| (height, flaw)));
         let finding = match first {
-            Some((height, flaw)) => {
-                Kind::DamagedDatabase.at_height(Height(height), format!("its certificate cannot be read: {flaw}"))
-            }
-            None => Kind::DamagedDatabase.at(Place::Copy, "certificates cannot be read"),
+            Some((height, flaw)) => FindingKind::DamagedDatabase
+                .at_height(Height(height), format!("its certificate cannot be read: {flaw}")),
+            None => FindingKind::DamagedDatabase.at(FindingLocation::Copy, "certificates cannot be read"),
         };
         self.record_findings.push(finding);
     }
 
-    fn verify_certificate(&mut self, key: &[u8], value: &[u8]) -> Option<Finding> {
-        let unknown = || Place::Key(format!("certificates/{}", key.escape_ascii()));
+    fn verify_certificate(&mut self, key: &[u8], value: &[u8]) -> Option<AuditFinding> {
+        let unknown = || FindingLocation::Key(format!("certificates/{}", key.escape_ascii()));
         let Ok(height) = decode_height_key(key) else {
-            return Some(Kind::WrongCertificate.at(unknown(), "its key is not a height"));
+            return Some(FindingKind::WrongCertificate.at(unknown(), "its key is not a height"));
         };
         if height > self.report.height {
             return None; // the block is missing or was not reached, which `Source::beyond` or another finding reports
         }
-        let wrong = |why: String| Some(Kind::WrongCertificate.at_height(height, format!("its certificate: {why}")));
+        let wrong =
+            |why: String| Some(FindingKind::WrongCertificate.at_height(height, format!("its certificate: {why}")));
         let certificate: Certificate = match codec::decode(value, MAX_CERTIFICATE_BYTES) {
             Ok(certificate) => certificate,
             Err(error) => return wrong(error.to_string()),

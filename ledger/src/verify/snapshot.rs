@@ -5,16 +5,16 @@
 
 use super::Audit;
 use super::report::VerifyError;
-use crate::evidence::Guilty;
+use crate::evidence::VerifiedEvidence;
 use crate::membership::Membership;
-use crate::snapshot::Image;
+use crate::snapshot::StateSnapshot;
 use crate::sync::SignedManifest;
 
 /// The result of checking a signed snapshot against a chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ImageVerdict {
+pub enum SnapshotVerdict {
     /// The snapshot is not the state after its block, and this node signed it.
-    False(Box<Guilty>),
+    False(Box<VerifiedEvidence>),
     /// The snapshot matches the replayed state.
     True,
     /// Undecided: the chain does not contain the snapshot's block, or no node has the signer's key.
@@ -22,13 +22,13 @@ pub enum ImageVerdict {
 }
 
 /// A signed snapshot that is checked while the chain is verified.
-pub(super) struct Suspect {
+pub(super) struct SnapshotCheck {
     signed: SignedManifest,
-    signer: Option<Guilty>,
+    signer: Option<VerifiedEvidence>,
     is_true: Option<bool>,
 }
 
-impl Suspect {
+impl SnapshotCheck {
     pub(super) const fn new(signed: SignedManifest) -> Self {
         Self {
             signed,
@@ -43,11 +43,11 @@ impl Suspect {
         }
     }
 
-    pub(super) fn verdict(self) -> ImageVerdict {
+    pub(super) fn verdict(self) -> SnapshotVerdict {
         match (self.signer, self.is_true) {
-            (Some(signer), Some(false)) => ImageVerdict::False(Box::new(signer)),
-            (Some(_), Some(true)) => ImageVerdict::True,
-            _ => ImageVerdict::Open,
+            (Some(signer), Some(false)) => SnapshotVerdict::False(Box::new(signer)),
+            (Some(_), Some(true)) => SnapshotVerdict::True,
+            _ => SnapshotVerdict::Open,
         }
     }
 }
@@ -65,7 +65,7 @@ impl Audit<'_> {
         }
         self.execute_batch()?;
         if let (Some(replay), Some(suspect)) = (&self.replay, &mut self.snapshot_check) {
-            let image = Image::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
+            let image = StateSnapshot::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
             suspect.is_true = Some(image.is_some_and(|image| *image.manifest() == suspect.signed.manifest));
         }
         Ok(())

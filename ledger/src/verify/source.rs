@@ -6,7 +6,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_crypto::signature::Signature;
 
-use super::report::{Finding, Kind};
+use super::report::{AuditFinding, FindingKind};
 use crate::block::{Block, BlockError, Header};
 use crate::certificate::Certificate;
 use crate::codec;
@@ -14,17 +14,17 @@ use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
 use crate::store::schema::decode_header_record;
 
 /// A sequence of blocks to verify. They are read once each, in order, starting at block 0.
-pub trait Source {
+pub trait BlockSource {
     /// Reads the block at `height`, which is one above the previous request. Returns `None` after the last block.
     ///
     /// # Errors
     /// A finding if the source is corrupt at this height. It ends the verification.
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding>;
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding>;
 
     /// Like [`Self::read`], but may leave expensive decoding to [`PackedBlock::unpack`], which runs in parallel.
     #[doc(hidden)]
-    fn read_packed(&mut self, height: Height) -> Result<Option<Packed>, Finding> {
-        Ok(self.read(height)?.map(Packed::Block))
+    fn read_packed(&mut self, height: Height) -> Result<Option<PackedBlock>, AuditFinding> {
+        Ok(self.read(height)?.map(PackedBlock::Block))
     }
 
     /// The number of blocks, as far as it is known. Only used to report progress.
@@ -37,7 +37,7 @@ pub trait Source {
 
     /// Called once [`Self::read`] has returned `None` at `end`. Returns findings for signs that the chain was
     /// truncated.
-    fn beyond(&mut self, end: Height) -> Vec<Finding> {
+    fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
         let _ = end;
         Vec::new()
     }
@@ -60,7 +60,7 @@ pub struct RawBlock {
 
 /// A block that may still be in its storage encoding.
 #[doc(hidden)]
-pub enum Packed {
+pub enum PackedBlock {
     /// Already split into its parts.
     Block(RawBlock),
     /// The records of a store.
@@ -74,9 +74,9 @@ pub enum Packed {
     },
 }
 
-impl Packed {
+impl PackedBlock {
     /// Splits the block into its parts. `height` is used in findings.
-    pub(super) fn unpack(self, height: Height) -> Result<RawBlock, Finding> {
+    pub(super) fn unpack(self, height: Height) -> Result<RawBlock, AuditFinding> {
         let (header, body, certificate) = match self {
             Self::Block(raw) => return Ok(raw),
             Self::Record {
@@ -87,7 +87,7 @@ impl Packed {
         };
         let record = decode_header_record(&header).map_err(|error| {
             let detail = format!("the header's record is {error}");
-            Kind::DamagedBlock.at_height(height, detail)
+            FindingKind::DamagedBlock.at_height(height, detail)
         })?;
         Ok(RawBlock {
             header: record.header,
@@ -133,7 +133,7 @@ fn skip_varint(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// A block that is decoded but not yet validated.
-pub(super) enum Read {
+pub(super) enum DecodedBlock {
     /// The header and the body.
     Whole(Block),
     /// Only the header.
@@ -166,8 +166,8 @@ impl RawBlock {
     }
 
     /// Decodes the block, and checks its stored hash and that it belongs at `height`.
-    pub(super) fn decode_at(self, height: Height) -> Result<Read, Finding> {
-        let damaged = |detail: String| Kind::DamagedBlock.at_height(height, detail);
+    pub(super) fn decode_at(self, height: Height) -> Result<DecodedBlock, AuditFinding> {
+        let damaged = |detail: String| FindingKind::DamagedBlock.at_height(height, detail);
         let hash = Hash::of(Context::Header, &[&self.header]);
         if self.hash.is_some_and(|beside| beside != hash) {
             return Err(damaged(
@@ -176,10 +176,10 @@ impl RawBlock {
         }
         let read = if let Some(body) = self.body {
             let block = Block::from_parts(self.header, self.signature, body);
-            Read::Whole(block.map_err(|error| damaged(error.to_string()))?)
+            DecodedBlock::Whole(block.map_err(|error| damaged(error.to_string()))?)
         } else {
             let header = codec::decode(&self.header, MAX_HEADER_BYTES);
-            Read::Header {
+            DecodedBlock::Header {
                 header: Box::new(header.map_err(|error| damaged(format!("the header is {error}")))?),
                 hash,
                 signature: self.signature,
@@ -192,7 +192,7 @@ impl RawBlock {
     }
 }
 
-impl Read {
+impl DecodedBlock {
     pub(super) fn header(&self) -> &Header {
         match self {
             Self::Whole(block) => block.header(),

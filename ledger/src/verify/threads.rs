@@ -12,12 +12,12 @@ use super::report::VerifyError;
 
 /// A pool with one thread per core. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Threads(Arc<ThreadPool>);
+pub(super) struct VerifyPool(Arc<ThreadPool>);
 
 /// A handle to the result of a spawned task.
-pub(super) struct Pending<T>(Receiver<T>);
+pub(super) struct TaskHandle<T>(Receiver<T>);
 
-impl Threads {
+impl VerifyPool {
     pub(super) fn new() -> Result<Self, VerifyError> {
         let pool = ThreadPoolBuilder::new().thread_name(|number| format!("verify-{number}"));
         let pool = pool.build().map_err(|error| VerifyError::Scratch(error.to_string()))?;
@@ -29,13 +29,13 @@ impl Threads {
     }
 
     /// Runs `make` in the background.
-    pub(super) fn spawn<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
+    pub(super) fn spawn<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> TaskHandle<T> {
         let (done, answer) = mpsc::channel();
         self.0.spawn(move || {
             // The receiver is gone if the verification has already ended.
             let _ = done.send(make());
         });
-        Pending(answer)
+        TaskHandle(answer)
     }
 
     /// Applies `work` to the items in parallel, and returns the results in order.
@@ -44,7 +44,7 @@ impl Threads {
     }
 }
 
-impl<T> Pending<T> {
+impl<T> TaskHandle<T> {
     /// Blocks until the task has finished.
     pub(super) fn join(self) -> Result<T, VerifyError> {
         let lost = |_| VerifyError::Scratch("a verification thread exited unexpectedly".to_owned());

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::hash::{Context, Hash};
-use quipu_ledger::backup::{self, BackupError, FileFault, MANIFEST_FILE, Manifest, STORE_DIR};
+use quipu_ledger::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
 use quipu_ledger::store::Store;
-use quipu_ledger::verify::{self, Finding, Place, VerifyOptions};
+use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyOptions};
 
 use crate::network::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 
@@ -32,8 +32,8 @@ impl Backup {
         self.dir.path().join("backup")
     }
 
-    fn manifest(&self) -> Manifest {
-        Manifest::read(&self.path()).unwrap()
+    fn manifest(&self) -> BackupManifest {
+        BackupManifest::read(&self.path()).unwrap()
     }
 
     /// A file of the store whose name ends so.
@@ -51,7 +51,7 @@ impl Backup {
         fs::write(path, bytes).unwrap();
     }
 
-    fn verify(&self) -> Vec<Finding> {
+    fn verify(&self) -> Vec<AuditFinding> {
         let options = VerifyOptions::default();
         let report = verify::run_backup(&self.path(), &self.filled.genesis, options, &mut |_| ()).unwrap();
         report.findings
@@ -61,7 +61,7 @@ impl Backup {
     fn found(&self) -> Vec<(&'static str, String)> {
         let findings = self.verify();
         let named = findings.iter().map(|finding| match &finding.place {
-            Place::File(name) => (finding.kind, name.clone()),
+            FindingLocation::File(name) => (finding.kind, name.clone()),
             other => panic!("{other:?}"),
         });
         named.collect()
@@ -109,7 +109,7 @@ fn a_manifest_is_believed_in_nothing() {
     let backup = Backup::new();
     let path = backup.path().join(MANIFEST_FILE);
     let sound = fs::read(&path).unwrap();
-    let write = |manifest: &Manifest| fs::write(&path, manifest.encode()).unwrap();
+    let write = |manifest: &BackupManifest| fs::write(&path, manifest.encode()).unwrap();
     let wrong = [("wrong_manifest", MANIFEST_FILE.to_owned())];
 
     // Changed by hand, cut, and gone.
@@ -171,7 +171,7 @@ fn only_what_is_sound_is_copied() {
         Err(BackupError::WrongFile { path: named, fault }) if named == path => fault,
         other => panic!("{other:?}"),
     };
-    assert_eq!(fault_of("flipped"), FileFault::Content);
+    assert_eq!(fault_of("flipped"), FileMismatch::Content);
     fs::remove_file(&path).unwrap();
-    assert_eq!(fault_of("missing"), FileFault::Missing);
+    assert_eq!(fault_of("missing"), FileMismatch::Missing);
 }

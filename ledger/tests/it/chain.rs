@@ -4,11 +4,11 @@
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::block::{Block, Executed};
+use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use quipu_ledger::operation::Operation;
-use quipu_ledger::prover::{Assembled, Reach};
+use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
 use quipu_ledger::receipt::Receipt;
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
@@ -140,7 +140,7 @@ impl Chain {
     }
 
     /// What came of the blocks so far.
-    pub fn executed(&self) -> Executed {
+    pub fn executed(&self) -> ExecutionCommitment {
         self.executor.executed()
     }
 
@@ -176,18 +176,18 @@ impl Chain {
         self.write(&opening(&self.tip, term.next(), slot, &[slot]));
     }
 
-    pub fn assemble(&self, id: TransactionId, reach: Reach) -> Assembled {
+    pub fn assemble(&self, id: TransactionId, reach: ReceiptOptions) -> AssembledReceipt {
         self.store.receipt(id, reach).unwrap()
     }
 
     /// The receipt of a transaction that is certified.
     pub fn receipt(&self, id: TransactionId) -> Receipt {
-        self.reaching(id, Reach::default())
+        self.reaching(id, ReceiptOptions::default())
     }
 
-    pub fn reaching(&self, id: TransactionId, reach: Reach) -> Receipt {
+    pub fn reaching(&self, id: TransactionId, reach: ReceiptOptions) -> Receipt {
         match self.assemble(id, reach) {
-            Assembled::Receipt(receipt) => *receipt,
+            AssembledReceipt::Receipt(receipt) => *receipt,
             other => unreachable!("it is certified: {other:?}"),
         }
     }

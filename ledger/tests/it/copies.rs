@@ -16,7 +16,7 @@ use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
-use quipu_ledger::verify::{self, Finding, Place, VerifyError, VerifyOptions};
+use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyError, VerifyOptions};
 
 use crate::network;
 
@@ -49,8 +49,8 @@ fn a_whole_but_shorter_copy_is_sound_unless_more_is_expected() {
     assert!(report.ok());
 
     let report = verify_at(dir.path(), expecting(TIP, hash_at(TIP))).unwrap();
-    let expected = Finding {
-        place: Place::Height(EXECUTED.next()),
+    let expected = AuditFinding {
+        place: FindingLocation::Height(EXECUTED.next()),
         kind: "cut",
         detail: "the copy ends at block 40, but block 42 was expected".to_owned(),
     };
@@ -67,7 +67,7 @@ fn another_block_than_the_expected_one_is_named() {
         assert_eq!(report.findings.len(), 1);
         assert_eq!(
             (report.findings[0].kind, &report.findings[0].place),
-            ("unexpected_block", &Place::Height(height))
+            ("unexpected_block", &FindingLocation::Height(height))
         );
     }
 }
@@ -80,7 +80,7 @@ fn a_copy_whose_parts_disagree_about_its_end_is_truncated() {
     let report = raw.verify();
     assert_eq!(
         (report.findings[0].kind, &report.findings[0].place),
-        ("truncated", &Place::Height(Height(35)))
+        ("truncated", &FindingLocation::Height(Height(35)))
     );
     let text = "block 35: it is missing: the copy ends at block 34, but claims to have executed block 40";
     assert_eq!(report.findings[0].to_string(), text);
@@ -92,16 +92,16 @@ fn a_copy_whose_parts_disagree_about_its_end_is_truncated() {
 
     let raw = Raw::new();
     raw.put(Family::Meta, meta::COMMIT, &height_key(Height(50)));
-    raw.finds("truncated", &Place::Height(TIP.next()));
+    raw.finds("truncated", &FindingLocation::Height(TIP.next()));
 
     for family in [Family::Headers, Family::Bodies] {
         let raw = Raw::new();
         raw.delete(family, &height_key(TIP));
-        raw.finds("truncated", &Place::Height(TIP));
+        raw.finds("truncated", &FindingLocation::Height(TIP));
     }
 }
 
-fn one_finding(result: Result<verify::Report, VerifyError>) -> (&'static str, String) {
+fn one_finding(result: Result<verify::VerifyReport, VerifyError>) -> (&'static str, String) {
     let report = result.unwrap();
     assert_eq!(report.findings.len(), 1);
     (report.findings[0].kind, report.findings[0].detail.clone())
@@ -212,7 +212,7 @@ fn a_flipped_byte_in_a_table_is_named_by_height_or_key() {
         let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
         assert!(!report.ok(), "{}", table.display());
         let first = &report.findings[0];
-        assert!(!matches!(first.place, Place::Copy), "{first}");
+        assert!(!matches!(first.place, FindingLocation::Copy), "{first}");
     }
 }
 
@@ -346,7 +346,7 @@ fn damage_to_the_files_that_hold_the_rest_together_is_found() {
         let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
         assert_eq!(
             (report.findings[0].kind, &report.findings[0].place),
-            ("damaged_database", &Place::Copy)
+            ("damaged_database", &FindingLocation::Copy)
         );
     }
 }
@@ -405,7 +405,7 @@ fn a_store_without_its_current_file_is_damaged() {
     for place in [node.path(), &data] {
         let report = verify_at(place, VerifyOptions::default()).unwrap();
         let first = &report.findings[0];
-        assert_eq!((first.kind, &first.place), ("damaged_database", &Place::Copy));
+        assert_eq!((first.kind, &first.place), ("damaged_database", &FindingLocation::Copy));
         assert!(first.detail.contains("there is no file CURRENT in "), "{first}");
     }
     // All that is left of a node's data.
@@ -417,7 +417,7 @@ fn a_store_without_its_current_file_is_damaged() {
 
 #[test]
 fn a_damaged_table_of_the_state_says_nothing_about_the_end_of_the_chain() {
-    let chain = |report: &verify::Report| {
+    let chain = |report: &verify::VerifyReport| {
         report
             .findings
             .iter()

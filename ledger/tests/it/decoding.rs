@@ -10,8 +10,8 @@ use proptest::sample::Index;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::backup::{FileRecord, Manifest};
-use quipu_ledger::block::{Block, Body, Executed, Header};
+use quipu_ledger::backup::{BackupManifest, FileRecord};
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::evidence::Evidence;
@@ -22,9 +22,9 @@ use quipu_ledger::result::{Outcome, TransactionResult};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::schema::{
-    HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
+    HeaderRecord, HistoryRecord, PeerWatermarkRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
-use quipu_ledger::store::{Standing, schema};
+use quipu_ledger::store::{StoreSummary, schema};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use serde::Serialize;
@@ -46,7 +46,7 @@ fn ignore<T>(_: Result<T, DecodeError>) {}
 /// Gives `bytes` to everything that reads bytes from outside or from the store.
 fn decode_all(bytes: &[u8]) {
     strict::<Header>(bytes);
-    strict::<Executed>(bytes);
+    strict::<ExecutionCommitment>(bytes);
     strict::<Certificate>(bytes);
     strict::<Evidence>(bytes);
     ignore(Evidence::decode(bytes));
@@ -68,7 +68,7 @@ fn decode_all(bytes: &[u8]) {
     strict::<VoteStatement>(bytes);
     strict::<StoredValue>(bytes);
     strict::<VoteRecord>(bytes);
-    strict::<PromiseRecord>(bytes);
+    strict::<PeerWatermarkRecord>(bytes);
     strict::<SignedRecord>(bytes);
     strict::<HeaderRecord>(bytes);
     strict::<ResultsRecord>(bytes);
@@ -95,7 +95,7 @@ fn decode_all(bytes: &[u8]) {
     }
     // A forger puts the right hash under what he changed.
     for text in [bytes.to_vec(), sealed(bytes)] {
-        if let Ok(manifest) = Manifest::decode(&text) {
+        if let Ok(manifest) = BackupManifest::decode(&text) {
             assert_eq!(manifest.encode().as_bytes(), text);
             assert!(manifest.files.keys().all(|name| !name.contains('/') && name != ".."));
         }
@@ -129,14 +129,14 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
     [lines, end.into_bytes()].concat()
 }
 
-fn manifest() -> Manifest {
+fn manifest() -> BackupManifest {
     let record = |length| FileRecord {
         length,
         hash: Hash::of(Context::BackupFile, &[b"content"]),
     };
-    Manifest {
+    BackupManifest {
         node: "node-1".to_owned(),
-        standing: Standing {
+        standing: StoreSummary {
             network: NetworkId(Hash::of(Context::Network, &[])),
             incarnation: Incarnation([7; 16]),
             tip: blocks()[2].id(),
@@ -153,7 +153,7 @@ fn manifest() -> Manifest {
 #[test]
 fn a_manifest_has_one_text_and_names_that_stay_in_their_folder() {
     let text = manifest().encode();
-    assert_eq!(Manifest::decode(text.as_bytes()), Ok(manifest()));
+    assert_eq!(BackupManifest::decode(text.as_bytes()), Ok(manifest()));
     assert_eq!(sealed(text.as_bytes()), text.as_bytes());
     for (from, to) in [
         // In the place of the first file, where they are in order.
@@ -173,12 +173,12 @@ fn a_manifest_has_one_text_and_names_that_stay_in_their_folder() {
         let forged = text.replace(from, to);
         assert_ne!(forged, text);
         assert!(
-            Manifest::decode(&sealed(forged.as_bytes())).is_err(),
+            BackupManifest::decode(&sealed(forged.as_bytes())).is_err(),
             "{from:?} -> {to:?}"
         );
     }
     let length = text.len();
-    assert!((0..length).all(|end| Manifest::decode(&text.as_bytes()[..end]).is_err()));
+    assert!((0..length).all(|end| BackupManifest::decode(&text.as_bytes()[..end]).is_err()));
 }
 
 fn blocks() -> &'static [Block] {
@@ -259,7 +259,7 @@ fn samples() -> &'static [Vec<u8>] {
         samples.push(schema::peer_watermark_key(Slot(7)));
         samples.push(codec::encode(&greatest_promise()));
         let outcomes = vec![Outcome::Applied; 20];
-        let executed = Executed::genesis();
+        let executed = ExecutionCommitment::genesis();
         samples.push(codec::encode(&ResultsRecord { executed, outcomes }));
         samples.push(manifest().encode().into_bytes());
         samples
@@ -327,8 +327,8 @@ proptest! {
 }
 
 /// Peers say the numbers in it.
-fn greatest_promise() -> PromiseRecord {
-    PromiseRecord {
+fn greatest_promise() -> PeerWatermarkRecord {
+    PeerWatermarkRecord {
         start: u64::MAX,
         vote: Term::MAX,
         accepted: BlockId {

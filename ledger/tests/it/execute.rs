@@ -1,19 +1,18 @@
 //! Execution as a pure function: random chains against the naive model, and each rule by itself.
 
-use crate::model;
-use crate::network;
-
-use crate::state::Maps;
 use model::Model;
 use network::{delete, put, require};
 use proptest::prelude::*;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_ledger::execute::{Progress, execute, replay_boundary};
+use quipu_ledger::execute::{ExecutionProgress, execute, replay_boundary};
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
+
+use crate::state::Maps;
+use crate::{model, network};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
@@ -23,7 +22,7 @@ proptest! {
         let (membership, blocks) = model::chain_in(format, network::membership(1), &plans);
         let mut model = Model::new(&blocks[0]);
         let mut maps = Maps::default();
-        let mut progress = Progress::genesis();
+        let mut progress = ExecutionProgress::genesis();
         for block in &blocks[1..] {
             let effects = execute(&maps, block, &membership).unwrap();
             prop_assert_eq!(&effects.results, &model.execute(block, &membership));

@@ -7,15 +7,15 @@ use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::block::{Block, Body, Header, Items, Kind};
+use quipu_ledger::block::{Block, BlockKind, Body, Header, Items};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::export::Writer;
+use quipu_ledger::export::ExportWriter;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
-use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, Recovered, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummary, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{LogChange, Store};
-use quipu_ledger::verify::{self, Place, Report, VerifyOptions};
+use quipu_ledger::verify::{self, FindingLocation, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
 use crate::network::*;
@@ -140,9 +140,9 @@ impl Chain {
         self.first_of(&self.verified())
     }
 
-    fn first_of(&self, report: &Report) -> Option<(Height, &'static str)> {
+    fn first_of(&self, report: &VerifyReport) -> Option<(Height, &'static str)> {
         let found = report.findings.first().map(|first| {
-            let Place::Height(height) = first.place else {
+            let FindingLocation::Height(height) = first.place else {
                 unreachable!("a false block has a height: {first}")
             };
             (height, first.kind)
@@ -154,13 +154,13 @@ impl Chain {
         found
     }
 
-    fn verified(&self) -> Report {
+    fn verified(&self) -> VerifyReport {
         self.verified_at(self.stored().path())
     }
 
     /// The same, without a store: none takes a block that does not name the last one.
-    fn verified_as_export(&self) -> Report {
-        let mut writer = Writer::begin(Vec::new()).unwrap();
+    fn verified_as_export(&self) -> VerifyReport {
+        let mut writer = ExportWriter::begin(Vec::new()).unwrap();
         for block in &self.blocks {
             writer.put(block, None).unwrap();
         }
@@ -168,7 +168,7 @@ impl Chain {
         quipu_ledger::transfer::verify((&bytes[..], 0), &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
     }
 
-    fn verified_at(&self, data: &Path) -> Report {
+    fn verified_at(&self, data: &Path) -> VerifyReport {
         verify::run(data, &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
     }
 
@@ -182,13 +182,13 @@ impl Chain {
     }
 
     /// The same copy, in which whoever wrote it has left out the bodies below `below`, as if they had been pruned.
-    fn pruned(&self, below: Height) -> Report {
+    fn pruned(&self, below: Height) -> VerifyReport {
         let dir = self.stored();
         let families = Family::ALL.map(Family::name);
         let database = rocksdb::DB::open_cf(&rocksdb::Options::default(), dir.path(), families).unwrap();
         let family = |family: Family| database.cf_handle(family.name()).unwrap();
         let headers = self.blocks.iter().map(Block::header);
-        for header in headers.filter(|header| header.height < below && header.kind != Kind::Membership) {
+        for header in headers.filter(|header| header.height < below && header.kind != BlockKind::Membership) {
             database
                 .delete_cf(family(Family::Bodies), height_key(header.height))
                 .unwrap();
@@ -397,7 +397,10 @@ fn no_voter_alone_writes_a_history_by_leaving_out_the_bodies_that_would_betray_i
     chain.write(next(&chain.tip, transactions_of(Vec::new())));
     assert_eq!(chain.found(), Some((Height(3), "wrong_votes")));
     let first = chain.pruned(Height(4)).findings.swap_remove(0);
-    assert_eq!((first.place, first.kind), (Place::Height(Height(3)), "not_certified"));
+    assert_eq!(
+        (first.place, first.kind),
+        (FindingLocation::Height(Height(3)), "not_certified")
+    );
 }
 
 /// The node in slot 2 survives, which never led.
@@ -415,7 +418,7 @@ fn a_chain_goes_on_from_a_survivor_as_the_organisations_decide_and_every_audit_t
     let report = chain.verified();
     assert_eq!(report.findings, []);
     assert_eq!(report.certified, Some(Height(3)));
-    let told = Recovered {
+    let told = RecoverySummary {
         height: Height(2),
         time: recovered.time,
         survivor: "node-2".to_owned(),

@@ -1,15 +1,18 @@
 //! Two chains of one network beside each other: where they part, and whom that proves to have lied.
 #![cfg(feature = "store")]
 
+use quipu_crypto::id::{Height, Slot, Term};
+use quipu_ledger::block::Block;
+use quipu_ledger::evidence::{Evidence, VerifiedEvidence};
+use quipu_ledger::rules::ChainTip;
+use quipu_ledger::store::{LogChange, Store};
+use quipu_ledger::verify::{
+    self, AuditFinding, BlockSource, Comparison, Level, OpenedCopy, RawBlock, VerifyOptions, VerifyReport,
+};
+
 use crate::network::filled::{CERTIFIED, EXECUTED, TIP};
 use crate::network::raw::{copy_of, original};
 use crate::network::*;
-use quipu_crypto::id::{Height, Slot, Term};
-use quipu_ledger::block::Block;
-use quipu_ledger::evidence::{Evidence, Guilty};
-use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::{LogChange, Store};
-use quipu_ledger::verify::{self, Chain, Comparison, Finding, Level, RawBlock, Report, Source, VerifyOptions};
 
 /// A chain in memory.
 #[derive(Clone)]
@@ -60,7 +63,7 @@ impl Held {
     }
 
     /// Compares it with another chain; gives the verdict on that one as well.
-    fn against(&self, theirs: &Self) -> (Report, Comparison) {
+    fn against(&self, theirs: &Self) -> (VerifyReport, Comparison) {
         let options = VerifyOptions {
             level: Level::Headers,
             ..VerifyOptions::default()
@@ -70,8 +73,8 @@ impl Held {
     }
 }
 
-impl Source for Held {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl BlockSource for Held {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         let Some(block) = self.blocks.get(usize::try_from(height.get()).unwrap()) else {
             return Ok(None);
         };
@@ -99,7 +102,7 @@ impl Source for Held {
 fn liars(comparison: &Comparison) -> Vec<(Slot, &'static str)> {
     let genesis = genesis(1, membership(3));
     let prove = |lie| {
-        let (evidence, guilty): (Evidence, Guilty) = verify::prove(lie, &genesis, None)?;
+        let (evidence, guilty): (Evidence, VerifiedEvidence) = verify::prove(lie, &genesis, None)?;
         let read = Evidence::decode(&evidence.encode()).unwrap();
         assert_eq!(read.verify(&genesis), Ok(guilty.clone()));
         Some((guilty.slot, guilty.said.code()))
@@ -109,7 +112,7 @@ fn liars(comparison: &Comparison) -> Vec<(Slot, &'static str)> {
 
 /// Heights of the last common block, and of the first ones that only one has.
 fn places(comparison: &Comparison) -> [Option<u64>; 3] {
-    let first = |side: &Option<verify::First>| side.as_ref().map(|first| first.id.height.get());
+    let first = |side: &Option<verify::DivergentBlock>| side.as_ref().map(|first| first.id.height.get());
     let common = comparison.common.map(Height::get);
     [common, first(&comparison.ours), first(&comparison.theirs)]
 }
@@ -166,7 +169,7 @@ fn a_new_leader_may_write_what_was_never_final_anew() {
         (fork.theirs.unwrap().id.term, fork.theirs.unwrap().proposer),
         (Term(2), Slot(1))
     );
-    let of_left = |certified| Report {
+    let of_left = |certified| VerifyReport {
         certified,
         ..left.against(&left).0
     };
@@ -229,7 +232,7 @@ fn copies_on_disk_are_compared_and_say_what_is_final() {
     let store = Store::open(dir.path()).unwrap();
     store.write_log(&[LogChange::Truncate { from: TIP }], true).unwrap();
     drop(store);
-    let (ours, theirs) = (Chain::open(original().0.path()), Chain::open(dir.path()));
+    let (ours, theirs) = (OpenedCopy::open(original().0.path()), OpenedCopy::open(dir.path()));
     let (ours, theirs) = (ours.unwrap().unwrap(), theirs.unwrap().unwrap());
     let options = VerifyOptions {
         level: Level::Headers,

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::prover::PastPage;
+use quipu_ledger::prover::HistoricalPage;
 use quipu_ledger::range::KeyRange;
-use quipu_ledger::state::Entry;
+use quipu_ledger::state::StateEntry;
 use quipu_ledger::store::Page;
 
 use crate::chain::Chain;
@@ -27,7 +27,10 @@ fn execute(chain: &mut Chain, transactions: Vec<Vec<Operation>>) -> Height {
 type Pair = (Vec<u8>, Vec<u8>);
 
 /// Follows `next` to the end. Returns the entries and the size of each page.
-fn follow(mut after: Option<Vec<u8>>, read: impl Fn(Option<&[u8]>) -> Page<Entry, Vec<u8>>) -> (Vec<Pair>, Vec<usize>) {
+fn follow(
+    mut after: Option<Vec<u8>>,
+    read: impl Fn(Option<&[u8]>) -> Page<StateEntry, Vec<u8>>,
+) -> (Vec<Pair>, Vec<usize>) {
     let (mut entries, mut sizes) = (Vec::new(), Vec::new());
     for _ in 0..1000 {
         let page = read(after.as_deref());
@@ -119,7 +122,7 @@ proptest! {
                 });
                 let from_journal = follow(after.clone(), |after| {
                     match store.scan_range_at(range, after, at, *limit, usize::MAX).unwrap() {
-                        PastPage::Page(page) => page,
+                        HistoricalPage::Page(page) => page,
                         other => panic!("{other:?}"),
                     }
                 });

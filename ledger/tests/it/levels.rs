@@ -12,7 +12,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
 use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
-use quipu_ledger::verify::{self, Level, Place, Report, VerifyError, VerifyOptions};
+use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
 use crate::network::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
@@ -29,7 +29,7 @@ fn at(level: Level) -> VerifyOptions {
 }
 
 /// The kind and place of the first finding at each level, in a copy that was changed.
-fn found(change: impl Fn(&Raw)) -> [Option<(&'static str, Place)>; 3] {
+fn found(change: impl Fn(&Raw)) -> [Option<(&'static str, FindingLocation)>; 3] {
     LEVELS.map(|level| {
         let raw = Raw::new();
         change(&raw);
@@ -70,7 +70,7 @@ fn a_changed_value_is_found_by_the_replay_alone_and_a_changed_transaction_by_all
         body[300] ^= 1;
         raw.put(Family::Bodies, &height_key(Height(17)), &body);
     });
-    let damaged = Some(("damaged_block", Place::Height(Height(17))));
+    let damaged = Some(("damaged_block", FindingLocation::Height(Height(17))));
     assert_eq!(body, [None, damaged.clone(), damaged]);
 }
 
@@ -84,7 +84,7 @@ fn forge_signature(raw: &Raw, height: Height) {
 
 #[test]
 fn a_certificate_makes_up_for_proposers_signatures_below_it_and_for_none_above() {
-    let wrong = |height| Some(("wrong_signature", Place::Height(height)));
+    let wrong = |height| Some(("wrong_signature", FindingLocation::Height(height)));
     let below = CERTIFIED.previous().unwrap();
     let found_below = found(|raw| forge_signature(raw, below));
     assert_eq!(found_below, [None, wrong(below), wrong(below)]);
@@ -107,7 +107,7 @@ fn an_election_and_a_false_certificate_are_judged_at_every_level() {
         body[40] ^= 1;
         raw.put(Family::Bodies, &key, &body);
     });
-    let damaged = Some(("damaged_block", Place::Height(SECOND_OPENING)));
+    let damaged = Some(("damaged_block", FindingLocation::Height(SECOND_OPENING)));
     assert_eq!(election, [(); 3].map(|()| damaged.clone()));
 
     let certificate = found(|raw| {
@@ -116,7 +116,7 @@ fn an_election_and_a_false_certificate_are_judged_at_every_level() {
         let forged = certificate(header, header.term, &signers);
         raw.put(Family::Certificates, &height_key(CERTIFIED), &codec::encode(&forged));
     });
-    let wrong = Some(("wrong_stored_certificate", Place::Height(CERTIFIED)));
+    let wrong = Some(("wrong_stored_certificate", FindingLocation::Height(CERTIFIED)));
     assert_eq!(certificate, [(); 3].map(|()| wrong.clone()));
 }
 
@@ -130,7 +130,7 @@ fn long() -> &'static (TempDir, Filled) {
     })
 }
 
-fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<Report, VerifyError> {
+fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<VerifyReport, VerifyError> {
     let options = VerifyOptions {
         scratch: scratch.map(Path::to_owned),
         ..at(level)
@@ -198,7 +198,7 @@ fn a_killed_verification_goes_on_from_where_it_stood() {
         assert_eq!((whole.resumed, whole.findings.len()), (Height(0), 0));
         assert_eq!(
             report,
-            Report {
+            VerifyReport {
                 resumed: report.resumed,
                 ..whole
             }

@@ -6,9 +6,9 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
-use quipu_ledger::block::{Block, Executed};
+use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::CommitStatement;
-use quipu_ledger::evidence::{Lie, Overruled, SignedHeader};
+use quipu_ledger::evidence::{HaltProof, Misbehaviour, SignedHeader};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
@@ -20,7 +20,7 @@ pub fn another(tip: &ChainTip, number: u64) -> Block {
     another_naming(tip, number, tip.header().executed)
 }
 
-fn another_naming(tip: &ChainTip, number: u64, executed: Executed) -> Block {
+fn another_naming(tip: &ChainTip, number: u64, executed: ExecutionCommitment) -> Block {
     let body = transactions_of(Vec::new());
     let parent = tip.header();
     let time = parent.time.plus(1000 + number);
@@ -53,11 +53,11 @@ pub fn stored(chain: &Chain, view: u64, height: u64, block: u8, key: &SecretKey)
 }
 
 /// A leader said after a block that the state is another one; what it said, once a majority has certified the truth.
-pub fn false_result(chain: &mut Chain) -> Lie {
+pub fn false_result(chain: &mut Chain) -> Misbehaviour {
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
     chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
     let truth = chain.executed();
-    let wrong = Executed {
+    let wrong = ExecutionCommitment {
         state_digest: Hash::from_bytes([66; 32]),
         ..truth
     };
@@ -72,20 +72,20 @@ pub fn false_result(chain: &mut Chain) -> Lie {
 }
 
 /// One of each kind, the last one by a node that came later.
-pub fn of_each_kind(chain: &mut Chain) -> Vec<Lie> {
+pub fn of_each_kind(chain: &mut Chain) -> Vec<Misbehaviour> {
     let result = false_result(chain);
-    let blocks = Lie::in_blocks(&another(&chain.tip, 1), &another(&chain.tip, 2));
+    let blocks = Misbehaviour::in_blocks(&another(&chain.tip, 1), &another(&chain.tip, 2));
     let last = chain.tip.id();
-    let votes = Lie::in_votes(vote_for(chain, 9, 0, 2, last), vote_for(chain, 9, 1, 2, last));
+    let votes = Misbehaviour::in_votes(vote_for(chain, 9, 0, 2, last), vote_for(chain, 9, 1, 2, last));
     chain.change(with_newcomer(3), &by(&[0, 1]));
     let [one, other] = [7, 8].map(|block| stored(chain, 1, 5, block, &node_key(3)));
-    let stored = Lie::in_stored(Slot(3), one, other);
+    let stored = Misbehaviour::in_stored(Slot(3), one, other);
     vec![blocks.unwrap(), votes.unwrap(), result, stored.unwrap()]
 }
 
 /// What a node leaves that stops: a majority has signed another block of a term than the one that it had, another
 /// history of a later term, and another result.
-pub fn overruled(chain: &mut Chain) -> [Overruled; 3] {
+pub fn overruled(chain: &mut Chain) -> [HaltProof; 3] {
     chain.change(with_newcomer(3), &by(&[0, 1]));
     chain.put(&by(&[0, 3]));
     let parent = chain.tip.clone();
@@ -102,7 +102,7 @@ pub fn overruled(chain: &mut Chain) -> [Overruled; 3] {
     let history = chain.store.overruled_block(&branch, &signed);
 
     let truth = chain.executed();
-    let found = Executed {
+    let found = ExecutionCommitment {
         state_digest: Hash::from_bytes([66; 32]),
         ..truth
     };

@@ -2,7 +2,7 @@
 
 use model::{BlockPlan, TransactionPlan};
 use proptest::prelude::*;
-use quipu_ledger::execute::{Crew, execute, execute_with};
+use quipu_ledger::execute::{Parallelism, execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
 use crate::model;
@@ -12,7 +12,7 @@ use crate::state::Maps;
 /// Threads that are made for each job.
 struct Threads(usize);
 
-impl Crew for Threads {
+impl Parallelism for Threads {
     fn worth(&self, _: usize, _: usize) -> bool {
         true
     }

@@ -6,12 +6,12 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature;
-use quipu_ledger::block::{Block, Body, Executed, Header};
-use quipu_ledger::certificate::{self, CertificateFault};
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
+use quipu_ledger::certificate::{self, CertificateError};
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, NodeRole, SignedRequest};
-use quipu_ledger::quorum::QuorumFault;
-use quipu_ledger::rules::signatures::{self, TransactionFault};
-use quipu_ledger::rules::{self, ChainTip, Fault, ProposerClaims};
+use quipu_ledger::quorum::QuorumError;
+use quipu_ledger::rules::signatures::{self, TransactionValidationError};
+use quipu_ledger::rules::{self, BlockValidationError, ChainTip, ProposerSignatures};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
 
@@ -73,7 +73,7 @@ fn a_restored_tip_judges_as_the_one_that_grew() {
 
     let short = ChainTip::genesis(&block_0).unwrap();
     let other = ChainTip::restore(tip.header().clone(), tip.id().hash, short.frontier().clone(), &block_0);
-    assert_eq!(other.unwrap_err(), Fault::WrongChainRoot);
+    assert_eq!(other.unwrap_err(), BlockValidationError::WrongChainRoot);
     let no_membership = ChainTip::restore(tip.header().clone(), tip.id().hash, tip.frontier().clone(), &block);
     assert_eq!(no_membership.unwrap_err().code(), "no_membership");
 }
@@ -103,7 +103,7 @@ fn every_field_of_a_header_is_judged() {
 #[test]
 fn the_executed_height_never_falls_and_never_changes() {
     let tip = opened();
-    let named = Executed {
+    let named = ExecutionCommitment {
         height: Height(1),
         results_chain: Hash::of(Context::ResultsChain, &[]),
         ..tip.header().executed
@@ -112,14 +112,17 @@ fn the_executed_height_never_falls_and_never_changes() {
         .check(&next_executed(&tip, named, transactions_of(Vec::new())))
         .unwrap();
     let tip = tip.check(&next(&tip, transactions_of(Vec::new()))).unwrap();
-    let fall = next_executed(&tip, Executed::genesis(), transactions_of(Vec::new()));
+    let fall = next_executed(&tip, ExecutionCommitment::genesis(), transactions_of(Vec::new()));
     assert_eq!(tip.check(&fall).unwrap_err().code(), "executed_falls");
-    let change = Executed {
+    let change = ExecutionCommitment {
         state_root: Hash::of(Context::Executed, &[]),
         ..named
     };
     let change = next_executed(&tip, change, transactions_of(Vec::new()));
-    assert_eq!(tip.check(&change).unwrap_err(), Fault::ExecutedChanged(Height(1)));
+    assert_eq!(
+        tip.check(&change).unwrap_err(),
+        BlockValidationError::ExecutedChanged(Height(1))
+    );
 }
 
 #[test]
@@ -129,7 +132,10 @@ fn a_term_begins_with_an_opening_block_only() {
     assert_eq!(code, "term_not_opened");
     let tip = opened();
     let again = opening(&tip, Term(1), 0, &[0, 1]);
-    assert_eq!(tip.check(&again).unwrap_err(), Fault::TermOpenedTwice(Term(1)));
+    assert_eq!(
+        tip.check(&again).unwrap_err(),
+        BlockValidationError::TermOpenedTwice(Term(1))
+    );
     let earlier = opening(&tip, Term(0), 0, &[0, 1]);
     assert_eq!(tip.check(&earlier).unwrap_err().code(), "term_falls");
 }
@@ -145,22 +151,22 @@ fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
     let by = |voter: u32| vote(&tip, Term(2), Slot(1), Slot(voter), &node_key(voter));
     check(vec![by(0), by(1)]).unwrap();
     check(vec![by(0), by(1), by(2)]).unwrap();
-    assert_eq!(check(vec![by(0), by(2)]), Err(Fault::NoOwnVote(Slot(1))));
+    assert_eq!(check(vec![by(0), by(2)]), Err(BlockValidationError::NoOwnVote(Slot(1))));
     assert_eq!(
         check(vec![by(1)]),
-        Err(Fault::Votes(QuorumFault::NoMajority { have: 1, of: 3 }))
+        Err(BlockValidationError::Votes(QuorumError::NoMajority { have: 1, of: 3 }))
     );
     assert_eq!(
         check(vec![by(1), by(0)]),
-        Err(Fault::Votes(QuorumFault::Unsorted(Slot(0))))
+        Err(BlockValidationError::Votes(QuorumError::Unsorted(Slot(0))))
     );
     assert_eq!(
         check(vec![by(1), by(1)]),
-        Err(Fault::Votes(QuorumFault::Unsorted(Slot(1))))
+        Err(BlockValidationError::Votes(QuorumError::Unsorted(Slot(1))))
     );
     assert_eq!(
         check(vec![by(1), by(7)]),
-        Err(Fault::Votes(QuorumFault::NotAVoter(Slot(7))))
+        Err(BlockValidationError::Votes(QuorumError::NotAVoter(Slot(7))))
     );
     let marked = SignatureEntry {
         outgoing: true,
@@ -168,7 +174,7 @@ fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
     };
     assert_eq!(
         check(vec![by(1), marked]),
-        Err(Fault::Votes(QuorumFault::NotAVoter(Slot(2))))
+        Err(BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2))))
     );
     // A vote for another candidate, another term or another block elects nobody here, even beside a majority.
     let before = ChainTip::genesis(&genesis(1, membership(3))).unwrap();
@@ -180,7 +186,7 @@ fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
     ] {
         assert_eq!(
             check(vec![by(0), by(1), stray]),
-            Err(Fault::Votes(QuorumFault::WrongSignature(Slot(2))))
+            Err(BlockValidationError::Votes(QuorumError::WrongSignature(Slot(2))))
         );
     }
 }
@@ -193,7 +199,7 @@ fn a_learner_neither_votes_nor_proposes() {
     let block = opening(&tip, Term(1), 3, &[0, 1, 3]);
     assert_eq!(
         tip.check(&block).unwrap_err(),
-        Fault::Votes(QuorumFault::NotAVoter(Slot(3)))
+        BlockValidationError::Votes(QuorumError::NotAVoter(Slot(3)))
     );
 }
 
@@ -203,9 +209,12 @@ fn a_block_is_signed_by_its_proposer() {
     let body = transactions_of(Vec::new());
     let header = tip.next(Term(1), tip.header().time, Slot(0), tip.header().executed, &body);
     let unsigned = Block::new(header.clone(), None, body.clone()).unwrap();
-    assert_eq!(tip.check(&unsigned).unwrap_err(), Fault::NotSigned);
+    assert_eq!(tip.check(&unsigned).unwrap_err(), BlockValidationError::NotSigned);
     let forged = rules::seal(header, body, &node_key(1)).unwrap();
-    assert_eq!(tip.check(&forged).unwrap_err(), Fault::WrongSignature(Slot(0)));
+    assert_eq!(
+        tip.check(&forged).unwrap_err(),
+        BlockValidationError::WrongSignature(Slot(0))
+    );
 }
 
 #[test]
@@ -217,7 +226,7 @@ fn block_0_has_its_own_rules() {
         let block = Block::new(header, None, good.body().clone()).unwrap();
         assert_eq!(
             ChainTip::genesis(&block).unwrap_err(),
-            Fault::WrongGenesis(Box::leak(expected.into()))
+            BlockValidationError::WrongGenesis(Box::leak(expected.into()))
         );
     };
     check("height", &|h| h.height = Height(1));
@@ -230,7 +239,7 @@ fn block_0_has_its_own_rules() {
     let signed = rules::seal(good.header().clone(), good.body().clone(), &node_key(0)).unwrap();
     assert_eq!(
         ChainTip::genesis(&signed).unwrap_err(),
-        Fault::WrongGenesis("signature")
+        BlockValidationError::WrongGenesis("signature")
     );
 }
 
@@ -288,16 +297,16 @@ fn a_bad_transaction_is_named_by_its_place() {
     let bad = signatures::check(&[&first, &second]).unwrap_err();
     assert_eq!(
         (bad.height, bad.position, bad.fault),
-        (Height(3), 1, TransactionFault::WrongSignature)
+        (Height(3), 1, TransactionValidationError::WrongSignature)
     );
-    let mut proposers = ProposerClaims::default();
+    let mut proposers = ProposerSignatures::default();
     for block in [&first, &second] {
         let signature = block.signature().copied();
         proposers
             .push(tip.membership(), block.header(), block.hash(), signature)
             .unwrap();
     }
-    let are_good = |blocks: &[&Block], proposers: &ProposerClaims| {
+    let are_good = |blocks: &[&Block], proposers: &ProposerSignatures| {
         signature::verify_batch(&signatures::collect_signatures(blocks, proposers, |_| false).unwrap())
     };
     assert!(are_good(&[&first], &proposers));
@@ -315,7 +324,7 @@ fn a_bad_transaction_is_named_by_its_place() {
     let bad = signatures::check_unverified(&[&third], |_| true).unwrap_err();
     assert_eq!(
         (bad.height, bad.position, bad.fault),
-        (Height(2), 1, TransactionFault::WrongNetwork)
+        (Height(2), 1, TransactionValidationError::WrongNetwork)
     );
 }
 
@@ -381,10 +390,10 @@ fn a_change_goes_through_joint_and_final() {
     let own = by(0, &node_key(0), false);
     elect(vec![own, by(1, &new_key, false), by(1, &node_key(1), true)]).unwrap();
     elect(vec![own, by(2, &node_key(2), true), by(3, &node_key(3), false)]).unwrap();
-    let too_few = Err(Fault::Votes(QuorumFault::NoMajority { have: 1, of: 3 }));
+    let too_few = Err(BlockValidationError::Votes(QuorumError::NoMajority { have: 1, of: 3 }));
     assert_eq!(elect(vec![own, by(1, &new_key, false)]), too_few);
     assert_eq!(elect(vec![own, by(2, &node_key(2), true)]), too_few);
-    let doubled = Err(Fault::Votes(QuorumFault::NotOutgoing(Slot(0))));
+    let doubled = Err(BlockValidationError::Votes(QuorumError::NotOutgoing(Slot(0))));
     assert_eq!(
         elect(vec![own, by(0, &node_key(0), true), by(1, &new_key, false)]),
         doubled
@@ -418,14 +427,14 @@ fn a_change_goes_through_joint_and_final() {
     let rewritten = certificate(joint_block.header(), Term(1), &both);
     assert_eq!(
         certificate::verify(&rewritten, tip.header(), tip.membership()),
-        Err(CertificateFault::WrongBlock)
+        Err(CertificateError::WrongBlock)
     );
 
     // Slot 2 has left: its votes and blocks count no more.
     let stale = opening(&done, Term(2), 0, &[0, 2]);
     assert_eq!(
         done.check(&stale).unwrap_err(),
-        Fault::Votes(QuorumFault::NotAVoter(Slot(2)))
+        BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2)))
     );
     done.check(&opening(&done, Term(2), 0, &[0, 3])).unwrap();
 }
@@ -562,8 +571,14 @@ fn a_certificate_in_a_body_is_of_an_ancestor_and_valid() {
     assert_eq!(check(few).unwrap_err().code(), "wrong_certificate");
     let mut of_stranger = good.clone();
     of_stranger.hash = Hash::ZERO;
-    assert_eq!(check(of_stranger).unwrap_err(), Fault::CertificateOfStranger(Height(1)));
+    assert_eq!(
+        check(of_stranger).unwrap_err(),
+        BlockValidationError::CertificateOfStranger(Height(1))
+    );
     let mut of_itself = good;
     of_itself.height = Height(2);
-    assert_eq!(check(of_itself).unwrap_err(), Fault::CertificateOfStranger(Height(2)));
+    assert_eq!(
+        check(of_itself).unwrap_err(),
+        BlockValidationError::CertificateOfStranger(Height(2))
+    );
 }

@@ -1,13 +1,14 @@
 //! Chains that come as blocks alone, in order, from anything that has them: verified as a copy is, and made into one.
 #![cfg(feature = "store")]
 
-use crate::network::filled::{CERTIFIED, TIP};
-use crate::network::raw::original;
-use crate::network::*;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
 use quipu_ledger::store::Store;
-use quipu_ledger::verify::{self, Finding, Place, RawBlock, Report, Source, VerifyOptions};
+use quipu_ledger::verify::{self, AuditFinding, BlockSource, FindingLocation, RawBlock, VerifyOptions, VerifyReport};
+
+use crate::network::filled::{CERTIFIED, TIP};
+use crate::network::raw::original;
+use crate::network::*;
 
 /// Blocks as they come from somewhere, changed on their way where `change` says so.
 struct Stream {
@@ -25,13 +26,13 @@ impl Stream {
         }
     }
 
-    fn verify(&mut self) -> Report {
+    fn verify(&mut self) -> VerifyReport {
         verify::run_source(self, &original().1.genesis, VerifyOptions::default(), &mut |_| {}).unwrap()
     }
 }
 
-impl Source for Stream {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl BlockSource for Stream {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         self.read.push(height);
         let Some(block) = self.blocks.get(usize::try_from(height.get()).unwrap()) else {
             return Ok(None);
@@ -75,7 +76,7 @@ fn what_is_wrong_in_a_stream_is_named_as_in_a_copy() {
         let first = report.findings.first().cloned().unwrap();
         (first.kind, first.place, report.height)
     };
-    let at = |height| Place::Height(Height(height));
+    let at = |height| FindingLocation::Height(Height(height));
     let flipped = first(|height, raw| {
         if height == Height(17) {
             raw.body.as_mut().unwrap()[200] ^= 1;
@@ -99,7 +100,10 @@ fn what_is_wrong_in_a_stream_is_named_as_in_a_copy() {
             certificate.signatures.pop();
         }
     });
-    assert_eq!(certificate, ("wrong_stored_certificate", Place::Height(CERTIFIED), TIP));
+    assert_eq!(
+        certificate,
+        ("wrong_stored_certificate", FindingLocation::Height(CERTIFIED), TIP)
+    );
 }
 
 #[test]

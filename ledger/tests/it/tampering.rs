@@ -8,13 +8,13 @@ use network::raw::{Raw, copy_of, key, original, place};
 use network::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
-use quipu_ledger::block::{Block, Executed, Items};
+use quipu_ledger::block::{Block, ExecutionCommitment, Items};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Version;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store, schema};
-use quipu_ledger::verify::{self, Place, VerifyOptions};
+use quipu_ledger::verify::{self, FindingLocation, VerifyOptions};
 
 use crate::network;
 
@@ -130,7 +130,7 @@ fn swapped_records_of_the_chain_are_named_by_the_first_height() {
             let (a, b) = (height_key(height), height_key(height.next()));
             let (first, second) = (raw.get(family, &a), raw.get(family, &b));
             raw.put(family, &a, &second).put(family, &b, &first);
-            raw.finds("damaged_block", &Place::Height(height));
+            raw.finds("damaged_block", &FindingLocation::Height(height));
         }
     }
 }
@@ -141,11 +141,11 @@ fn a_record_of_the_chain_where_none_belongs_is_named() {
         let raw = Raw::new();
         let last = raw.get(family, &height_key(TIP));
         raw.put(family, &height_key(TIP.next()), &last);
-        raw.finds("truncated", &Place::Height(TIP.next()));
+        raw.finds("truncated", &FindingLocation::Height(TIP.next()));
 
         let raw = Raw::new();
         raw.put(family, &height_key(TIP.plus(5)), &last);
-        raw.finds("truncated", &Place::Height(TIP.next()));
+        raw.finds("truncated", &FindingLocation::Height(TIP.next()));
 
         let raw = Raw::new();
         let stray = [height_key(Height(7)).as_slice(), &[0]].concat();
@@ -184,7 +184,7 @@ fn a_forged_signature_of_a_proposer_is_named() {
             } else {
                 "wrong_signature"
             };
-            raw.finds(kind, &Place::Height(height));
+            raw.finds(kind, &FindingLocation::Height(height));
         }
     }
     let block_0 = &original().1.genesis;
@@ -193,7 +193,7 @@ fn a_forged_signature_of_a_proposer_is_named() {
         &raw,
         &rules::seal(block_0.header().clone(), block_0.body().clone(), &node_key(0)).unwrap(),
     );
-    raw.finds("damaged_block", &Place::Height(Height::ZERO));
+    raw.finds("damaged_block", &FindingLocation::Height(Height::ZERO));
 }
 
 fn key_of_nobody() -> quipu_crypto::key::SecretKey {
@@ -231,7 +231,7 @@ fn an_election_without_its_votes_is_named_even_if_the_leader_signs_it() {
         header.item_count = body.items.count();
         let raw = Raw::new();
         replace(&raw, &rules::seal(header, body, &node_key(1)).unwrap());
-        raw.finds(kind, &Place::Height(SECOND_OPENING));
+        raw.finds(kind, &FindingLocation::Height(SECOND_OPENING));
     }
 }
 
@@ -242,7 +242,7 @@ fn a_block_that_its_proposer_made_anew_does_not_fit_the_next_one() {
     header.time = header.time.next();
     let raw = Raw::new();
     replace(&raw, &rules::seal(header, block.body().clone(), &node_key(1)).unwrap());
-    raw.finds("wrong_previous", &Place::Height(Height(26)));
+    raw.finds("wrong_previous", &FindingLocation::Height(Height(26)));
 }
 
 /// The last block made anew by its own leader, with something in it that the rules forbid.
@@ -254,23 +254,23 @@ fn a_forbidden_block_at_the_tip_is_named() {
         change(&mut header);
         rules::seal(header, last.body().clone(), &node_key(1)).unwrap()
     };
-    let wrong = |named: Executed| move |header: &mut quipu_ledger::block::Header| header.executed = named;
+    let wrong = |named: ExecutionCommitment| move |header: &mut quipu_ledger::block::Header| header.executed = named;
     let parent = block_at(TIP.previous().unwrap()).header().executed;
     let check = |kind: &str, block: &Block| {
         let raw = Raw::new();
         replace(&raw, block);
-        raw.finds(kind, &Place::Height(TIP));
+        raw.finds(kind, &FindingLocation::Height(TIP));
     };
     check(
         "wrong_executed",
-        &seal(&wrong(Executed {
+        &seal(&wrong(ExecutionCommitment {
             height: EXECUTED,
             ..parent
         })),
     );
     check(
         "executed_changed",
-        &seal(&wrong(Executed {
+        &seal(&wrong(ExecutionCommitment {
             state_root: last.hash(),
             ..parent
         })),
@@ -476,17 +476,17 @@ fn records_of_meta_are_named() {
 
 #[test]
 fn a_quadruple_that_was_changed_is_named() {
-    let executed: Executed = codec::decode(&Raw::new().get(Family::Meta, meta::EXECUTED), 256).unwrap();
+    let executed: ExecutionCommitment = codec::decode(&Raw::new().get(Family::Meta, meta::EXECUTED), 256).unwrap();
     for changed in [
-        Executed {
+        ExecutionCommitment {
             height: Height(39),
             ..executed
         },
-        Executed {
+        ExecutionCommitment {
             state_digest: Hash::ZERO,
             ..executed
         },
-        Executed {
+        ExecutionCommitment {
             results_chain: Hash::of(Context::ResultsChain, &[]),
             ..executed
         },
@@ -503,7 +503,7 @@ fn certificates_beside_the_chain_are_named() {
     let check = |change: &dyn Fn(&Raw), height: Height| {
         let raw = Raw::new();
         change(&raw);
-        raw.finds("wrong_stored_certificate", &Place::Height(height));
+        raw.finds("wrong_stored_certificate", &FindingLocation::Height(height));
     };
     let value = Raw::new().get(Family::Certificates, &at);
     for byte in 0..value.len() {
@@ -527,5 +527,5 @@ fn certificates_beside_the_chain_are_named() {
     );
     let raw = Raw::new();
     raw.put(Family::Certificates, &height_key(Height(99)), &value);
-    raw.finds("truncated", &Place::Height(TIP.next()));
+    raw.finds("truncated", &FindingLocation::Height(TIP.next()));
 }

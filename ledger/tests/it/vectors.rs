@@ -5,23 +5,23 @@
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 use quipu_crypto::merkle::{self, Frontier};
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
-use quipu_ledger::export::Writer;
+use quipu_ledger::export::ExportWriter;
 use quipu_ledger::membership::{ChangeRequest, MembershipRecord, SignedRequest};
 use quipu_ledger::operation::{Condition, Namespace, Version};
-use quipu_ledger::proof::Question;
-use quipu_ledger::prover::{AssembledProof, Reach};
-use quipu_ledger::receipt::Demands;
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::prover::{AssembledProof, ReceiptOptions};
+use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::state::{Digesting, StateKey};
+use quipu_ledger::state::{DigestMode, StateKey};
 use quipu_ledger::store::schema::{
-    Family, PromiseRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
+    Family, PeerWatermarkRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
 };
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
@@ -74,7 +74,7 @@ fn chain(dir: &std::path::Path) -> (Vec<Block>, Store) {
         blocks.push(block);
     }
     drop(executor);
-    let promise = PromiseRecord {
+    let promise = PeerWatermarkRecord {
         start: 300,
         vote: Term(3),
         accepted: blocks[6].id(),
@@ -365,7 +365,7 @@ fn receipts() -> Value {
     }
     chain.change(with_newcomer(3), &by(&[0, 1]));
     chain.put(&by(&[0, 3]));
-    let newest = Reach {
+    let newest = ReceiptOptions {
         newest: true,
         since: None,
     };
@@ -375,7 +375,7 @@ fn receipts() -> Value {
     chain.recover(0);
     chain.put(&by(&[0]));
     let receipts = [direct, changed, chain.reaching(id, newest)].map(|receipt| {
-        let proven = receipt.verify(&chain.genesis, &Demands::default()).unwrap();
+        let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
         json!({
             "receipt": hex(receipt.encode()),
             "id": id.to_string(),
@@ -398,8 +398,8 @@ fn state_proofs() -> Value {
     let second = chain.transaction(vec![put("default", "a", "second"), delete("default", "c")]);
     chain.settle(vec![second], &by(&[0, 1]));
     let namespace = Namespace::new("default").unwrap();
-    let key = |key: &str| Question::Key(StateKey::new(&namespace, key.as_bytes()));
-    let keys = |after: Option<&str>| Question::Prefix {
+    let key = |key: &str| StateQuery::Key(StateKey::new(&namespace, key.as_bytes()));
+    let keys = |after: Option<&str>| StateQuery::Prefix {
         namespace: namespace.clone(),
         prefix: b"b".to_vec(),
         after: after.map(|after| after.as_bytes().to_vec().into()),
@@ -416,7 +416,7 @@ fn state_proofs() -> Value {
         let AssembledProof::Proof(proof) = chain.store.prove_state(question, at, None, 1).unwrap() else {
             unreachable!("its height is certified")
         };
-        let proven = proof.verify(&chain.genesis, &Demands::default()).unwrap();
+        let proven = proof.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
         let entries = proven.entries.iter().map(|entry| {
             let (height, position) = (entry.version.height.get(), entry.version.position);
             json!({ "key": hex(&entry.key), "value": hex(&entry.value), "height": height, "position": position })
@@ -434,7 +434,7 @@ fn state_proofs() -> Value {
 /// The chain in one file, with the certificate that block 6 carries beside the block that it is of.
 fn export(blocks: &[Block]) -> Value {
     let certificate = blocks[6].body().certificate.as_ref().unwrap();
-    let mut writer = Writer::begin(Vec::new()).unwrap();
+    let mut writer = ExportWriter::begin(Vec::new()).unwrap();
     for block in blocks {
         let own = Some(certificate).filter(|certificate| certificate.hash == block.hash());
         writer.put(block, own).unwrap();
@@ -494,19 +494,19 @@ fn execution(blocks: &[Block], store: &Store) -> Value {
         .unwrap()
         .map(|record| record.unwrap())
         .map(|(key, value)| {
-            hex(Digesting::Hashes.element(
+            hex(DigestMode::Hashes.element(
                 &StateKey::from_bytes(&key).unwrap(),
                 decode_state_value(&value).unwrap().as_ref(),
             ))
         })
         .collect();
-    let mut lattice = LatticeHash::new();
+    let mut lattice = LtHash::new();
     for element in &elements {
         lattice.add_element(&hex::decode(element).unwrap());
     }
     json!({
         "heights": heights,
-        "empty_state_digest": LatticeHash::new().digest().to_string(),
+        "empty_state_digest": LtHash::new().digest().to_string(),
         "elements": elements,
         "accumulator": hex(lattice.to_bytes()),
         "state_digest": lattice.digest().to_string(),

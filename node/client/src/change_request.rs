@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 const MAX_FILE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A request that needs the signatures of several organisations' administrators.
-pub trait Asked: Serialize + DeserializeOwned {
+pub trait AdminRequest: Serialize + DeserializeOwned {
     /// The first line of a file with this type of request.
     const HEADER: &'static str;
 
@@ -43,7 +43,7 @@ pub trait Asked: Serialize + DeserializeOwned {
     fn approvals_mut(&mut self) -> &mut Vec<(String, Signature)>;
 }
 
-impl Asked for SignedRequest {
+impl AdminRequest for SignedRequest {
     const HEADER: &'static str = "quipu-request 1";
 
     fn hash(&self) -> Hash {
@@ -63,7 +63,7 @@ impl Asked for SignedRequest {
     }
 }
 
-impl Asked for SignedRecovery {
+impl AdminRequest for SignedRecovery {
     const HEADER: &'static str = "quipu-recovery 1";
 
     fn hash(&self) -> Hash {
@@ -116,7 +116,7 @@ pub struct RequestFile<T> {
     pub signed: T,
 }
 
-impl<T: Asked> RequestFile<T> {
+impl<T: AdminRequest> RequestFile<T> {
     /// Pairs a request with its membership block. Returns `None` if `before` is not the membership block that the
     /// request references.
     #[must_use]
@@ -196,7 +196,7 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// If the file already exists or cannot be written.
     pub fn create(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::create(path, &self.read_or_empty(words)).map_err(|error| write_error(path, "write", error))
+        file::create(path, &self.to_text(words)).map_err(|error| write_error(path, "write", error))
     }
 
     /// Like [`Self::create`], but replaces an existing file.
@@ -204,10 +204,10 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// If the file cannot be written.
     pub fn replace(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::replace(path, &self.read_or_empty(words)).map_err(|error| write_error(path, "replace", error))
+        file::replace(path, &self.to_text(words)).map_err(|error| write_error(path, "replace", error))
     }
 
-    fn read_or_empty(&self, words: &[String]) -> String {
+    fn to_text(&self, words: &[String]) -> String {
         let words: String = words.iter().map(|line| format!("# {line}\n")).collect();
         format!(
             "{}\n{words}block {}\nrequest {}\n",
@@ -280,9 +280,9 @@ mod tests {
         assert!(RequestFile::<SignedRequest>::read(&path).is_err());
         assert!(file.create(&path, &[]).is_err(), "nothing is written over");
         file.replace(&path, &[]).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), file.read_or_empty(&[]));
+        assert_eq!(fs::read_to_string(&path).unwrap(), file.to_text(&[]));
 
-        let text = file.read_or_empty(&[]);
+        let text = file.to_text(&[]);
         let parse = |text: &str| RequestFile::<SignedRecovery>::parse(text).is_ok();
         assert!(parse(&text));
         // Every truncation, except of the final line feed, and every changed byte of the block must be rejected.

@@ -50,13 +50,13 @@ use tokio::time::{Instant, timeout_at};
 use self::dial::Dialler;
 pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
-use self::remote_node::Node;
-use self::retry::Attempts;
-use self::router::{Router, Unanswered, instant_after, return_to_leader_later};
-use crate::Contact;
-use crate::protocol::{Answer, AnyCall, Call, CloseCode, Rejection};
+use self::remote_node::RemoteNode;
+use self::retry::RetryState;
+use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
+use crate::SeedNode;
+use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
-use crate::transport::tls::Identity;
+use crate::transport::tls::TlsIdentity;
 
 /// Minimum interval between a request's attempts to follow a key rotation.
 const KEY_ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -166,12 +166,12 @@ pub enum ClientError {
 ///
 /// Any number of requests may be pending at once. They are multiplexed on one connection to each node.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<ClientInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct ClientInner {
     /// Replaced when the client learns a later membership.
-    router: RwLock<Arc<Router>>,
+    router: RwLock<Arc<RequestRouter>>,
     /// `None` for a client with fixed endpoints. Locked while a later membership is being fetched and verified.
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
     /// Why the last attempt to follow a membership change failed.
@@ -179,8 +179,8 @@ struct Inner {
 }
 
 /// A request and its routing options.
-struct Request<'a> {
-    call: &'a AnyCall,
+struct RoutedRequest<'a> {
+    call: &'a AnyRequestBody,
     /// The only node to send it to, if any.
     only: Option<Slot>,
     /// The transaction's id, if the request is a submission.
@@ -189,8 +189,8 @@ struct Request<'a> {
     returns_busy: bool,
 }
 
-impl<'a> Request<'a> {
-    const fn new(call: &'a AnyCall, only: Option<Slot>) -> Self {
+impl<'a> RoutedRequest<'a> {
+    const fn new(call: &'a AnyRequestBody, only: Option<Slot>) -> Self {
         Self {
             call,
             only,
@@ -217,7 +217,7 @@ impl Client {
     /// Like [`Self::new`].
     pub fn with_contacts(
         endpoints: Vec<Endpoint>,
-        contacts: &[Contact],
+        contacts: &[SeedNode],
         identity: &SecretKey,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
@@ -242,16 +242,16 @@ impl Client {
     }
 
     fn build(
-        nodes: Vec<Node>,
+        nodes: Vec<RemoteNode>,
         network: Option<KnownNetwork>,
         identity: &SecretKey,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         let key = identity.public();
-        let identity = Identity::new(identity)
+        let identity = TlsIdentity::new(identity)
             .map_err(|error| ClientError::Setup(format!("the key cannot be used for TLS: {error}")))?;
-        let router = Router::new(nodes, Arc::new(Dialler::new(settings, identity)), key)?;
-        Ok(Self(Arc::new(Inner {
+        let router = RequestRouter::new(nodes, Arc::new(Dialler::new(settings, identity)), key)?;
+        Ok(Self(Arc::new(ClientInner {
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
@@ -267,11 +267,11 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
-    pub async fn call(&self, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
+    pub async fn call(&self, call: RequestBody, deadline: Duration) -> Result<ResponseBody, ClientError> {
         let answer = self
-            .run_request(Request::new(&AnyCall::Base(call), None), deadline)
+            .run_request(RoutedRequest::new(&AnyRequestBody::Base(call), None), deadline)
             .await?;
-        if let Answer::Status(status) = &answer {
+        if let ResponseBody::Status(status) = &answer {
             let router = self.router();
             if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
                 router.preferred.store(leader, Ordering::Relaxed);
@@ -285,8 +285,13 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
-    pub async fn call_node(&self, slot: Slot, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        self.run_request(Request::new(&AnyCall::Base(call), Some(slot)), deadline)
+    pub async fn call_node(
+        &self,
+        slot: Slot,
+        call: RequestBody,
+        deadline: Duration,
+    ) -> Result<ResponseBody, ClientError> {
+        self.run_request(RoutedRequest::new(&AnyRequestBody::Base(call), Some(slot)), deadline)
             .await
     }
 
@@ -303,8 +308,8 @@ impl Client {
             let answer = self.call(network.proof_request(), deadline).await.ok()?;
             return network.verify(&answer).ok().map(|certified| certified.time);
         }
-        match self.call(Call::Block { height: None }, deadline).await.ok()? {
-            Answer::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),
+        match self.call(RequestBody::Block { height: None }, deadline).await.ok()? {
+            ResponseBody::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),
             _ => None,
         }
     }
@@ -333,7 +338,7 @@ impl Client {
     pub fn received_bytes(&self, slot: Slot) -> u64 {
         let router = self.router();
         let node = router.position(slot).and_then(|index| router.nodes.get(index));
-        node.map_or(0, Node::received_bytes)
+        node.map_or(0, RemoteNode::received_bytes)
     }
 
     /// Submits a transaction and waits up to `deadline` for its outcome.
@@ -349,7 +354,11 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unresolved`] if a node may have accepted the transaction and its outcome is unknown. Any other
     /// error means that no node has accepted it through this call.
-    pub async fn submit(&self, transaction: &SignedTransaction, deadline: Duration) -> Result<Answer, ClientError> {
+    pub async fn submit(
+        &self,
+        transaction: &SignedTransaction,
+        deadline: Duration,
+    ) -> Result<ResponseBody, ClientError> {
         self.send_transaction(transaction, deadline, false).await
     }
 
@@ -361,7 +370,11 @@ impl Client {
     ///
     /// # Errors
     /// Like [`Self::submit`].
-    pub async fn offer(&self, transaction: &SignedTransaction, deadline: Duration) -> Result<Answer, ClientError> {
+    pub async fn offer(
+        &self,
+        transaction: &SignedTransaction,
+        deadline: Duration,
+    ) -> Result<ResponseBody, ClientError> {
         self.send_transaction(transaction, deadline, true).await
     }
 
@@ -381,17 +394,17 @@ impl Client {
         transaction: &SignedTransaction,
         deadline: Duration,
         takes_busy: bool,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ResponseBody, ClientError> {
         if takes_busy && let Some(retry_after_ms) = self.busy() {
-            return Ok(Answer::Rejected(Rejection::Busy { retry_after_ms }));
+            return Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        let call = AnyCall::Base(Call::Submit {
+        let call = AnyRequestBody::Base(RequestBody::Submit {
             transaction: transaction.bytes().to_vec(),
         });
-        let request = Request {
+        let request = RoutedRequest {
             transaction: Some(transaction.id()),
             returns_busy: takes_busy,
-            ..Request::new(&call, None)
+            ..RoutedRequest::new(&call, None)
         };
         let answer = self.run_request(request, deadline).await;
         let router = self.router();
@@ -410,13 +423,13 @@ impl Client {
         router.dialler.close().await;
     }
 
-    fn router(&self) -> Arc<Router> {
+    fn router(&self) -> Arc<RequestRouter> {
         Arc::clone(&self.0.router.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
     /// nodes.
-    async fn run_request(&self, request: Request<'_>, deadline: Duration) -> Result<Answer, ClientError> {
+    async fn run_request(&self, request: RoutedRequest<'_>, deadline: Duration) -> Result<ResponseBody, ClientError> {
         let until = instant_after(deadline);
         let (mut taken, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
         loop {
@@ -427,7 +440,7 @@ impl Client {
             });
             let only = only.transpose()?;
             let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
-            let attempts = Attempts::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
+            let attempts = RetryState::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
             let mut attempts = attempts
                 .with_return_busy(request.returns_busy)
                 .with_maybe_accepted(taken);
@@ -446,8 +459,8 @@ impl Client {
                 };
                 match result {
                     Ok(answer) => return Ok(answer),
-                    Err(Unanswered::GaveUp) => return self.give_up(attempts, router.key),
-                    Err(Unanswered::KeysChanged) => {}
+                    Err(RoutingError::GaveUp) => return self.give_up(attempts, router.key),
+                    Err(RoutingError::KeysChanged) => {}
                 }
                 if Box::pin(timeout_at(until, self.follow_key_rotation(&router))).await == Ok(true) {
                     break;
@@ -458,7 +471,7 @@ impl Client {
         }
     }
 
-    fn give_up(&self, mut attempts: Attempts<'_>, key: PublicKey) -> Result<Answer, ClientError> {
+    fn give_up(&self, mut attempts: RetryState<'_>, key: PublicKey) -> Result<ResponseBody, ClientError> {
         if let Some(reason) = &*self.0.key_rotation_error.lock().unwrap_or_else(PoisonError::into_inner) {
             attempts.explain_key_mismatches(reason);
         }
@@ -467,16 +480,16 @@ impl Client {
 
     /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
     /// replaced.
-    async fn follow_key_rotation(&self, outdated: &Arc<Router>) -> bool {
+    async fn follow_key_rotation(&self, outdated: &Arc<RequestRouter>) -> bool {
         let Some(network) = &self.0.network else { return false };
         let mut network = network.lock().await;
         if !Arc::ptr_eq(outdated, &self.router()) {
             return true;
         }
-        let router = |nodes| Router::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
+        let router = |nodes| RequestRouter::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
             let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
-            let stranger = Node::new(
+            let stranger = RemoteNode::new(
                 Endpoint {
                     slot,
                     name,

@@ -10,12 +10,12 @@ use crate::Endpoint;
 /// it for the current membership; listing it grants it no rights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Contact {
+pub struct SeedNode {
     key: PublicKey,
     address: String,
 }
 
-impl Contact {
+impl SeedNode {
     /// The endpoint that a client dials. Its slot is a placeholder, and its name is the address.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
@@ -28,7 +28,7 @@ impl Contact {
     }
 }
 
-impl TryFrom<String> for Contact {
+impl TryFrom<String> for SeedNode {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -44,8 +44,8 @@ impl TryFrom<String> for Contact {
     }
 }
 
-impl From<Contact> for String {
-    fn from(contact: Contact) -> Self {
+impl From<SeedNode> for String {
+    fn from(contact: SeedNode) -> Self {
         format!("{}@{}", contact.key, contact.address)
     }
 }

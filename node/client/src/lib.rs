@@ -12,5 +12,5 @@ pub mod protocol;
 pub mod transport;
 
 pub use self::client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions};
-pub use self::contact::Contact;
+pub use self::contact::SeedNode;
 pub use self::file_hash::file_hash;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use procfs::process::Process;
 
-use crate::protocol::metrics::{Capped, ThreadUsage, Usage};
+use crate::protocol::metrics::{BoundedVec, ProcessUsage, ThreadUsage};
 
-impl Usage {
+impl ProcessUsage {
     /// The current usage of this process. A figure that cannot be read is zero.
     #[must_use]
     pub fn now() -> Self {
@@ -32,7 +32,7 @@ impl Usage {
                 .map_or(0, |io| io.write_bytes.saturating_sub(io.cancelled_write_bytes)),
             resident: bytes(resident),
             resident_peak: bytes(peak),
-            threads: Capped::of(threads(&process)),
+            threads: BoundedVec::of(threads(&process)),
         }
     }
 }
@@ -59,12 +59,16 @@ mod tests {
 
     #[test]
     fn this_process_uses_something() {
-        let before = Usage::now();
+        let before = ProcessUsage::now();
         let mut number = 1_u64;
-        while Usage::now().user_ms.saturating_add(Usage::now().system_ms) < before.user_ms + before.system_ms + 20 {
+        while ProcessUsage::now()
+            .user_ms
+            .saturating_add(ProcessUsage::now().system_ms)
+            < before.user_ms + before.system_ms + 20
+        {
             number = std::hint::black_box(number.wrapping_mul(3));
         }
-        let now = Usage::now();
+        let now = ProcessUsage::now();
         assert!(now.resident > 1_000_000 && now.resident_peak >= now.resident, "{now:?}");
         let cpu: u64 = now.threads.as_slice().iter().map(|thread| thread.cpu_nanos).sum();
         assert!(cpu > 0 && !now.threads.as_slice().is_empty(), "{now:?}");

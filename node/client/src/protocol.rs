@@ -12,9 +12,9 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs, TransactionId};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::proof::Question;
+use quipu_ledger::proof::StateQuery;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::state;
 use serde::{Deserialize, Serialize};
@@ -24,12 +24,12 @@ mod extension;
 pub mod metrics;
 mod sync;
 
-pub use self::error::{ChangeRefusal, Rejection, Unavailable};
+pub use self::error::{ChangeRejection, Rejection, Unavailable};
 #[doc(hidden)]
-pub use self::extension::AnyCall;
-pub use self::extension::{CLIENT_ALPN_2, ExtendedCall};
-use self::metrics::{Capped, MAX_STAGES, StageRead, Usage};
-pub use self::sync::{Supply, SupplyCall};
+pub use self::extension::AnyRequestBody;
+pub use self::extension::{CLIENT_ALPN_2, ExtendedRequestBody};
+use self::metrics::{BoundedVec, MAX_STAGES, ProcessUsage, StageLatencySample};
+pub use self::sync::{SyncRequest, SyncResponse};
 
 /// ALPN of client connections; its number is the version of this protocol.
 pub const CLIENT_ALPN: &[u8] = b"quipu-client/1";
@@ -53,7 +53,7 @@ pub struct Request {
     /// Chosen by the client. It must be unique among the pending requests of the connection.
     pub number: u64,
     /// The operation to perform.
-    pub call: Call,
+    pub call: RequestBody,
 }
 
 /// A response frame.
@@ -62,7 +62,7 @@ pub struct Response {
     /// The number of the request that this responds to.
     pub number: u64,
     /// The result of the request.
-    pub answer: Answer,
+    pub answer: ResponseBody,
 }
 
 /// The consistency level of a read.
@@ -77,7 +77,7 @@ pub enum Consistency {
 
 /// The operations that a client can request. Any of them can get [`ResponseBody::Unavailable`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Call {
+pub enum RequestBody {
     /// Submits a signed transaction. The response is [`ResponseBody::Executed`] once this node has executed it, or
     /// [`ResponseBody::Rejected`] or [`ResponseBody::Pending`].
     Submit {
@@ -177,7 +177,7 @@ pub enum Call {
         id: [u8; 16],
     },
     /// Requests data for state sync or backfill. Only nodes of the network may send this, except for headers.
-    Supply(SupplyCall),
+    Supply(SyncRequest),
     /// Requests a receipt, which proves offline that a transaction is in the chain and what its outcome was. The
     /// response is [`ResponseBody::Proof`], [`ResponseBody::NotCertified`] or [`ResponseBody::NotFound`].
     Prove {
@@ -192,7 +192,7 @@ pub enum Call {
     /// [`ResponseBody::NotCertified`], or [`ResponseBody::NotFound`] if the node has not executed the height yet.
     ProveState {
         /// The key or range to prove.
-        question: Question,
+        question: StateQuery,
         /// Proves the state as it was after this block, instead of the latest state.
         at: Option<Height>,
         /// Starts the proof from the block at this height, which the verifier already trusts, instead of the genesis.
@@ -204,7 +204,7 @@ pub enum Call {
     },
 }
 
-impl Call {
+impl RequestBody {
     /// Whether this is a long poll, to which the node may respond only after several seconds.
     #[must_use]
     pub const fn waits(&self) -> bool {
@@ -217,9 +217,9 @@ impl Call {
 
 /// The result of a request. Each variant names the requests that it responds to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum ResponseBody {
     /// Response to `Submit` and `Lookup`: the transaction is committed and executed. Its outcome may be a failure.
-    Executed(Receipt),
+    Executed(TransactionStatus),
     /// Response to `Submit`: the node rejected the transaction. This request has not put it into any block.
     Rejected(Rejection),
     /// Response to `Submit`: the node accepted the transaction, but does not know its outcome yet. Look it up, or
@@ -283,7 +283,7 @@ pub enum Answer {
     /// Response to any request: this node cannot serve it.
     Unavailable(Unavailable),
     /// Response to `Measures`.
-    Measures(Box<Measures>),
+    Measures(Box<NodeMetrics>),
     /// Response to `AwaitCertified`.
     Certified {
         /// Every block up to this height is certified. It is below the requested height if the wait timed out.
@@ -295,13 +295,13 @@ pub enum Answer {
         begun: Height,
     },
     /// Response to `Change`: the leader rejected the change, and nothing was changed.
-    Refused(ChangeRefusal),
+    Refused(ChangeRejection),
     /// Response to `Transfer`: the leader is attempting the transfer, which can still fail.
     Transferring,
     /// Response to `Backup`.
     Backup(BackupState),
     /// Response to `Supply`.
-    Supply(Supply),
+    Supply(SyncResponse),
     /// Response to `Prove`.
     Proof {
         /// The encoded `quipu_ledger::receipt::Receipt`, or the proof for [`MEMBERSHIP_PROOF`]. The client must verify
@@ -319,7 +319,7 @@ pub enum Answer {
 
 /// The position and outcome of an executed transaction, as a node reports them. Unlike a receipt, this proves nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Receipt {
+pub struct TransactionStatus {
     /// The id of the transaction.
     pub id: TransactionId,
     /// The height and position at which the transaction first appears in the chain.
@@ -343,9 +343,9 @@ pub struct Entry {
     pub version: Version,
 }
 
-impl From<state::Entry> for Entry {
-    fn from(found: state::Entry) -> Self {
-        let state::Entry { key, value, version } = found;
+impl From<state::StateEntry> for Entry {
+    fn from(found: state::StateEntry) -> Self {
+        let state::StateEntry { key, value, version } = found;
         Self { key, value, version }
     }
 }
@@ -381,7 +381,7 @@ pub struct NodeStatus {
     /// The height of the last block that the node knows to be committed.
     pub commit: Height,
     /// The height of the last executed block, and the execution commitment at that height.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The number of transactions that are waiting for a block.
     pub waiting: u64,
     /// The version of the node's software.
@@ -393,14 +393,14 @@ pub struct NodeStatus {
     /// The height of the last block for which the node has a certificate, or 0 if it has none. Block 0 needs none.
     pub certified: Height,
     /// The progress of state sync or backfill, or `None` if neither is running.
-    pub arriving: Option<Arriving>,
+    pub arriving: Option<SyncProgress>,
     /// The nodes against which this node holds evidence of misbehaviour.
-    pub accused: Vec<Accused>,
+    pub accused: Vec<MisbehavingNode>,
 }
 
 /// A node that has provably misbehaved, and the location of the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Accused {
+pub struct MisbehavingNode {
     /// The slot of the misbehaving node.
     pub slot: Slot,
     /// The name of that node and a description of what it did.
@@ -411,9 +411,9 @@ pub struct Accused {
 
 /// The progress of a node's state sync or backfill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arriving {
+pub struct SyncProgress {
     /// The current phase.
-    pub step: ArrivalStep,
+    pub step: SyncPhase,
     /// The amount of work done in this phase.
     pub done: u64,
     /// The total amount of work in this phase, in the same unit as `done`.
@@ -422,7 +422,7 @@ pub struct Arriving {
 
 /// The phases of state sync, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ArrivalStep {
+pub enum SyncPhase {
     /// Downloading the chunks of a state snapshot.
     State,
     /// Downloading the headers of the whole chain.
@@ -435,7 +435,7 @@ pub enum ArrivalStep {
     History,
 }
 
-impl ArrivalStep {
+impl SyncPhase {
     /// The name of the phase, as shown to operators.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -482,7 +482,7 @@ pub struct DiskStatus {
 
 /// A node's resource usage and latencies since its process started. All values are cumulative, except memory in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measures {
+pub struct NodeMetrics {
     /// The version of these fields and of the stages' meaning: [`NODE_METRICS_VERSION`].
     pub version: u16,
     /// The node's slot.
@@ -490,9 +490,9 @@ pub struct Measures {
     /// The node's wall-clock time when it took the sample.
     pub now: TimeMs,
     /// The CPU, memory and I/O usage of the node's process.
-    pub usage: Usage,
+    pub usage: ProcessUsage,
     /// The latencies of each pipeline stage, in the order in which a transaction passes through them.
-    pub stages: Capped<StageRead, MAX_STAGES>,
+    pub stages: BoundedVec<StageLatencySample, MAX_STAGES>,
 }
 
 /// The QUIC application error codes with which a node closes a connection.

@@ -6,8 +6,8 @@ use quipu_crypto::id::{Incarnation, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::verify_batch;
 use quipu_ledger::block::Block;
-use quipu_ledger::execute::Remembered;
-use quipu_ledger::rules::{self, ChainTip, NoAncestors, ProposerClaims, signatures};
+use quipu_ledger::execute::ReplayKey;
+use quipu_ledger::rules::{self, ChainTip, NoAncestors, ProposerSignatures, signatures};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 use tempfile::TempDir;
@@ -56,7 +56,7 @@ impl Ledger {
     pub(crate) fn propose(&mut self, transaction: &[u8]) -> Block {
         let transaction = SignedTransaction::decode(transaction).unwrap();
         assert_eq!(
-            self.store.were_executed(&[Remembered::of(&transaction)]).unwrap(),
+            self.store.were_executed(&[ReplayKey::of(&transaction)]).unwrap(),
             [false]
         );
         assert!(verify_batch(&[transaction.signed_hash()]));
@@ -70,7 +70,7 @@ impl Ledger {
     /// Checks the leader's block: the rules of the chain, and both signatures in one batch.
     pub(crate) fn inspect(&mut self, block: &[u8]) -> Block {
         let block = Block::decode(block).unwrap();
-        let (mut proposers, signature) = (ProposerClaims::default(), block.signature().copied());
+        let (mut proposers, signature) = (ProposerSignatures::default(), block.signature().copied());
         proposers
             .push(self.tip.membership(), block.header(), block.hash(), signature)
             .unwrap();

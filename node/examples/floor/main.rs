@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use self::identity::{Identity, SERVER_NAME};
+use self::identity::{SERVER_NAME, TlsIdentity};
 use self::ledger::Ledger;
 
 /// That of a node.
@@ -95,7 +95,7 @@ impl Party {
     /// Does `work` on the calling thread, and on no other.
     fn run(socket: UdpSocket, work: impl AsyncFnOnce(&mut Self)) {
         let keys = [1, 2].map(|seed| SecretKey::from_seed([seed; 32]));
-        let identity = Identity::new(&keys[1]).unwrap();
+        let identity = TlsIdentity::new(&keys[1]).unwrap();
         let server = ServerConfig::with_crypto(Arc::new(identity.server(&[ALPN]).unwrap()));
         let client = ClientConfig::new(Arc::new(identity.client(keys[1].public(), ALPN).unwrap().0));
         let dir = tempfile::tempdir().unwrap();

@@ -29,14 +29,14 @@ use quipu_ledger::store::schema::FORMAT_VERSION;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use self::health::{Failing, Health};
+use self::health::{FailedCheck, Health};
 use crate::api::http;
-use crate::api::http::auth::Guard;
+use crate::api::http::auth::AccessControl;
 use crate::api::http::credentials::Credentials;
-use crate::api::http::problem::{INTERNAL, Kind, Problem};
-use crate::api::http::rate_limit::{Visitor, Visitors};
+use crate::api::http::problem::{INTERNAL, Problem, ProblemType};
+use crate::api::http::rate_limit::{ClientAddr, ClientLimits};
 use crate::api::http::{HttpError, body, listener};
-use crate::config::{Operations, Proxy};
+use crate::config::{AdminConfig, Proxy};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 
 /// Maximum number of concurrent connections. One client address may use half of them.
@@ -44,14 +44,14 @@ const MAX_CONNECTIONS: usize = 128;
 /// Maximum number of requests per second from one client address.
 const MAX_REQUESTS_PER_SECOND: u32 = 100;
 
-const ROUTE_NOT_FOUND: Kind = (
+const ROUTE_NOT_FOUND: ProblemType = (
     "no_route",
     StatusCode::NOT_FOUND,
     "The route does not exist",
     "this server has /livez, /readyz, /version, /metrics and /log; the ledger API is at the address under \
      [http]",
 );
-const INVALID_LOG_FILTER: Kind = (
+const INVALID_LOG_FILTER: ProblemType = (
     "log_filter",
     StatusCode::BAD_REQUEST,
     "Invalid log filter",
@@ -59,33 +59,33 @@ const INVALID_LOG_FILTER: Kind = (
 );
 
 /// The running admin server. Dropping it stops the server.
-pub struct Server {
+pub struct AdminServer {
     address: SocketAddr,
     _stops_when_dropped: watch::Sender<bool>,
 }
 
 /// The state shared by the request handlers.
 #[derive(Clone)]
-struct Known {
+struct AdminState {
     health: Health,
     logs: LogFilter,
-    guard: Arc<Guard>,
-    visitors: Arc<Visitors>,
+    guard: Arc<AccessControl>,
+    visitors: Arc<ClientLimits>,
 }
 
-impl Server {
+impl AdminServer {
     /// Starts the server, or returns `None` if `config` has no listen address. Relative paths are resolved against the
     /// node directory `dir`.
     ///
     /// # Errors
     /// If the address cannot be bound, or the TLS certificate or key cannot be used.
-    pub fn start(config: &Operations, dir: &Path, health: Health, logs: LogFilter) -> Result<Option<Self>, HttpError> {
+    pub fn start(config: &AdminConfig, dir: &Path, health: Health, logs: LogFilter) -> Result<Option<Self>, HttpError> {
         Self::start_with(config, dir, health, logs, None)
     }
 
     /// Like [`Self::start`]. If `credentials` are given, they are used instead of those in `config`.
     pub(crate) fn start_with(
-        config: &Operations,
+        config: &AdminConfig,
         dir: &Path,
         health: Health,
         logs: LogFilter,
@@ -96,14 +96,14 @@ impl Server {
         };
         let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
         let (address, listener) = http::bind_listener(settings.listen)?;
-        let known = Known {
+        let known = AdminState {
             health,
             logs,
-            guard: Arc::new(Guard::new(&settings, credentials.clone())),
-            visitors: Arc::new(Visitors::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
+            guard: Arc::new(AccessControl::new(&settings, credentials.clone())),
+            visitors: Arc::new(ClientLimits::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
         };
         let (stop, stopped) = watch::channel(false);
-        let site = listener::Site {
+        let site = listener::ListenerContext {
             credentials,
             proxy: Proxy::default(),
             visitors: Arc::clone(&known.visitors),
@@ -124,7 +124,7 @@ impl Server {
     }
 }
 
-fn routes(known: Known) -> Router {
+fn routes(known: AdminState) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -142,32 +142,32 @@ async fn not_found() -> Problem {
 }
 
 /// Middleware that applies the per-address rate limit before any handler runs.
-async fn rate_limit(State(known): State<Known>, visitor: Visitor, request: Request, next: Next) -> Response {
+async fn rate_limit(State(known): State<AdminState>, visitor: ClientAddr, request: Request, next: Next) -> Response {
     match known.visitors.check_rate(visitor) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }
 }
 
-async fn livez(State(known): State<Known>) -> Response {
+async fn livez(State(known): State<AdminState>) -> Response {
     health_response("alive", known.health.alive(), &[])
 }
 
-async fn readyz(State(known): State<Known>) -> Response {
+async fn readyz(State(known): State<AdminState>) -> Response {
     health_response("ready", known.health.ready().await, &known.health.warnings())
 }
 
 /// Builds a health response: 200, or 503 with the failing check and its reason in the JSON body.
-fn health_response(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
+fn health_response(question: &str, answer: Result<(), FailedCheck>, warnings: &[FailedCheck]) -> Response {
     let (status, mut answer) = match answer {
         Ok(()) => (StatusCode::OK, json!({question: true})),
-        Err(Failing { part, reason }) => {
+        Err(FailedCheck { part, reason }) => {
             let answer = json!({question: false, "part": part, "reason": reason});
             (StatusCode::SERVICE_UNAVAILABLE, answer)
         }
     };
     if let Some(answer) = answer.as_object_mut().filter(|_| !warnings.is_empty()) {
-        let warning = |Failing { part, reason }: &Failing| json!({"part": part, "reason": reason});
+        let warning = |FailedCheck { part, reason }: &FailedCheck| json!({"part": part, "reason": reason});
         answer.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
     }
     json_response(status, &answer)
@@ -186,7 +186,7 @@ async fn version() -> Response {
     json_response(StatusCode::OK, &version)
 }
 
-async fn metrics(State(known): State<Known>) -> Result<Response, Problem> {
+async fn metrics(State(known): State<AdminState>) -> Result<Response, Problem> {
     let ready = known.health.ready().await;
     // Collecting metrics reads files and queries RocksDB, which must not block the network threads.
     let written = tokio::task::spawn_blocking(move || metrics::render(&known.health, &ready)).await;
@@ -196,11 +196,15 @@ async fn metrics(State(known): State<Known>) -> Result<Response, Problem> {
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
-async fn get_filter(State(known): State<Known>) -> Response {
+async fn get_filter(State(known): State<AdminState>) -> Response {
     json_response(StatusCode::OK, &json!({"filter": known.logs.current()}))
 }
 
-async fn set_filter(State(known): State<Known>, visitor: Visitor, request: Request) -> Result<Response, Problem> {
+async fn set_filter(
+    State(known): State<AdminState>,
+    visitor: ClientAddr,
+    request: Request,
+) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let who = known.guard.authorise_write(visitor, &head)?;
     let text = read_filter_body(body).await?;

@@ -41,7 +41,7 @@ use axum::Router;
 use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use rustix::process::Resource;
@@ -52,19 +52,19 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
-use self::auth::Guard;
-use self::block_cache::Chain;
+use self::auth::AccessControl;
+use self::block_cache::BlockCache;
 use self::credentials::Credentials;
-use self::hash_index::Hashes;
+use self::hash_index::BlockHashIndex;
 pub use self::operation::{operations_json, outlines_json};
 use self::problem::{Problem, WRONG_METHOD};
-use self::rate_limit::Visitors;
-use self::routes::network::Neighbours;
-use self::subscriptions::Feed;
+use self::rate_limit::ClientLimits;
+use self::routes::network::PeerStatusCache;
+use self::subscriptions::Subscriptions;
 pub(crate) use self::tls::load_tls_acceptor;
 use crate::api::service::ClientService;
 use crate::config::Proxy;
-use crate::config::http::Settings;
+use crate::config::http::HttpSettings;
 
 /// Worker threads of the HTTP runtime.
 const WORKER_THREADS: usize = 2;
@@ -109,7 +109,7 @@ pub enum HttpError {
 }
 
 /// The identity of the node and its network, which the API needs in addition to the client service.
-pub struct About {
+pub struct HttpNodeInfo {
     /// The network id.
     pub network: NetworkId,
     /// The name of the network.
@@ -120,40 +120,45 @@ pub struct About {
 
 /// A shared handle to the state of all routes.
 #[derive(Clone)]
-struct Api(Arc<Parts>);
+struct Api(Arc<ApiState>);
 
-struct Parts {
-    about: About,
-    access: Guard,
-    limits: Arc<Visitors>,
+struct ApiState {
+    about: HttpNodeInfo,
+    access: AccessControl,
+    limits: Arc<ClientLimits>,
     service: Arc<ClientService>,
-    blocks: Chain,
-    subscriptions: Arc<Feed>,
-    peer_statuses: Neighbours,
-    hashes: Hashes,
+    blocks: BlockCache,
+    subscriptions: Arc<Subscriptions>,
+    peer_statuses: PeerStatusCache,
+    hashes: BlockHashIndex,
     /// A single permit for long scans of the chain, so that they run one at a time.
     scan_permit: Semaphore,
 }
 
 impl Deref for Api {
-    type Target = Parts;
+    type Target = ApiState;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &ApiState {
         &self.0
     }
 }
 
 impl Api {
-    fn new(settings: &Settings, credentials: Credentials, about: About, service: Arc<ClientService>) -> Self {
-        let visitors = Visitors::new(connection_limit(settings.max_connections), settings.requests_per_second);
+    fn new(
+        settings: &HttpSettings,
+        credentials: Credentials,
+        about: HttpNodeInfo,
+        service: Arc<ClientService>,
+    ) -> Self {
+        let visitors = ClientLimits::new(connection_limit(settings.max_connections), settings.requests_per_second);
         let executed = *service.status.watch_executed().borrow();
-        Self(Arc::new(Parts {
-            access: Guard::new(settings, credentials),
+        Self(Arc::new(ApiState {
+            access: AccessControl::new(settings, credentials),
             limits: Arc::new(visitors),
-            blocks: Chain::new(Arc::clone(&service)),
-            subscriptions: Arc::new(Feed::new(executed)),
-            peer_statuses: Neighbours::new(about.key.clone()),
-            hashes: Hashes::default(),
+            blocks: BlockCache::new(Arc::clone(&service)),
+            subscriptions: Arc::new(Subscriptions::new(executed)),
+            peer_statuses: PeerStatusCache::new(about.key.clone()),
+            hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
             about,
             service,
@@ -161,19 +166,19 @@ impl Api {
     }
 
     /// Sends a request to the client service, and converts `Unavailable` into a problem.
-    async fn call(&self, call: Call) -> Result<Answer, Problem> {
+    async fn call(&self, call: RequestBody) -> Result<ResponseBody, Problem> {
         match self.service.handle_request(call).await {
-            Answer::Unavailable(unavailable) => Err(unavailable.into()),
+            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             answer => Ok(answer),
         }
     }
 
     /// Requests a proof, and retries for up to [`PROOF_TIMEOUT`] while the certificate that it needs is missing.
-    async fn prove(&self, call: Call) -> Result<Answer, Problem> {
+    async fn prove(&self, call: RequestBody) -> Result<ResponseBody, Problem> {
         let begun = Instant::now();
         loop {
             match self.call(call.clone()).await? {
-                Answer::NotCertified if begun.elapsed() < PROOF_TIMEOUT => {
+                ResponseBody::NotCertified if begun.elapsed() < PROOF_TIMEOUT => {
                     tokio::time::sleep(PROOF_POLL_INTERVAL).await
                 }
                 answer => return Ok(answer),
@@ -183,23 +188,23 @@ impl Api {
 }
 
 /// A running HTTP API server.
-pub struct Http {
+pub struct HttpServer {
     address: SocketAddr,
-    feed: Arc<Feed>,
+    feed: Arc<Subscriptions>,
     stop: watch::Sender<bool>,
     serving: JoinHandle<()>,
     runtime: Option<Runtime>,
 }
 
-impl Http {
+impl HttpServer {
     /// Binds the listen address and starts serving on a new runtime. TLS files are resolved relative to `dir`.
     ///
     /// # Errors
     /// [`HttpError`] if the credentials, the threads or the listener cannot be set up. Nothing is left running.
     pub fn start(
-        settings: &Settings,
+        settings: &HttpSettings,
         dir: &Path,
-        about: About,
+        about: HttpNodeInfo,
         service: Arc<ClientService>,
     ) -> Result<Self, HttpError> {
         Self::start_with(settings, dir, about, service, None, Proxy::default())
@@ -207,9 +212,9 @@ impl Http {
 
     /// Like [`Self::start`], behind `proxy`. If `credentials` are given, they are used instead of those in `settings`.
     pub(crate) fn start_with(
-        settings: &Settings,
+        settings: &HttpSettings,
         dir: &Path,
-        about: About,
+        about: HttpNodeInfo,
         service: Arc<ClientService>,
         credentials: Option<Credentials>,
         proxy: Proxy,
@@ -235,8 +240,8 @@ impl Http {
         let api = Api::new(settings, credentials.clone(), about, service);
         let (stop, stopped) = watch::channel(false);
         let feed = Arc::clone(&api.subscriptions);
-        runtime.spawn(Feed::run(api.clone()));
-        let site = listener::Site {
+        runtime.spawn(Subscriptions::run(api.clone()));
+        let site = listener::ListenerContext {
             credentials,
             proxy,
             visitors: Arc::clone(&api.limits),
@@ -267,7 +272,7 @@ impl Http {
     }
 }
 
-impl Drop for Http {
+impl Drop for HttpServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -314,7 +319,7 @@ pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListe
     opened().map_err(|source| HttpError::Listen { address, source })
 }
 
-fn router(settings: &Settings, api: &Api) -> Router {
+fn router(settings: &HttpSettings, api: &Api) -> Router {
     let ledger = Router::new()
         .route(
             "/v1/transactions",
@@ -354,7 +359,7 @@ pub(crate) async fn wrong_method(method: Method, uri: Uri) -> Problem {
 }
 
 /// The CORS policy for the configured origins.
-fn cors(settings: &Settings) -> CorsLayer {
+fn cors(settings: &HttpSettings) -> CorsLayer {
     let origins = settings
         .origins
         .iter()

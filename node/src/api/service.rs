@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::Sender;
-use quipu_client::protocol::metrics::Usage;
+use quipu_client::protocol::metrics::ProcessUsage;
 use quipu_client::protocol::{
-    Answer, Call, ChangeRefusal, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES,
-    MAX_RESPONSE_BYTES, Measures, NODE_METRICS_VERSION, Supply, SupplyCall, Unavailable, VersionEntry,
+    ChangeRejection, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+    NODE_METRICS_VERSION, NodeMetrics, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable, VersionEntry,
 };
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -25,25 +25,25 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::BLOCK_BATCH_BYTES;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::prover::Reach;
+use quipu_ledger::prover::ReceiptOptions;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::{ReadView, Store, StoreError};
 use tokio::sync::oneshot;
 
-use crate::backup::Backups;
+use crate::backup::BackupService;
 use crate::clock;
-use crate::inbox::RunEvent;
+use crate::inbox::LoopEvent;
 use crate::limits::LONG_POLL_TIMEOUT;
-use crate::membership::Members;
+use crate::membership::CurrentMembership;
 use crate::mempool::admission;
-use crate::mempool::ingress::Door;
-use crate::network::CallHandler;
-use crate::protocol::responder::Reply;
+use crate::mempool::ingress::IngressSender;
+use crate::network::RequestHandler;
+use crate::protocol::responder::Responder;
 use crate::replica::Event;
-use crate::storage::corruption::Damages;
-use crate::sync::snapshot_server::Images;
-use crate::telemetry::latency::Stages;
+use crate::storage::corruption::CorruptionReporter;
+use crate::sync::snapshot_server::SnapshotServer;
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 
 /// Maximum bytes of values in one page.
@@ -54,44 +54,48 @@ pub struct ClientService {
     /// The store that reads are served from.
     pub store: Store,
     /// The ingress queue for submitted transactions.
-    pub door: Door,
+    pub door: IngressSender,
     /// The channel to the event loop.
-    pub events: Sender<RunEvent>,
+    pub events: Sender<LoopEvent>,
     /// The current membership.
-    pub members: Members,
+    pub members: CurrentMembership,
     /// The status that the event loop publishes.
     pub status: Arc<SharedStatus>,
     /// Receives reports of corrupt blocks.
-    pub damages: Damages,
+    pub damages: CorruptionReporter,
     /// Latency histograms of the pipeline stages.
-    pub stages: Arc<Stages>,
+    pub stages: Arc<PipelineLatencies>,
     /// Serves backup requests.
-    pub backups: Backups,
+    pub backups: BackupService,
     /// Serves state snapshots.
-    pub images: Images,
+    pub images: SnapshotServer,
 }
 
-impl CallHandler for ClientService {
-    fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Reply) {
+impl RequestHandler for ClientService {
+    fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Responder) {
         match self.unavailable_reason() {
-            Some(unavailable) => reply.respond(Answer::Unavailable(unavailable)),
+            Some(unavailable) => reply.respond(ResponseBody::Unavailable(unavailable)),
             None => self.door.offer(caller, transaction, reply),
         }
     }
 
-    fn call(&self, caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         match call {
-            Call::Transfer { to } => {
+            RequestBody::Transfer { to } => {
                 let answer = self.on_transfer_request(caller, to);
                 Box::pin(std::future::ready(answer))
             }
-            Call::Backup { id } => Box::pin(self.backups.answer(caller, id)),
-            Call::Supply(wanted) => Box::pin(self.on_sync_request(caller, wanted)),
+            RequestBody::Backup { id } => Box::pin(self.backups.answer(caller, id)),
+            RequestBody::Supply(wanted) => Box::pin(self.on_sync_request(caller, wanted)),
             call => Box::pin(self.handle_request(call)),
         }
     }
 
-    fn call_extended(&self, _: PublicKey, call: ExtendedCall) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call_extended(
+        &self,
+        _: PublicKey,
+        call: ExtendedRequestBody,
+    ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         Box::pin(self.handle_extended_request(call))
     }
 }
@@ -99,11 +103,13 @@ impl CallHandler for ClientService {
 impl ClientService {
     /// Submits a transaction that arrived over HTTP. An HTTP client has no key, so its IP address identifies it for
     /// quotas.
-    pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Reply) {
+    pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Responder) {
         match (self.unavailable_reason(), self.own_key()) {
             (None, Some(own)) => self.door.offer_from(address, own, transaction, reply),
             (unavailable, _) => {
-                reply.respond(Answer::Unavailable(unavailable.unwrap_or(Unavailable::NotAMember)));
+                reply.respond(ResponseBody::Unavailable(
+                    unavailable.unwrap_or(Unavailable::NotAMember),
+                ));
             }
         }
     }
@@ -116,19 +122,25 @@ impl ClientService {
     }
 
     /// Serves a request that does not depend on the caller's identity.
-    pub(crate) async fn handle_request(&self, call: Call) -> Answer {
-        if !matches!(call, Call::Status | Call::Measures)
+    pub(crate) async fn handle_request(&self, call: RequestBody) -> ResponseBody {
+        if !matches!(call, RequestBody::Status | RequestBody::Measures)
             && let Some(unavailable) = self.not_a_member_error()
         {
-            return Answer::Unavailable(unavailable);
+            return ResponseBody::Unavailable(unavailable);
         }
         match call {
-            Call::Submit { .. } | Call::Backup { .. } | Call::Transfer { .. } | Call::Supply(_) => Answer::Unavailable(
-                Unavailable::Invalid("this request type is not supported on this path".to_owned()),
-            ),
-            Call::Lookup { id, expires_at } => self.serve_lookup(|| self.lookup(id, expires_at)).await,
-            Call::Prove { id, newest, since } => self.serve_lookup(|| self.prove(id, Reach { newest, since })).await,
-            Call::ProveState {
+            RequestBody::Submit { .. }
+            | RequestBody::Backup { .. }
+            | RequestBody::Transfer { .. }
+            | RequestBody::Supply(_) => ResponseBody::Unavailable(Unavailable::Invalid(
+                "this request type is not supported on this path".to_owned(),
+            )),
+            RequestBody::Lookup { id, expires_at } => self.serve_lookup(|| self.lookup(id, expires_at)).await,
+            RequestBody::Prove { id, newest, since } => {
+                self.serve_lookup(|| self.prove(id, ReceiptOptions { newest, since }))
+                    .await
+            }
+            RequestBody::ProveState {
                 question,
                 at,
                 since,
@@ -138,7 +150,7 @@ impl ClientService {
                 self.serve_read(consistency, || self.prove_state(question, at, since, limit))
                     .await
             }
-            Call::Get {
+            RequestBody::Get {
                 namespace,
                 key,
                 at,
@@ -147,7 +159,7 @@ impl ClientService {
                 self.confirm_and_serve(consistency, || self.get(&namespace, &key, at))
                     .await
             }
-            Call::Scan {
+            RequestBody::Scan {
                 namespace,
                 prefix,
                 after,
@@ -159,7 +171,7 @@ impl ClientService {
                 self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
                     .await
             }
-            Call::History {
+            RequestBody::History {
                 namespace,
                 key,
                 after,
@@ -169,76 +181,76 @@ impl ClientService {
                 self.serve_read(consistency, || self.history(&namespace, &key, after, limit))
                     .await
             }
-            Call::Block { height } => self.serve_from_store(|| self.block(height)),
-            Call::Await { after } => {
+            RequestBody::Block { height } => self.serve_from_store(|| self.block(height)),
+            RequestBody::Await { after } => {
                 let mut executed = self.status.watch_executed();
                 let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, executed.wait_for(|height| *height > after)).await;
                 self.serve_from_store(|| self.block(None))
             }
-            Call::AwaitCertified { height } => {
+            RequestBody::AwaitCertified { height } => {
                 let mut certified = self.status.watch_certified();
                 let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, certified.wait_for(|newest| *newest >= height)).await;
                 let height = *certified.borrow();
-                Answer::Certified { height }
+                ResponseBody::Certified { height }
             }
-            Call::Membership => self.serve_read(Consistency::Linearizable, || self.membership()).await,
-            Call::Change { request } => self.on_change_request(request).await,
-            Call::Status => Answer::Status(Box::new(self.status.get())),
-            Call::Measures => Answer::Measures(Box::new(self.node_metrics())),
+            RequestBody::Membership => self.serve_read(Consistency::Linearizable, || self.membership()).await,
+            RequestBody::Change { request } => self.on_change_request(request).await,
+            RequestBody::Status => ResponseBody::Status(Box::new(self.status.get())),
+            RequestBody::Measures => ResponseBody::Measures(Box::new(self.node_metrics())),
         }
     }
 
     /// Serves state-sync data. That is expensive, so only nodes may request it. Any client may request headers, with
     /// which it can check what the network has committed.
-    async fn on_sync_request(&self, caller: PublicKey, wanted: SupplyCall) -> Answer {
+    async fn on_sync_request(&self, caller: PublicKey, wanted: SyncRequest) -> ResponseBody {
         let membership = self.members.now();
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
-        if !matches!(wanted, SupplyCall::Headers { .. }) && !nodes.any(|node| node.key == caller) {
-            return Answer::Unavailable(Unavailable::NotANode);
+        if !matches!(wanted, SyncRequest::Headers { .. }) && !nodes.any(|node| node.key == caller) {
+            return ResponseBody::Unavailable(Unavailable::NotANode);
         }
         match wanted {
-            SupplyCall::Image => self.images.answer(None).await,
-            SupplyCall::Chunk { hash } => self.images.answer(Some(hash)).await,
-            SupplyCall::Headers { first } => self.serve_from_store(|| {
+            SyncRequest::Image => self.images.answer(None).await,
+            SyncRequest::Chunk { hash } => self.images.answer(Some(hash)).await,
+            SyncRequest::Headers { first } => self.serve_from_store(|| {
                 let run = self.store.header_run(first)?;
-                Ok(Answer::Supply(Supply::Headers(run.map(Box::new))))
+                Ok(ResponseBody::Supply(SyncResponse::Headers(run.map(Box::new))))
             }),
-            SupplyCall::Blocks { first, last } => self.serve_from_store(|| {
+            SyncRequest::Blocks { first, last } => self.serve_from_store(|| {
                 let past = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
-                Ok(Answer::Supply(Supply::Blocks(past)))
+                Ok(ResponseBody::Supply(SyncResponse::Blocks(past)))
             }),
         }
     }
 
     /// Forwards a membership change to the event loop. Any client may send one, because its signatures authorise it.
-    async fn on_change_request(&self, request: Vec<u8>) -> Answer {
+    async fn on_change_request(&self, request: Vec<u8>) -> ResponseBody {
         if !self.status.leads() {
-            return Answer::Unavailable(Unavailable::NotLeader);
+            return ResponseBody::Unavailable(Unavailable::NotLeader);
         }
         let request: SignedRequest = match codec::decode(&request, MAX_REQUEST_BYTES) {
             Ok(request) => request,
             Err(error) => {
-                return Answer::Refused(ChangeRefusal::Invalid(format!(
+                return ResponseBody::Refused(ChangeRejection::Invalid(format!(
                     "cannot decode the change request: {error}"
                 )));
             }
         };
         let (answer, answered) = oneshot::channel();
-        let change = RunEvent::Change {
+        let change = LoopEvent::Change {
             request: Box::new(request),
-            reply: Reply::new(|with| drop(answer.send(with))),
+            reply: Responder::new(|with| drop(answer.send(with))),
         };
         if self.events.try_send(change).is_err() {
-            return Answer::Unavailable(Unavailable::Busy);
+            return ResponseBody::Unavailable(Unavailable::Busy);
         }
         match answered.await {
-            Ok(Answer::Refused(ChangeRefusal::NotLeader)) => Answer::Unavailable(Unavailable::NotLeader),
+            Ok(ResponseBody::Refused(ChangeRejection::NotLeader)) => ResponseBody::Unavailable(Unavailable::NotLeader),
             Ok(answer) => answer,
-            Err(_) => Answer::Unavailable(Unavailable::Stopping),
+            Err(_) => ResponseBody::Unavailable(Unavailable::Stopping),
         }
     }
 
-    fn on_transfer_request(&self, caller: PublicKey, to: Option<Slot>) -> Answer {
+    fn on_transfer_request(&self, caller: PublicKey, to: Option<Slot>) -> ResponseBody {
         let membership = self.members.now();
         let administers = membership.organisations.iter().any(|listed| listed.key == caller);
         let refused = if !administers {
@@ -247,12 +259,16 @@ impl ClientService {
             Unavailable::NotLeader
         } else if let Some(slot) = to.filter(|slot| !membership.voters().any(|voter| voter.slot == *slot)) {
             Unavailable::Invalid(format!("slot {slot} is not a voter"))
-        } else if self.events.try_send(RunEvent::Replica(Event::Transfer { to })).is_err() {
+        } else if self
+            .events
+            .try_send(LoopEvent::Replica(Event::Transfer { to }))
+            .is_err()
+        {
             Unavailable::Busy
         } else {
-            return Answer::Transferring;
+            return ResponseBody::Transferring;
         };
-        Answer::Unavailable(refused)
+        ResponseBody::Unavailable(refused)
     }
 
     /// This node's key in the current membership, or `None` if it is not a member.
@@ -267,12 +283,12 @@ impl ClientService {
         self.own_key().is_none().then_some(Unavailable::NotAMember)
     }
 
-    fn node_metrics(&self) -> Measures {
-        Measures {
+    fn node_metrics(&self) -> NodeMetrics {
+        NodeMetrics {
             version: NODE_METRICS_VERSION,
             slot: self.status.slot(),
             now: clock::wall(),
-            usage: Usage::now(),
+            usage: ProcessUsage::now(),
             stages: self.stages.read(),
         }
     }
@@ -280,20 +296,26 @@ impl ClientService {
     /// Runs a transaction lookup. A definite result (executed, or expired) is returned at once. A negative result is
     /// repeated as a linearizable read, because this node may lag, for example while it re-executes blocks after a
     /// restart.
-    async fn serve_lookup(&self, look: impl Fn() -> Result<Answer, StoreError>) -> Answer {
+    async fn serve_lookup(&self, look: impl Fn() -> Result<ResponseBody, StoreError>) -> ResponseBody {
         match self.serve_from_store(&look) {
-            Answer::Possible { .. } | Answer::NotFound { .. } => self.serve_read(Consistency::Linearizable, look).await,
+            ResponseBody::Possible { .. } | ResponseBody::NotFound { .. } => {
+                self.serve_read(Consistency::Linearizable, look).await
+            }
             certain => certain,
         }
     }
 
     /// Serves a store read at the given consistency level.
-    async fn serve_read(&self, consistency: Consistency, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
+    async fn serve_read(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce() -> Result<ResponseBody, StoreError>,
+    ) -> ResponseBody {
         self.confirm_and_serve(consistency, || self.serve_from_store(read))
             .await
     }
 
-    async fn confirm_and_serve(&self, consistency: Consistency, serve: impl FnOnce() -> Answer) -> Answer {
+    async fn confirm_and_serve(&self, consistency: Consistency, serve: impl FnOnce() -> ResponseBody) -> ResponseBody {
         let begun = Instant::now();
         match self.confirm_read(consistency).await {
             Ok(()) => {
@@ -304,7 +326,7 @@ impl ClientService {
                 self.stages.read.service.record(confirmed.elapsed(), 1);
                 answer
             }
-            Err(unavailable) => Answer::Unavailable(unavailable),
+            Err(unavailable) => ResponseBody::Unavailable(unavailable),
         }
     }
 
@@ -320,7 +342,7 @@ impl ClientService {
         }
         let (answer, answered) = oneshot::channel();
         self.events
-            .try_send(RunEvent::Read(answer))
+            .try_send(LoopEvent::Read(answer))
             .map_err(|_| Unavailable::Busy)?;
         match answered.await {
             Ok(true) => Ok(()),
@@ -329,8 +351,8 @@ impl ClientService {
         }
     }
 
-    fn serve_from_store(&self, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
-        self.read_store(read).unwrap_or_else(Answer::Unavailable)
+    fn serve_from_store(&self, read: impl FnOnce() -> Result<ResponseBody, StoreError>) -> ResponseBody {
+        self.read_store(read).unwrap_or_else(ResponseBody::Unavailable)
     }
 
     /// Reads from the local store without confirming freshness, and reports any corruption for repair.
@@ -361,15 +383,15 @@ impl ClientService {
         })
     }
 
-    fn lookup(&self, id: TransactionId, expires_at: Option<TimeMs>) -> Result<Answer, StoreError> {
+    fn lookup(&self, id: TransactionId, expires_at: Option<TimeMs>) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let height = view.height();
         if let Some(receipt) = admission::find_transaction_status(&self.store, id)? {
-            return Ok(Answer::Executed(receipt));
+            return Ok(ResponseBody::Executed(receipt));
         }
         let Some(expires_at) = expires_at else {
             self.store.check_known(Height::ZERO, Height(u64::MAX))?;
-            return Ok(Answer::NotFound { height });
+            return Ok(ResponseBody::NotFound { height });
         };
         // The view was taken before the index lookup. So if the transaction had expired at the view's height, it can no
         // longer be executed.
@@ -377,17 +399,17 @@ impl ClientService {
         if time >= expires_at {
             // The transaction may be in a block that this node does not have.
             self.store.check_known(Height::ZERO, Height(u64::MAX))?;
-            return Ok(Answer::Never { height });
+            return Ok(ResponseBody::Never { height });
         }
         if self.status.time() >= expires_at {
             let _busy = self
                 .events
-                .try_send(RunEvent::Replica(Event::Expire { time: expires_at }));
+                .try_send(LoopEvent::Replica(Event::Expire { time: expires_at }));
         }
-        Ok(Answer::Possible { time, height })
+        Ok(ResponseBody::Possible { time, height })
     }
 
-    fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Answer {
+    fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> ResponseBody {
         let read = |view: &ReadView<'_>| read_value(view, namespace, key, at);
         // Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
         let at_hand = if at.is_none() {
@@ -407,7 +429,7 @@ impl ClientService {
         key: &[u8],
         after: Option<Version>,
         limit: u32,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let page = view.history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?;
         let versions = page
@@ -419,25 +441,25 @@ impl ClientService {
                 value: item.value.map(serde_bytes::ByteBuf::from),
             })
             .collect();
-        Ok(Answer::Versions {
+        Ok(ResponseBody::Versions {
             versions,
             next: page.next,
             height: view.height(),
         })
     }
 
-    fn membership(&self) -> Result<Answer, StoreError> {
+    fn membership(&self) -> Result<ResponseBody, StoreError> {
         let executed = self.store.view()?.height();
         let last = self.store.header(executed)?;
         self.block(Some(last.map_or(Height::ZERO, |header| header.membership)))
     }
 
-    fn block(&self, height: Option<Height>) -> Result<Answer, StoreError> {
+    fn block(&self, height: Option<Height>) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let executed = view.height();
         let wanted = height.unwrap_or(executed);
         if wanted > executed {
-            return Ok(Answer::Block {
+            return Ok(ResponseBody::Block {
                 block: None,
                 outcomes: Vec::new(),
                 height: executed,
@@ -448,7 +470,7 @@ impl ClientService {
             .block(wanted)?
             .map(|block| serde_bytes::ByteBuf::from(block.encode()));
         let outcomes = outcomes(&view, wanted)?;
-        Ok(Answer::Block {
+        Ok(ResponseBody::Block {
             block,
             outcomes,
             height: executed,
@@ -461,17 +483,17 @@ fn read_value(
     namespace: &Namespace,
     key: &[u8],
     at: Option<Height>,
-) -> Result<Answer, StoreError> {
+) -> Result<ResponseBody, StoreError> {
     let height = view.height();
     let found = match at {
         Some(at) if at > height => {
             let text = format!("this node has not executed height {at} yet; its last executed block is {height}");
-            return Ok(Answer::Unavailable(Unavailable::Invalid(text)));
+            return Ok(ResponseBody::Unavailable(Unavailable::Invalid(text)));
         }
         Some(at) => view.get_at(namespace, key, at)?,
         None => view.get(namespace, key)?,
     };
-    Ok(Answer::Value {
+    Ok(ResponseBody::Value {
         entry: found.map(Entry::from),
         height: at.unwrap_or(height),
     })

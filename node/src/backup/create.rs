@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::text::write_time;
-use quipu_ledger::backup::{self, BackupError, Manifest, Progress, STORE_DIR};
+use quipu_ledger::backup::{self, BackupError, BackupManifest, BackupProgress, STORE_DIR};
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::storage::disk_monitor;
-use crate::storage::disk_monitor::Room;
+use crate::storage::disk_monitor::DiskSpace;
 
 /// Bytes by which the write buffers may grow between the check for free space and the backup.
 const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
 
 /// The directory that receives a node's backups.
-pub(super) struct Folder {
+pub(super) struct BackupDir {
     pub(super) dir: PathBuf,
     /// Minimum free disk space that must remain, in bytes.
     pub(super) min_free: u64,
@@ -29,13 +29,13 @@ pub(super) struct Folder {
 
 /// Why a backup could not be created.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MakeError {
+pub(super) enum CreateBackupError {
     /// The destination does not have enough free space.
     #[error(
         "{} has {} bytes free, but the backup needs {} and {floor} must stay free: remove old backups, or \
          set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
     )]
-    NoSpace { dir: PathBuf, room: Room, floor: u64 },
+    NoSpace { dir: PathBuf, room: DiskSpace, floor: u64 },
     #[error("{}: {source}", path.display())]
     System { path: PathBuf, source: io::Error },
     #[error("the store could not be copied: {0}")]
@@ -44,15 +44,15 @@ pub(super) enum MakeError {
     Backup(#[from] BackupError),
 }
 
-impl Folder {
+impl BackupDir {
     /// Creates a backup of the open `store`, named after `now` and `node`. Returns its directory and manifest.
     pub(super) fn create_backup(
         &self,
         store: &Store,
         node: &str,
         now: TimeMs,
-        progress: Progress<'_>,
-    ) -> Result<(PathBuf, Manifest), MakeError> {
+        progress: BackupProgress<'_>,
+    ) -> Result<(PathBuf, BackupManifest), CreateBackupError> {
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         let dir = dir.map_err(io_error(&self.dir))?;
         // Nodes may share the directory, so the temporary name identifies the node that must clean it up.
@@ -64,7 +64,7 @@ impl Folder {
             disk_monitor::space_for_copy(store, &dir, self.write_buffer_bytes.min(buffered)).map_err(io_error(&dir))?;
         if room.free < room.needed.saturating_add(self.min_free) {
             let floor = self.min_free;
-            return Err(MakeError::NoSpace { dir, room, floor });
+            return Err(CreateBackupError::NoSpace { dir, room, floor });
         }
         let made = write_backup(&draft, store, node, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
@@ -83,23 +83,28 @@ impl Folder {
     }
 }
 
-fn write_backup(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Result<Manifest, MakeError> {
+fn write_backup(
+    draft: &Path,
+    store: &Store,
+    node: &str,
+    progress: BackupProgress<'_>,
+) -> Result<BackupManifest, CreateBackupError> {
     fs::create_dir(draft).map_err(io_error(draft))?;
     store.checkpoint(&draft.join(STORE_DIR))?;
     Ok(backup::seal(draft, node, progress)?)
 }
 
 /// Removes a directory tree if it exists.
-fn remove(dir: &Path) -> Result<(), MakeError> {
+fn remove(dir: &Path) -> Result<(), CreateBackupError> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(io_error(dir)),
     }
 }
 
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> MakeError + use<> {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CreateBackupError + use<> {
     let path = path.to_owned();
-    move |source| MakeError::System { path, source }
+    move |source| CreateBackupError::System { path, source }
 }
 
 #[cfg(test)]
@@ -131,26 +136,26 @@ mod tests {
     fn without_room_there_is_none_and_what_was_left_half_made_is_gone_all_the_same() {
         let home = tempfile::tempdir().unwrap();
         let store = store(&home.path().join("data"));
-        let mut folder = Folder {
+        let mut folder = BackupDir {
             dir: home.path().join("a/b"),
             min_free: u64::MAX,
             write_buffer_bytes: 1,
         };
         let left = folder.dir.join(format!(".unfinished-{INCARNATION}"));
         fs::create_dir_all(left.join(STORE_DIR)).unwrap();
-        let make = |folder: &Folder, time| folder.create_backup(&store, "node1", TimeMs(time), &mut |_, _| ());
+        let make = |folder: &BackupDir, time| folder.create_backup(&store, "node1", TimeMs(time), &mut |_, _| ());
         let refused = make(&folder, 0).unwrap_err();
-        assert!(matches!(refused, MakeError::NoSpace { .. }), "{refused}");
+        assert!(matches!(refused, CreateBackupError::NoSpace { .. }), "{refused}");
         assert!(refused.to_string().contains("remove old backups"), "{refused}");
         assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 0);
 
         folder.min_free = 0;
         let (named, manifest) = make(&folder, 0).unwrap();
         assert!(named.ends_with("1970-01-01T00-00-00Z-node1"), "{}", named.display());
-        assert_eq!(Manifest::read(&named).unwrap(), manifest);
+        assert_eq!(BackupManifest::read(&named).unwrap(), manifest);
         // The name is taken: the old backup is unchanged, and the failed one leaves no files.
         assert!(make(&folder, 0).is_err());
-        assert_eq!(Manifest::read(&named).unwrap(), manifest);
+        assert_eq!(BackupManifest::read(&named).unwrap(), manifest);
         assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 1);
     }
 

@@ -10,20 +10,20 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::NetworkId;
 use quipu_genesis::{NodeFile, ceremony};
-use quipu_ledger::backup::{BackupError, Manifest, Progress};
+use quipu_ledger::backup::{BackupError, BackupManifest, BackupProgress};
 use quipu_ledger::store::{OpenError, Store};
 
-use crate::config::node_dir::{InitError, Wish};
+use crate::config::node_dir::{InitError, InitOptions};
 use crate::config::staging::Staging;
 use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE, node_dir};
 
 /// The result of a successful restore.
 #[derive(Clone, Debug)]
-pub struct Restored {
+pub struct RestoredNode {
     /// The new node's public file, for the membership change that adds it.
     pub public: NodeFile,
     /// The manifest of the restored backup.
-    pub manifest: Manifest,
+    pub manifest: BackupManifest,
 }
 
 /// Why a restore failed.
@@ -87,8 +87,13 @@ pub enum RestoreError {
 ///
 /// # Errors
 /// Returns a [`RestoreError`], and leaves the directory as it was.
-pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_>) -> Result<Restored, RestoreError> {
-    let manifest = Manifest::read(backup)?;
+pub fn restore(
+    backup: &Path,
+    genesis: &Path,
+    wish: &InitOptions,
+    progress: BackupProgress<'_>,
+) -> Result<RestoredNode, RestoreError> {
+    let manifest = BackupManifest::read(backup)?;
     let document = ceremony::read_complete(genesis).map_err(|error| RestoreError::Genesis {
         path: genesis.to_owned(),
         message: error.to_string(),
@@ -128,7 +133,7 @@ pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_
             .map_err(io_error(&copy))?;
     }
     staging.publish(CONFIG_FILE).map_err(io_error(dir))?;
-    Ok(Restored { public, manifest })
+    Ok(RestoredNode { public, manifest })
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {

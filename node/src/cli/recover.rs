@@ -10,12 +10,12 @@ use clap::Args;
 use quipu_client::change_request::RequestFile;
 use quipu_ledger::recovery::SignedRecovery;
 use quipu_node::start;
-use quipu_node::start::force_recover::{Other, Survivor};
+use quipu_node::start::force_recover::{ProbedPeer, Survivor};
 
 use super::print_stdout;
 
 #[derive(Args, Debug)]
-pub(super) struct Recover {
+pub(super) struct RecoverArgs {
     /// Directory of the node whose chain the network will continue from; the node must be stopped
     #[arg(long)]
     dir: PathBuf,
@@ -37,7 +37,7 @@ pub(super) struct Recover {
     passphrase: Option<String>,
 }
 
-impl Recover {
+impl RecoverArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let prepared = start::prepare(&self.dir, self.passphrase.as_deref())?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -96,7 +96,7 @@ fn describe_survivor(survivor: &Survivor) -> String {
         "{}\tends with block {} of term {}, {}",
         survivor.node.name, tip.height, tip.term, tip.hash
     );
-    for Other { node, status } in &survivor.others {
+    for ProbedPeer { node, status } in &survivor.others {
         text.push_str(&match status.as_ref().map(|status| status.tip) {
             Some(tip) => format!(
                 "\n{}\tanswers, ends with block {} of term {}",

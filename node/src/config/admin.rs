@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::http::{Settings, Tls, Token};
+use crate::config::http::{HttpSettings, Tls, Token};
 
 /// The HTTP endpoints for operators: liveness, readiness, metrics and the log filter. They expose nothing secret and
 /// can be read without a token. Changing the log filter requires a token, unless the request comes from the node's own
 /// machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Operations {
+pub struct AdminConfig {
     /// TCP address to listen on, such as `127.0.0.1:7500`. The endpoints are disabled if this is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
@@ -23,14 +23,14 @@ pub struct Operations {
     pub tokens: Vec<Token>,
 }
 
-impl Operations {
+impl AdminConfig {
     /// The settings for the HTTP listener, or `None` if the admin server is disabled.
-    pub(crate) fn listener(&self) -> Option<Settings> {
-        Some(Settings {
+    pub(crate) fn listener(&self) -> Option<HttpSettings> {
+        Some(HttpSettings {
             listen: self.listen?,
             tls: self.tls.clone(),
             tokens: self.tokens.clone(),
-            ..Settings::local(0)
+            ..HttpSettings::local(0)
         })
     }
 
@@ -66,7 +66,7 @@ mod tests {
                 certificate: "a".into(),
                 key: "b".into(),
             });
-            let config = Operations {
+            let config = AdminConfig {
                 listen: Some(listen.parse().unwrap()),
                 tls,
                 tokens: vec![token; tokens],
@@ -75,6 +75,6 @@ mod tests {
         };
         assert!(with("127.0.0.1:7500", false, 1) && with("0.0.0.0:7500", false, 0) && with("0.0.0.0:7500", true, 1));
         assert!(!with("0.0.0.0:7500", false, 1));
-        assert_eq!(Operations::default().check(), Ok(()));
+        assert_eq!(AdminConfig::default().check(), Ok(()));
     }
 }

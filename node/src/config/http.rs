@@ -16,7 +16,7 @@ const MAX_CONNECTIONS_LIMIT: usize = 65_536;
 /// The HTTP API and the explorer. Both are disabled if this section is omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Settings {
+pub struct HttpSettings {
     /// TCP address to listen on; port 0 selects a free port.
     pub listen: SocketAddr,
     /// Host names to accept in addition to `localhost` and the listen address, such as `node1.example.org`. Requests
@@ -69,7 +69,7 @@ const fn default_requests_per_second() -> u32 {
     2000
 }
 
-impl Settings {
+impl HttpSettings {
     /// Default settings that listen on 127.0.0.1 at `port`, without TLS or tokens.
     #[must_use]
     pub const fn local(port: u16) -> Self {
@@ -153,10 +153,10 @@ fn is_origin(origin: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn open() -> Settings {
-        Settings {
+    fn open() -> HttpSettings {
+        HttpSettings {
             listen: SocketAddr::from(([0, 0, 0, 0], 7400)),
-            ..Settings::local(7400)
+            ..HttpSettings::local(7400)
         }
     }
 
@@ -170,27 +170,27 @@ mod tests {
             name: "one".to_owned(),
             sha256: [0; 32],
         }];
-        assert!(Settings::local(7400).check().is_ok());
+        assert!(HttpSettings::local(7400).check().is_ok());
         assert!(open().check().unwrap_err().contains("other machines"));
-        let half = Settings {
+        let half = HttpSettings {
             tls: tls.clone(),
             ..open()
         };
         assert!(half.check().is_err());
-        let other_half = Settings {
+        let other_half = HttpSettings {
             tokens: tokens.clone(),
             ..open()
         };
         assert!(other_half.check().is_err());
-        assert_eq!(Settings { tls, tokens, ..open() }.check(), Ok(()));
+        assert_eq!(HttpSettings { tls, tokens, ..open() }.check(), Ok(()));
     }
 
     #[test]
     fn names_and_origins_are_given_as_browsers_write_them() {
-        let with = |host: &str, origin: &str| Settings {
+        let with = |host: &str, origin: &str| HttpSettings {
             hosts: vec![host.to_owned()],
             origins: vec![origin.to_owned()],
-            ..Settings::local(1)
+            ..HttpSettings::local(1)
         };
         assert!(
             with("node1.example.org", "https://app.example.org:8443")

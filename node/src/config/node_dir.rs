@@ -15,7 +15,7 @@ use quipu_crypto::{key_file, random};
 use quipu_genesis::{NodeFile, ReadError};
 use serde::{Deserialize, Serialize};
 
-use crate::config::http::Settings;
+use crate::config::http::HttpSettings;
 use crate::config::staging::Staging;
 use crate::config::{CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, PUBLIC_FILE};
 
@@ -26,7 +26,7 @@ pub const INCARNATION_FILE: &str = "incarnation.toml";
 
 /// The arguments of [`init`].
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct InitOptions {
     /// The directory to create, or an existing one to fill.
     pub dir: PathBuf,
     /// The node's name, unique in the network.
@@ -103,7 +103,7 @@ pub fn default_config(listen: SocketAddr) -> ConfigFile {
     let port = listen.port();
     let mut config = ConfigFile::new(listen);
     // TCP and UDP ports are separate. Reusing the UDP port number avoids clashes between nodes on one machine.
-    config.http = Some(Settings::local(port));
+    config.http = Some(HttpSettings::local(port));
     let above = port.checked_add(ADMIN_PORT_OFFSET);
     config.operations.listen = above.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     config
@@ -113,7 +113,7 @@ pub fn default_config(listen: SocketAddr) -> ConfigFile {
 ///
 /// # Errors
 /// Returns an [`InitError`]. An existing node is left unchanged.
-pub fn init(wish: &Wish) -> Result<NodeFile, InitError> {
+pub fn init(wish: &InitOptions) -> Result<NodeFile, InitError> {
     init_with(wish, &default_config(wish.listen))
 }
 
@@ -121,7 +121,7 @@ pub fn init(wish: &Wish) -> Result<NodeFile, InitError> {
 ///
 /// # Errors
 /// The same as for [`init`].
-pub fn init_with(wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError> {
+pub fn init_with(wish: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
     let dir = &wish.dir;
     let failed = |source| InitError::File {
         path: dir.clone(),
@@ -141,8 +141,8 @@ pub fn init_with(wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError
 }
 
 /// Writes the files of a new node into `staging`.
-pub(crate) fn stage(staging: &Staging, wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError> {
-    let Wish {
+pub(crate) fn stage(staging: &Staging, wish: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
+    let InitOptions {
         name,
         address,
         passphrase,

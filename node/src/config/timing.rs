@@ -1,6 +1,6 @@
 //! The `[timing]` section of `node.toml`, and the timeouts that scale with it.
 
-use quipu_consensus::engine::Settings;
+use quipu_consensus::engine::EngineSettings;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ENGINE_SETTINGS, TICK_MS};
@@ -33,8 +33,8 @@ impl Default for Timing {
 
 impl Timing {
     /// The settings of the Raft engine.
-    pub(crate) fn engine_settings(&self) -> Settings {
-        Settings {
+    pub(crate) fn engine_settings(&self) -> EngineSettings {
+        EngineSettings {
             election_min_ms: self.election_ms,
             election_max_ms: self.election_ms.saturating_mul(2),
             heartbeat_ms: self.heartbeat_ms,

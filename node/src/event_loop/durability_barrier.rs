@@ -10,13 +10,13 @@ use quipu_consensus::input::PersistSeq;
 
 /// A queue of messages that wait for a log write to become durable.
 #[derive(Debug)]
-pub struct Gate<T> {
+pub struct DurabilityBarrier<T> {
     waiting: VecDeque<(PersistSeq, T)>,
     /// Writes up to this one are durable.
     durable: Option<PersistSeq>,
 }
 
-impl<T> Default for Gate<T> {
+impl<T> Default for DurabilityBarrier<T> {
     fn default() -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -25,7 +25,7 @@ impl<T> Default for Gate<T> {
     }
 }
 
-impl<T> Gate<T> {
+impl<T> DurabilityBarrier<T> {
     /// Returns `message` if it may be sent now. Otherwise holds it until the write `after` is durable.
     #[must_use]
     pub fn pass_or_hold(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn what_speaks_of_a_write_leaves_when_that_is_durable_and_in_its_order() {
-        let mut gate = Gate::default();
+        let mut gate = DurabilityBarrier::default();
         assert_eq!(gate.pass_or_hold(None, "a contact"), Some("a contact"));
         for (after, message) in [(1, "vote"), (1, "hello"), (2, "accepted"), (4, "accepted later")] {
             assert_eq!(

@@ -10,19 +10,19 @@ use quipu_crypto::id::Slot;
 use quipu_ledger::rules::Ancestors;
 use tokio::sync::mpsc;
 
-use crate::inbox::RunEvent;
-use crate::mempool::ingress::Door;
+use crate::inbox::LoopEvent;
+use crate::mempool::ingress::IngressSender;
 use crate::network::PeerEvent;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
-use crate::queue::drop_oldest::Youngest;
+use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Event;
-use crate::storage::corruption::Damages;
-use crate::telemetry::latency::Stages;
-use crate::validation::{ChainNews, Finding, Inspector};
+use crate::storage::corruption::CorruptionReporter;
+use crate::telemetry::latency::PipelineLatencies;
+use crate::validation::{MessageValidator, TipUpdate, ValidationError};
 
 /// The result of validating a frame.
 #[derive(Debug)]
-pub enum Passed {
+pub enum FrameRoute {
     /// The frame is valid, and becomes this event for the replica.
     On(Event),
     /// The frame carries forwarded transactions, which go to the ingress queue.
@@ -30,36 +30,36 @@ pub enum Passed {
     /// The frame refers to an unknown block and is ignored.
     Left,
     /// The frame is invalid. No honest node sends it.
-    Faulty(Finding),
+    Faulty(ValidationError),
 }
 
 /// Validates one frame from the peer `from`, and decides where it goes. `stored` is the chain in the store.
 pub fn validate_frame(
-    inspector: &mut Inspector,
+    inspector: &mut MessageValidator,
     stored: &dyn Ancestors,
     from: Slot,
     session: SessionId,
     frame: PeerFrame,
-) -> Passed {
+) -> FrameRoute {
     match frame {
         PeerFrame::Engine(message) => match inspector.validate(stored, from, message) {
-            Ok(message) => Passed::On(Event::Engine { from, session, message }),
-            Err(finding) => Passed::Faulty(finding),
+            Ok(message) => FrameRoute::On(Event::Engine { from, session, message }),
+            Err(finding) => FrameRoute::Faulty(finding),
         },
-        PeerFrame::Forward(transactions) => Passed::ToAdmission(transactions),
-        PeerFrame::ReadIndex { number } => Passed::On(Event::ReadIndex { from, session, number }),
-        PeerFrame::ReadHeight { number, height } => Passed::On(Event::ReadHeight {
+        PeerFrame::Forward(transactions) => FrameRoute::ToAdmission(transactions),
+        PeerFrame::ReadIndex { number } => FrameRoute::On(Event::ReadIndex { from, session, number }),
+        PeerFrame::ReadHeight { number, height } => FrameRoute::On(Event::ReadHeight {
             from,
             session,
             number,
             height,
         }),
-        PeerFrame::Clock { time } => Passed::On(Event::Clock { from, session, time }),
-        PeerFrame::Expire { time } => Passed::On(Event::Expire { time }),
+        PeerFrame::Clock { time } => FrameRoute::On(Event::Clock { from, session, time }),
+        PeerFrame::Expire { time } => FrameRoute::On(Event::Expire { time }),
         PeerFrame::Busy {
             transactions,
             retry_after_ms,
-        } => Passed::On(Event::Busy {
+        } => FrameRoute::On(Event::Busy {
             from,
             session,
             transactions,
@@ -70,14 +70,14 @@ pub fn validate_frame(
             outgoing,
             signature,
         } => match inspector.validate_commit_signature(from, block, outgoing, signature) {
-            Ok(signed) => signed.map_or(Passed::Left, |signed| Passed::On(Event::Signed(signed))),
-            Err(finding) => Passed::Faulty(finding),
+            Ok(signed) => signed.map_or(FrameRoute::Left, |signed| FrameRoute::On(Event::Signed(signed))),
+            Err(finding) => FrameRoute::Faulty(finding),
         },
         PeerFrame::Certified { certificate, header } => {
             match inspector.validate_certificate(stored, &certificate, header.map(|header| *header)) {
-                Ok(true) => Passed::On(Event::Certified(*certificate)),
-                Ok(false) => Passed::Left,
-                Err(finding) => Passed::Faulty(finding),
+                Ok(true) => FrameRoute::On(Event::Certified(*certificate)),
+                Ok(false) => FrameRoute::Left,
+                Err(finding) => FrameRoute::Faulty(finding),
             }
         }
     }
@@ -85,10 +85,14 @@ pub fn validate_frame(
 
 /// Runs `inspect`. For a valid append, records the queueing and validation times, weighted by its number of
 /// transactions.
-fn with_latency_recorded(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> Passed {
+fn with_latency_recorded(
+    stages: &PipelineLatencies,
+    since: Instant,
+    inspect: impl FnOnce() -> FrameRoute,
+) -> FrameRoute {
     let begun = Instant::now();
     let passed = inspect();
-    if let Passed::On(Event::Engine { message, .. }) = &passed
+    if let FrameRoute::On(Event::Engine { message, .. }) = &passed
         && let Message::Append(append) = message
     {
         let transactions = append
@@ -106,13 +110,13 @@ fn with_latency_recorded(stages: &Stages, since: Instant, inspect: impl FnOnce()
 
 /// Runs the thread until the network or the event loop is gone.
 pub fn run(
-    mut inspector: Inspector,
-    stored: &Damages,
+    mut inspector: MessageValidator,
+    stored: &CorruptionReporter,
     mut peers: mpsc::Receiver<PeerEvent>,
-    chain: &Youngest<ChainNews>,
-    events: &Sender<RunEvent>,
-    door: &Door,
-    stages: &Stages,
+    chain: &DropOldestQueue<TipUpdate>,
+    events: &Sender<LoopEvent>,
+    door: &IngressSender,
+    stages: &PipelineLatencies,
 ) {
     while let Some(event) = peers.blocking_recv() {
         chain.take().into_iter().for_each(|news| inspector.on_tip_update(news));
@@ -127,8 +131,8 @@ pub fn run(
             } => match with_latency_recorded(stages, since, || {
                 validate_frame(&mut inspector, stored, from, session, *frame)
             }) {
-                Passed::On(event) => Some(event),
-                Passed::ToAdmission(transactions) => {
+                FrameRoute::On(event) => Some(event),
+                FrameRoute::ToAdmission(transactions) => {
                     let refused = door.offer_forwarded(from, session, transactions);
                     (!refused.is_empty()).then_some(Event::NoRoom {
                         slot: from,
@@ -136,8 +140,8 @@ pub fn run(
                         transactions: refused,
                     })
                 }
-                Passed::Left => None,
-                Passed::Faulty(finding) => {
+                FrameRoute::Left => None,
+                FrameRoute::Faulty(finding) => {
                     tracing::error!(%from, %finding, "peer sent an invalid message that no honest node sends");
                     Some(Event::Faulty { from })
                 }
@@ -147,8 +151,8 @@ pub fn run(
         let suspicions = inspector
             .take_evidence_candidates()
             .into_iter()
-            .map(RunEvent::Suspicion);
-        let events_now = contradiction.into_iter().chain(told).map(RunEvent::Replica);
+            .map(LoopEvent::Suspicion);
+        let events_now = contradiction.into_iter().chain(told).map(LoopEvent::Replica);
         for event in suspicions.chain(events_now) {
             if events.send(event).is_err() {
                 return;

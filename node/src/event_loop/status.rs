@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use quipu_consensus::engine::Role;
 
-use super::Runner;
+use super::EventLoop;
 use crate::telemetry::status::role_name;
 
-impl Runner {
+impl EventLoop {
     /// Copies the replica's status to the shared status, and logs changes of role, term, leader and clock health.
     pub(super) fn publish_status(&mut self) {
         let status = self.replica.status();

@@ -4,7 +4,7 @@
 //! it would reject every later block. A wrong result from a single leader, without a certificate, is handled by the
 //! replica and does not halt the node.
 
-use quipu_ledger::block::{Executed, Header};
+use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::store::Store;
 
@@ -14,7 +14,7 @@ use crate::evidence;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
     /// The execution commitment that this node computed.
-    pub found: Executed,
+    pub found: ExecutionCommitment,
     /// The header that contains the other execution commitment.
     pub named: Header,
     /// The descendants of that header, up to the certified one. Empty if that header itself is certified.

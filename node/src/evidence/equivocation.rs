@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::signature::Signature;
-use quipu_ledger::block::{Block, Header, Kind};
+use quipu_ledger::block::{Block, BlockKind, Header};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
-use quipu_ledger::evidence::{Lie, SignedHeader, votes_in};
+use quipu_ledger::evidence::{Misbehaviour, SignedHeader, votes_in};
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::vote::VoteStatement;
 
@@ -24,37 +24,37 @@ const MAX_CANDIDATES: usize = 16;
 
 /// Possible evidence of misbehaviour, which the evidence thread has yet to confirm.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Suspicion {
+pub enum EvidenceCandidate {
     /// Two conflicting statements signed by the same node.
-    Lie(Box<Lie>),
+    Lie(Box<Misbehaviour>),
     /// A header that differs from the stored header with the same height and term.
     Block(Box<SignedHeader>),
     /// A header whose execution commitment differs from the one this node computed.
     Result(Box<SignedHeader>),
 }
 
-impl From<Lie> for Suspicion {
-    fn from(lie: Lie) -> Self {
+impl From<Misbehaviour> for EvidenceCandidate {
+    fn from(lie: Misbehaviour) -> Self {
         Self::Lie(Box::new(lie))
     }
 }
 
 /// Each voter's signed statements, keyed by the position (term, or term and height) that they refer to.
-type Statements<Place, Statement> = BTreeMap<Slot, BTreeMap<Place, (Statement, Signature)>>;
+type StatementsByVoter<Place, Statement> = BTreeMap<Slot, BTreeMap<Place, (Statement, Signature)>>;
 
 /// Detects conflicting statements signed by the same node.
 #[derive(Debug, Default)]
-pub struct Witness {
+pub struct EquivocationDetector {
     blocks: BTreeMap<(Term, Height), SignedHeader>,
     openings: BTreeMap<Term, SignedHeader>,
-    votes: Statements<Term, VoteStatement>,
-    stored: Statements<(Term, Height), CommitStatement>,
-    candidates: Vec<Suspicion>,
+    votes: StatementsByVoter<Term, VoteStatement>,
+    stored: StatementsByVoter<(Term, Height), CommitStatement>,
+    candidates: Vec<EvidenceCandidate>,
 }
 
-impl Witness {
+impl EquivocationDetector {
     /// Returns the candidates found since the last call.
-    pub fn take(&mut self) -> Vec<Suspicion> {
+    pub fn take(&mut self) -> Vec<EvidenceCandidate> {
         std::mem::take(&mut self.candidates)
     }
 
@@ -67,7 +67,7 @@ impl Witness {
         }
         let header = header.clone();
         let signed = SignedHeader { header, signature };
-        if signed.header.kind == Kind::Opening {
+        if signed.header.kind == BlockKind::Opening {
             insert_bounded(&mut self.openings, place.0, signed.clone());
         }
         insert_bounded(&mut self.blocks, place, signed);
@@ -76,16 +76,16 @@ impl Witness {
     /// Compares a header from a peer, valid or not, with the known valid headers, and returns a candidate if it
     /// conflicts with one. `stored` is the chain in the store, and `end` is the height of its tip.
     #[must_use]
-    pub fn compare(&self, stored: &dyn Ancestors, end: Height, shown: &SignedHeader) -> Option<Suspicion> {
+    pub fn compare(&self, stored: &dyn Ancestors, end: Height, shown: &SignedHeader) -> Option<EvidenceCandidate> {
         let header = &shown.header;
         let (term, height) = (header.term, header.height);
-        let opened = || self.openings.get(&term).filter(|_| header.kind == Kind::Opening);
+        let opened = || self.openings.get(&term).filter(|_| header.kind == BlockKind::Opening);
         match self.blocks.get(&(term, height)).or_else(opened) {
             Some(known) if known.header == *header => None,
-            Some(known) => Lie::in_headers(known.clone(), shown.clone()).map(Suspicion::from),
+            Some(known) => Misbehaviour::in_headers(known.clone(), shown.clone()).map(EvidenceCandidate::from),
             None if height <= end => {
                 let (_, held) = stored.header(height)?;
-                (held.term == term && held != *header).then(|| Suspicion::Block(Box::new(shown.clone())))
+                (held.term == term && held != *header).then(|| EvidenceCandidate::Block(Box::new(shown.clone())))
             }
             None => None,
         }
@@ -103,13 +103,13 @@ impl Witness {
     pub fn record_vote(&mut self, vote: (VoteStatement, Signature)) {
         let own = self.votes.entry(vote.0.voter).or_default();
         let lie = match own.get(&vote.0.term) {
-            Some(known) => Lie::in_votes(*known, vote),
+            Some(known) => Misbehaviour::in_votes(*known, vote),
             None => {
                 insert_bounded(own, vote.0.term, vote);
                 None
             }
         };
-        self.push_candidate(lie.map(Suspicion::from));
+        self.push_candidate(lie.map(EvidenceCandidate::from));
     }
 
     /// Records a verified commit signature, in which the node in slot `by` states that it has stored a block.
@@ -117,13 +117,13 @@ impl Witness {
         let place = (stored.0.view, stored.0.height);
         let own = self.stored.entry(by).or_default();
         let lie = match own.get(&place) {
-            Some(known) => Lie::in_stored(by, *known, stored),
+            Some(known) => Misbehaviour::in_stored(by, *known, stored),
             None => {
                 insert_bounded(own, place, stored);
                 None
             }
         };
-        self.push_candidate(lie.map(Suspicion::from));
+        self.push_candidate(lie.map(EvidenceCandidate::from));
     }
 
     /// Records the commit signatures in a verified certificate.
@@ -135,7 +135,7 @@ impl Witness {
     }
 
     /// Queues a candidate for [`Self::take`], unless the queue is full.
-    pub fn push_candidate(&mut self, found: Option<Suspicion>) {
+    pub fn push_candidate(&mut self, found: Option<EvidenceCandidate>) {
         let room = self.candidates.len() < MAX_CANDIDATES;
         self.candidates.extend(found.filter(|_| room));
     }

@@ -13,12 +13,12 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Header;
 use quipu_ledger::certificate::{self, Certificate};
-use quipu_ledger::evidence::{Lie, SignedHeader};
+use quipu_ledger::evidence::{Misbehaviour, SignedHeader};
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::store::Store;
 
-use crate::evidence::equivocation::Suspicion;
-use crate::evidence::{self, Files};
+use crate::evidence::equivocation::EvidenceCandidate;
+use crate::evidence::{self, EvidenceFiles};
 
 /// The maximum number of tracked headers. It exceeds the number that one message carries.
 const MAX_TRACKED_HEADERS: usize = 1024;
@@ -26,7 +26,7 @@ const MAX_TRACKED_HEADERS: usize = 1024;
 /// Two blocks at the same height: one in the local chain, and another that is certified, directly or through a
 /// descendant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contradiction {
+pub struct CertifiedFork {
     /// The header of the local block.
     pub held: Header,
     /// The header of the conflicting block.
@@ -38,7 +38,7 @@ pub struct Contradiction {
     pub certificate: Certificate,
 }
 
-impl Contradiction {
+impl CertifiedFork {
     /// Writes the evidence to the node directory (the parent of the store's directory). Returns a message that says why
     /// the node halts and which nodes provably equivocated.
     #[must_use]
@@ -61,11 +61,11 @@ impl Contradiction {
     /// Saves evidence against the nodes that signed both histories, and describes all known offenders. If the two
     /// blocks are from different terms, there may be no provable equivocation by a single node.
     fn describe_offenders(&self, store: &Store) -> String {
-        let mut files = Files::open(store.clone());
-        let mut suspicions = vec![Suspicion::Block(Box::new(self.shown.clone()))];
+        let mut files = EvidenceFiles::open(store.clone());
+        let mut suspicions = vec![EvidenceCandidate::Block(Box::new(self.shown.clone()))];
         if let Ok(Some(own)) = store.certificate(self.certificate.height) {
-            let lies = Lie::in_certificates(self.held.network, &own, &self.certificate);
-            suspicions.extend(lies.into_iter().map(Suspicion::from));
+            let lies = Misbehaviour::in_certificates(self.held.network, &own, &self.certificate);
+            suspicions.extend(lies.into_iter().map(EvidenceCandidate::from));
         }
         for suspicion in suspicions {
             if let Err(error) = files.examine(suspicion) {
@@ -82,13 +82,13 @@ impl Contradiction {
 
 /// Tracks the headers that peers sent for branches that compete with the local chain.
 #[derive(Debug, Default)]
-pub struct Others {
+pub struct ForkTracker {
     /// Oldest first.
     headers: VecDeque<(Hash, SignedHeader)>,
-    found: Option<Contradiction>,
+    found: Option<CertifiedFork>,
 }
 
-impl Others {
+impl ForkTracker {
     /// Records a header received from a peer, if it conflicts with the local chain or extends a tracked branch. `hash`
     /// is the header's hash, and `end` is the height of the local tip.
     pub fn observe_header(&mut self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader) {
@@ -122,7 +122,7 @@ impl Others {
         }
     }
 
-    fn find_fork(&self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) -> Option<Contradiction> {
+    fn find_fork(&self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) -> Option<CertifiedFork> {
         let certified = self.header(&certificate.hash)?;
         let below = std::iter::successors(Some(certified), |shown| self.header(&shown.header.previous));
         let mut branch: Vec<&SignedHeader> = below.collect();
@@ -136,7 +136,7 @@ impl Others {
             .membership(last.membership)
             .filter(|_| last.membership == certified.membership)?;
         certificate::verify(certificate, certified, &membership).ok()?;
-        Some(Contradiction {
+        Some(CertifiedFork {
             held,
             shown,
             above: branch.into_iter().rev().map(|above| above.header.clone()).collect(),
@@ -145,7 +145,7 @@ impl Others {
     }
 
     /// Returns the fork detected since the last call, if any.
-    pub fn take(&mut self) -> Option<Contradiction> {
+    pub fn take(&mut self) -> Option<CertifiedFork> {
         self.found.take()
     }
 }

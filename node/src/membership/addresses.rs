@@ -10,7 +10,7 @@ use quipu_ledger::membership::{Membership, Node};
 /// A change would give two nodes the same address, and only one of them could be reached there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("node '{node}' would have the same address ({address}) as node '{other}'; give each node its own address")]
-pub struct SharedAddress {
+pub struct DuplicateAddressError {
     node: String,
     other: String,
     address: String,
@@ -20,14 +20,14 @@ pub struct SharedAddress {
 ///
 /// # Errors
 /// Returns the first such node, together with the node it collides with.
-pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), SharedAddress> {
+pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), DuplicateAddressError> {
     let has_moved = |node: &&Node| before.node(node.slot).is_none_or(|old| old.address != node.address);
     for node in after.nodes.iter().filter(has_moved) {
         let shares = |other: &&Node| {
             other.slot != node.slot && normalise_address(&other.address) == normalise_address(&node.address)
         };
         if let Some(other) = after.nodes.iter().find(shares) {
-            return Err(SharedAddress {
+            return Err(DuplicateAddressError {
                 node: node.name.clone(),
                 other: other.name.clone(),
                 address: node.address.clone(),

@@ -12,12 +12,12 @@ use quipu_ledger::vote::SignatureEntry;
 
 /// A node's current signing key and, during a key rotation, its next key.
 #[derive(Clone)]
-pub struct Keys {
+pub struct Keyring {
     in_use: SecretKey,
     next: Option<SecretKey>,
 }
 
-impl Keys {
+impl Keyring {
     /// Creates a keyring from the current key and the next key, if there is one.
     #[must_use]
     pub const fn new(in_use: SecretKey, next: Option<SecretKey>) -> Self {

@@ -11,27 +11,27 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::Sender;
-use quipu_client::protocol::{Answer, Receipt, Rejection, Unavailable};
+use quipu_client::protocol::{Rejection, ResponseBody, TransactionStatus, Unavailable};
 use quipu_crypto::id::{Height, NetworkId, TimeMs, TransactionId};
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::execute::{self, Remembered};
+use quipu_ledger::execute::{self, ReplayKey};
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::result::Reason;
 use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
-use crate::membership::Members;
-use crate::mempool::ingress::{Admission, Bringer, Inside};
-use crate::telemetry::latency::Stages;
+use crate::membership::CurrentMembership;
+use crate::mempool::ingress::{IngressReceiver, QueuedTransaction, Submitter};
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
-use crate::validation::signature_cache::VerifiedMemory;
+use crate::validation::signature_cache::SignatureCache;
 
 /// A batch of transactions that passed admission.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct AdmittedBatch {
     /// The transactions, each with the client or peer that submitted it.
-    pub transactions: Vec<(VerifiedTransaction, Bringer)>,
+    pub transactions: Vec<(VerifiedTransaction, Submitter)>,
     /// When the batch passed admission.
     pub since: Instant,
 }
@@ -42,26 +42,26 @@ pub struct Admitter {
     /// The store, whose transaction index shows which transactions were already executed.
     pub store: Store,
     /// The committed membership, which says who may submit transactions.
-    pub members: Members,
+    pub members: CurrentMembership,
     /// The node's status, for the current time and the time of the last executed block.
     pub status: Arc<SharedStatus>,
     /// Verifies signatures and caches the valid ones.
-    pub verified: Arc<VerifiedMemory>,
+    pub verified: Arc<SignatureCache>,
     /// The channel to the event loop. It holds only a few batches and is rarely drained while the replica is at its
     /// limit, so backpressure reaches the ingress queue.
-    pub admitted: Sender<Admitted>,
+    pub admitted: Sender<AdmittedBatch>,
     /// The latency histograms in which admission times are recorded.
-    pub stages: Arc<Stages>,
+    pub stages: Arc<PipelineLatencies>,
 }
 
 impl Admitter {
     /// Processes batches until the ingress queue's senders or the event loop are gone.
-    pub fn run(&self, inside: &Inside) {
+    pub fn run(&self, inside: &IngressReceiver) {
         while self.serve(inside) {}
     }
 
     /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
-    pub fn serve(&self, inside: &Inside) -> bool {
+    pub fn serve(&self, inside: &IngressReceiver) -> bool {
         let Some(batch) = inside.next_batch() else {
             return false;
         };
@@ -75,11 +75,11 @@ impl Admitter {
         self.stages.admission.record_batch(begun, count);
         // Waiting time from here on is recorded as queueing for the replica stage.
         let since = Instant::now();
-        transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
+        transactions.is_empty() || self.admitted.send(AdmittedBatch { transactions, since }).is_ok()
     }
 
     /// Checks a batch, responds to the transactions that fail, and returns the rest.
-    fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> Vec<(VerifiedTransaction, Bringer)> {
+    fn admit(&self, batch: Vec<QueuedTransaction>, inside: &IngressReceiver) -> Vec<(VerifiedTransaction, Submitter)> {
         let (transactions, waiting) = self.check_batch(batch);
         let verdicts = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(verdicts.len());
@@ -87,10 +87,10 @@ impl Admitter {
             match verdict {
                 Ok(transaction) => transactions.push((transaction, bringer)),
                 Err(_) => {
-                    if let Bringer::Peer { slot, .. } = bringer {
+                    if let Submitter::Peer { slot, .. } = bringer {
                         inside.mark_untrusted(slot);
                     }
-                    bringer.reply(Answer::Rejected(Rejection::BadSignature));
+                    bringer.reply(ResponseBody::Rejected(Rejection::BadSignature));
                 }
             }
         }
@@ -99,18 +99,15 @@ impl Admitter {
 
     /// Runs every check except the signature check. Responds to the transactions that fail, and returns the rest with
     /// their submitters.
-    fn check_batch(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
-        let rules = Rules {
+    fn check_batch(&self, batch: Vec<QueuedTransaction>) -> (Vec<SignedTransaction>, Vec<Submitter>) {
+        let rules = AdmissionRules {
             network: self.store.network(),
             membership: &self.members.now(),
             now: self.status.time().max(self.status.executed_time()),
         };
-        let read = |Admission { bytes, bringer, .. }| accept_or_respond(rules.read(bytes), bringer);
+        let read = |QueuedTransaction { bytes, bringer, .. }| accept_or_respond(rules.read(bytes), bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();
-        let ids: Vec<_> = read
-            .iter()
-            .map(|(transaction, _)| Remembered::of(transaction))
-            .collect();
+        let ids: Vec<_> = read.iter().map(|(transaction, _)| ReplayKey::of(transaction)).collect();
         // If the batch lookup fails, look up each transaction separately, so that only the affected clients see the
         // store error.
         let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
@@ -123,10 +120,10 @@ impl Admitter {
     /// store yet are caught later, by the replica or during execution.
     fn check(
         &self,
-        rules: &Rules<'_>,
+        rules: &AdmissionRules<'_>,
         transaction: SignedTransaction,
         executed: bool,
-    ) -> Result<SignedTransaction, Box<Answer>> {
+    ) -> Result<SignedTransaction, Box<ResponseBody>> {
         let checked = rules.check(transaction, |id| {
             let found = if executed {
                 find_transaction_status(&self.store, id)
@@ -138,11 +135,12 @@ impl Admitter {
         checked.map_err(|refusal| match *refusal {
             // If this node lacks part of the history, the transaction may have been executed there. Respond with
             // "unavailable", so that the client asks another node.
-            Answer::Rejected(Rejection::Expired { .. }) => match self.store.check_known(Height::ZERO, Height(u64::MAX))
-            {
-                Err(error) => Box::new(Answer::Unavailable(store_error_to_unavailable(&error))),
-                Ok(()) => refusal,
-            },
+            ResponseBody::Rejected(Rejection::Expired { .. }) => {
+                match self.store.check_known(Height::ZERO, Height(u64::MAX)) {
+                    Err(error) => Box::new(ResponseBody::Unavailable(store_error_to_unavailable(&error))),
+                    Ok(()) => refusal,
+                }
+            }
             _ => refusal,
         })
     }
@@ -150,9 +148,9 @@ impl Admitter {
 
 /// Returns a transaction that passed a check, or responds to its submitter if it failed.
 fn accept_or_respond(
-    checked: Result<SignedTransaction, Box<Answer>>,
-    bringer: Bringer,
-) -> Option<(SignedTransaction, Bringer)> {
+    checked: Result<SignedTransaction, Box<ResponseBody>>,
+    bringer: Submitter,
+) -> Option<(SignedTransaction, Submitter)> {
     match checked {
         Ok(transaction) => Some((transaction, bringer)),
         Err(refusal) => {
@@ -164,7 +162,7 @@ fn accept_or_respond(
 
 /// The admission checks, except for signature verification.
 #[derive(Clone, Copy, Debug)]
-pub struct Rules<'a> {
+pub struct AdmissionRules<'a> {
     /// The id of this network.
     pub network: NetworkId,
     /// The membership that defines the members, their permissions and the maximum transaction lifetime.
@@ -173,12 +171,12 @@ pub struct Rules<'a> {
     pub now: TimeMs,
 }
 
-impl Rules<'_> {
+impl AdmissionRules<'_> {
     /// Decodes a transaction and checks that it is for this network. These checks depend only on its bytes.
     ///
     /// # Errors
     /// Returns the rejection to send to the client.
-    pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<Answer>> {
+    pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<ResponseBody>> {
         let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(decode_error_to_rejection(error)))?;
         let body = transaction.body();
         if body.network != self.network {
@@ -198,12 +196,12 @@ impl Rules<'_> {
     pub fn check(
         &self,
         transaction: SignedTransaction,
-        find: impl FnOnce(TransactionId) -> Result<Option<Receipt>, Unavailable>,
-    ) -> Result<SignedTransaction, Box<Answer>> {
+        find: impl FnOnce(TransactionId) -> Result<Option<TransactionStatus>, Unavailable>,
+    ) -> Result<SignedTransaction, Box<ResponseBody>> {
         match find(transaction.id()) {
             Ok(None) => {}
-            Ok(Some(receipt)) => return Err(Box::new(Answer::Executed(receipt))),
-            Err(unavailable) => return Err(Box::new(Answer::Unavailable(unavailable))),
+            Ok(Some(receipt)) => return Err(Box::new(ResponseBody::Executed(receipt))),
+            Err(unavailable) => return Err(Box::new(ResponseBody::Unavailable(unavailable))),
         }
         let (body, now) = (transaction.body(), self.now);
         if body.expires_at <= now {
@@ -225,8 +223,8 @@ impl Rules<'_> {
     }
 }
 
-fn reject(rejection: Rejection) -> Box<Answer> {
-    Box::new(Answer::Rejected(rejection))
+fn reject(rejection: Rejection) -> Box<ResponseBody> {
+    Box::new(ResponseBody::Rejected(rejection))
 }
 
 fn store_error_to_unavailable(error: &StoreError) -> Unavailable {
@@ -240,12 +238,12 @@ fn store_error_to_unavailable(error: &StoreError) -> Unavailable {
 ///
 /// # Errors
 /// Fails if the store cannot be read.
-pub fn find_transaction_status(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
+pub fn find_transaction_status(store: &Store, id: TransactionId) -> Result<Option<TransactionStatus>, StoreError> {
     let Some(found) = store.view()?.transaction(id)? else {
         return Ok(None);
     };
     let block = store.block_id(found.version.height)?.unwrap_or_default();
-    Ok(Some(Receipt {
+    Ok(Some(TransactionStatus {
         id,
         version: found.version,
         outcome: found.result.outcome,
@@ -283,31 +281,31 @@ fn permission_rejection(transaction: &SignedTransaction, reason: Reason) -> Reje
 #[cfg(test)]
 mod tests {
     use quipu_crypto::id::Slot;
-    use quipu_ledger::block::Executed;
+    use quipu_ledger::block::ExecutionCommitment;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::mempool::ingress::Door;
-    use crate::protocol::responder::Reply;
+    use crate::mempool::ingress::IngressSender;
+    use crate::protocol::responder::Responder;
     use crate::sync::peer_set::tests::chain::Chain;
     use crate::sync::peer_set::tests::status;
 
     #[test]
     fn in_a_batch_of_executed_unknown_and_malformed_ones_each_gets_its_own_answer() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
-        let members = Members::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
+        let members = CurrentMembership::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
         let admitter = Admitter {
             store: chain.begun(&dir.path().join("data"), Height(20)),
             members: members.clone(),
             status: Arc::new(SharedStatus::new(
-                status(Slot(1), Executed::default(), None),
+                status(Slot(1), ExecutionCommitment::default(), None),
                 TimeMs::ZERO,
             )),
             verified: Arc::default(),
             admitted: crossbeam_channel::bounded(1).0,
             stages: Arc::default(),
         };
-        let (door, inside) = Door::new(members);
+        let (door, inside) = IngressSender::new(members);
         let sender = chain.blocks[2].transactions()[0].body().sender;
         // Block 1 has no transaction; the whole chain is of long ago.
         let answers = [1, 7, 30, 31, 1, 20, 3, 21].map(|height| {
@@ -319,15 +317,15 @@ mod tests {
             door.offer(
                 sender,
                 bytes.unwrap_or_default(),
-                Reply::new(|with| drop(answer.send(with))),
+                Responder::new(|with| drop(answer.send(with))),
             );
             answered
         });
         assert!(admitter.serve(&inside));
         let answers = answers.map(|mut answered| match answered.try_recv().unwrap() {
-            Answer::Executed(receipt) => receipt.version.height.to_string(),
-            Answer::Rejected(Rejection::Expired { .. }) => "expired".to_owned(),
-            Answer::Rejected(Rejection::Malformed(_)) => "malformed".to_owned(),
+            ResponseBody::Executed(receipt) => receipt.version.height.to_string(),
+            ResponseBody::Rejected(Rejection::Expired { .. }) => "expired".to_owned(),
+            ResponseBody::Rejected(Rejection::Malformed(_)) => "malformed".to_owned(),
             other => format!("{other:?}"),
         });
         assert_eq!(answers.join(" "), "malformed 7 expired expired malformed 20 3 expired");

@@ -18,27 +18,27 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use quipu_client::protocol::{Answer, RETRY_AFTER_MS, Rejection};
+use quipu_client::protocol::{RETRY_AFTER_MS, Rejection, ResponseBody};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_WAIT_MS, INGRESS_CAPACITY, MAX_RETRY_AFTER_MS};
-use crate::membership::Members;
+use crate::membership::CurrentMembership;
 use crate::protocol::peer::TransactionBytes;
-use crate::protocol::responder::Reply;
-use crate::queue::fair::{FairQueue, Room};
+use crate::protocol::responder::Responder;
+use crate::queue::fair::{Capacity, FairQueue};
 
 /// The client or peer that submitted a transaction.
 #[derive(Debug)]
-pub enum Bringer {
+pub enum Submitter {
     /// A client of this node.
     Client {
         /// The public key of the client's connection.
         key: PublicKey,
         /// The handle for responding to the client.
-        reply: Reply,
+        reply: Responder,
     },
     /// A peer that forwarded the transaction for one of its own clients.
     Peer {
@@ -49,10 +49,10 @@ pub enum Bringer {
     },
 }
 
-impl Bringer {
+impl Submitter {
     /// Responds to a client, which may have disconnected. A peer gets no response: it has made the same checks itself,
     /// or will reject the transaction when it expires.
-    pub fn reply(self, with: Answer) {
+    pub fn reply(self, with: ResponseBody) {
         match self {
             Self::Client { reply, .. } => reply.respond(with),
             Self::Peer { .. } => {}
@@ -62,7 +62,7 @@ impl Bringer {
 
 /// The key of a sub-queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Lane {
+enum SubQueueKey {
     Client(PublicKey),
     /// An HTTP client, by IP address.
     Http(IpAddr),
@@ -74,19 +74,19 @@ enum Lane {
 
 /// An unverified transaction in the ingress queue.
 #[derive(Debug)]
-pub struct Admission {
+pub struct QueuedTransaction {
     /// The encoded transaction, as received.
     pub bytes: Vec<u8>,
     /// The client or peer that submitted it.
-    pub bringer: Bringer,
+    pub bringer: Submitter,
     /// When it was queued.
     pub since: Instant,
 }
 
 #[derive(Debug)]
-struct Queue {
-    waiting: FairQueue<Lane, Admission>,
-    drain_rate: Flow,
+struct IngressState {
+    waiting: FairQueue<SubQueueKey, QueuedTransaction>,
+    drain_rate: DrainRate,
     /// Peers that have forwarded a transaction with an invalid signature.
     untrusted_peers: BTreeSet<Slot>,
     /// Whether the receiver still exists.
@@ -96,14 +96,14 @@ struct Queue {
 /// Estimates how fast the queue drains. The estimate is used to reject submissions that would wait too long, and to
 /// tell their clients when to retry.
 #[derive(Debug)]
-struct Flow {
+struct DrainRate {
     /// The time and size of the last batch, if it left transactions in the queue.
     last: Option<(Instant, usize)>,
     /// The moving average of the time per transaction, in nanoseconds.
     nanos: u64,
 }
 
-impl Flow {
+impl DrainRate {
     /// Records that a batch of `count` transactions was taken at `now`, leaving `left` in the queue.
     fn record_batch(&mut self, now: Instant, count: usize, left: usize) {
         // If the last batch emptied the queue, there is no backlog to measure and the sample is zero.
@@ -123,44 +123,44 @@ impl Flow {
 
 /// The sending half of the ingress queue. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct IngressSender {
     /// Only members get their own sub-queue of forwarded transactions, which bounds the number of sub-queues.
-    members: Members,
-    queue: Arc<Mutex<Queue>>,
+    members: CurrentMembership,
+    queue: Arc<Mutex<IngressState>>,
     wakeup: SyncSender<()>,
 }
 
 /// Reports the size of the ingress queue. Unlike a sender, it does not keep the queue open.
 #[derive(Clone, Debug)]
-pub struct DoorLoad(Arc<Mutex<Queue>>);
+pub struct IngressGauge(Arc<Mutex<IngressState>>);
 
-impl DoorLoad {
+impl IngressGauge {
     /// Returns the number of transactions and bytes currently queued.
     #[must_use]
-    pub fn now(&self) -> Room {
+    pub fn now(&self) -> Capacity {
         lock(&self.0).waiting.held()
     }
 }
 
 /// The receiving half of the ingress queue, held by the admission thread.
 #[derive(Debug)]
-pub struct Inside {
-    queue: Arc<Mutex<Queue>>,
+pub struct IngressReceiver {
+    queue: Arc<Mutex<IngressState>>,
     wakeup: Receiver<()>,
 }
 
-impl Door {
+impl IngressSender {
     /// Creates an empty queue and returns its two halves.
     #[must_use]
-    pub fn new(members: Members) -> (Self, Inside) {
-        let queue = Arc::new(Mutex::new(Queue {
+    pub fn new(members: CurrentMembership) -> (Self, IngressReceiver) {
+        let queue = Arc::new(Mutex::new(IngressState {
             waiting: FairQueue::new(INGRESS_CAPACITY),
-            drain_rate: Flow { last: None, nanos: 0 },
+            drain_rate: DrainRate { last: None, nanos: 0 },
             untrusted_peers: BTreeSet::new(),
             has_receiver: true,
         }));
         let (bell, heard) = mpsc::sync_channel(1);
-        let inside = Inside {
+        let inside = IngressReceiver {
             queue: Arc::clone(&queue),
             wakeup: heard,
         };
@@ -174,26 +174,26 @@ impl Door {
 
     /// Returns a handle for monitoring the size of the queue.
     #[must_use]
-    pub fn load(&self) -> DoorLoad {
-        DoorLoad(Arc::clone(&self.queue))
+    pub fn load(&self) -> IngressGauge {
+        IngressGauge(Arc::clone(&self.queue))
     }
 
     /// Queues a client's transaction for admission. Responds with `Rejection::Busy` if the client's quota is used up or
     /// the wait would be too long.
-    pub fn offer(&self, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
-        self.push(Lane::Client(key), key, bytes, reply);
+    pub fn offer(&self, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
+        self.push(SubQueueKey::Client(key), key, bytes, reply);
     }
 
     /// Like [`Self::offer`], for an HTTP client at `address`. `key` is the node's own key, because the node submits on
     /// the client's behalf.
-    pub fn offer_from(&self, address: IpAddr, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
-        self.push(Lane::Http(address), key, bytes, reply);
+    pub fn offer_from(&self, address: IpAddr, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
+        self.push(SubQueueKey::Http(address), key, bytes, reply);
     }
 
-    fn push(&self, lane: Lane, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
+    fn push(&self, lane: SubQueueKey, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
         let (length, since) = (bytes.len(), Instant::now());
-        let bringer = Bringer::Client { key, reply };
-        let admission = Admission { bytes, bringer, since };
+        let bringer = Submitter::Client { key, reply };
+        let admission = QueuedTransaction { bytes, bringer, since };
         let mut queue = lock(&self.queue);
         if !queue.has_receiver {
             return; // dropping the responder tells the client that the node is stopping
@@ -213,7 +213,7 @@ impl Door {
         let busy = Rejection::Busy {
             retry_after_ms: wait.clamp(RETRY_AFTER_MS, MAX_RETRY_AFTER_MS),
         };
-        refused.bringer.reply(Answer::Rejected(busy));
+        refused.bringer.reply(ResponseBody::Rejected(busy));
     }
 
     /// Queues transactions forwarded by a peer. Returns the ids of those that did not fit.
@@ -235,9 +235,11 @@ impl Door {
         for bytes in transactions.into_iter().map(TransactionBytes::into_vec) {
             let sender = SignedTransaction::claimed_sender(&bytes).filter(|_| believed);
             let member = sender.filter(|sender| members.member(sender).is_some());
-            let lane = member.map_or(Lane::Peer(slot), |member| Lane::Forwarded(slot, member));
-            let (length, bringer) = (bytes.len(), Bringer::Peer { slot, session });
-            let pushed = queue.waiting.push(lane, Admission { bytes, bringer, since }, length);
+            let lane = member.map_or(SubQueueKey::Peer(slot), |member| SubQueueKey::Forwarded(slot, member));
+            let (length, bringer) = (bytes.len(), Submitter::Peer { slot, session });
+            let pushed = queue
+                .waiting
+                .push(lane, QueuedTransaction { bytes, bringer, since }, length);
             refused.extend(
                 pushed
                     .err()
@@ -256,10 +258,10 @@ impl Door {
     }
 }
 
-impl Inside {
+impl IngressReceiver {
     /// Blocks until transactions are queued, and returns at most one batch of them. Returns `None` once the queue is
     /// empty and every sender is dropped.
-    pub fn next_batch(&self) -> Option<Vec<Admission>> {
+    pub fn next_batch(&self) -> Option<Vec<QueuedTransaction>> {
         loop {
             let mut queue = lock(&self.queue);
             let (mut batch, mut bytes) = (Vec::new(), 0_usize);
@@ -290,7 +292,7 @@ impl Inside {
     }
 }
 
-impl Drop for Inside {
+impl Drop for IngressReceiver {
     /// Drops the queued submissions, so that their clients learn at once that the node is stopping and do not wait for
     /// a timeout.
     fn drop(&mut self) {
@@ -304,7 +306,7 @@ impl Drop for Inside {
 
 /// Locks the queue, ignoring poisoning. Only a broken queue invariant panics under the lock, and that stops the node,
 /// but the queued clients must still get a response.
-fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+fn lock(queue: &Mutex<IngressState>) -> MutexGuard<'_, IngressState> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -329,7 +331,7 @@ mod tests {
     }
 
     /// Returns an ingress queue for a network with ten members.
-    fn opened() -> (Door, Inside) {
+    fn opened() -> (IngressSender, IngressReceiver) {
         let mut members: Vec<_> = (1..=10)
             .map(|seed| Member {
                 key: key(seed),
@@ -339,7 +341,7 @@ mod tests {
             })
             .collect();
         members.sort_unstable_by_key(|member| member.key);
-        Door::new(Members::fixed(Arc::new(Membership {
+        IngressSender::new(CurrentMembership::fixed(Arc::new(Membership {
             nodes: Vec::new(),
             outgoing: Vec::new(),
             next_slot: Slot(1),
@@ -355,15 +357,15 @@ mod tests {
         })))
     }
 
-    fn offer(door: &Door, key: PublicKey, bytes: Vec<u8>) -> oneshot::Receiver<Answer> {
+    fn offer(door: &IngressSender, key: PublicKey, bytes: Vec<u8>) -> oneshot::Receiver<ResponseBody> {
         let (answer, answered) = oneshot::channel();
-        let reply = Reply::new(|with| drop(answer.send(with)));
+        let reply = Responder::new(|with| drop(answer.send(with)));
         door.offer(key, bytes, reply);
         answered
     }
 
-    const fn stopping() -> Answer {
-        Answer::Unavailable(Unavailable::Stopping)
+    const fn stopping() -> ResponseBody {
+        ResponseBody::Unavailable(Unavailable::Stopping)
     }
 
     fn signed(seed: u8) -> SignedTransaction {
@@ -383,13 +385,13 @@ mod tests {
     }
 
     /// Forwards `count` copies of a member's transaction from `peer`, and returns the ids of those that did not fit.
-    fn forward(door: &Door, peer: u32, seed: u8, count: usize) -> Vec<TransactionId> {
+    fn forward(door: &IngressSender, peer: u32, seed: u8, count: usize) -> Vec<TransactionId> {
         let bytes = signed(seed).bytes().to_vec();
         let transactions = vec![TransactionBytes::from(bytes); count];
         door.offer_forwarded(Slot(peer), SessionId(1), transactions)
     }
 
-    fn names(admission: &Admission, seed: u8) -> bool {
+    fn names(admission: &QueuedTransaction, seed: u8) -> bool {
         SignedTransaction::claimed_sender(&admission.bytes) == Some(key(seed))
     }
 
@@ -401,7 +403,7 @@ mod tests {
         let mut refused = offer(&door, flooding, vec![1; 100]);
         assert!(matches!(
             refused.try_recv(),
-            Ok(Answer::Rejected(Rejection::Busy { retry_after_ms })) if retry_after_ms > 0
+            Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) if retry_after_ms > 0
         ));
         let mut waiting = offer(&door, modest, vec![2; 100]);
         assert!(waiting.try_recv().is_err(), "there is room for others");
@@ -437,7 +439,7 @@ mod tests {
     #[test]
     fn the_last_one_of_a_burst_is_not_charged_with_the_time_of_all_before_it() {
         let wait_after = |last_batch| {
-            let (mut flow, begun) = (Flow { last: None, nanos: 0 }, Instant::now());
+            let (mut flow, begun) = (DrainRate { last: None, nanos: 0 }, Instant::now());
             flow.record_batch(begun, ADMISSION_BATCH, last_batch);
             flow.record_batch(begun + Duration::from_millis(16), last_batch, 0);
             flow.wait_ms(FLOOD)
@@ -461,14 +463,14 @@ mod tests {
         let (door, _inside) = opened();
         let from = |address: [u8; 4]| {
             let (answer, answered) = oneshot::channel();
-            let reply = Reply::new(|with| drop(answer.send(with)));
+            let reply = Responder::new(|with| drop(answer.send(with)));
             door.offer_from(address.into(), key(9), vec![1; 100], reply);
             answered
         };
         let _waiting: Vec<_> = (0..FLOOD).map(|_| from([10, 0, 0, 1])).collect();
         assert!(matches!(
             from([10, 0, 0, 1]).try_recv(),
-            Ok(Answer::Rejected(Rejection::Busy { .. }))
+            Ok(ResponseBody::Rejected(Rejection::Busy { .. }))
         ));
         assert!(from([10, 0, 0, 2]).try_recv().is_err(), "it waits");
         assert!(offer(&door, key(9), vec![1; 100]).try_recv().is_err());
@@ -484,7 +486,8 @@ mod tests {
         assert!(forward(&door, 2, 1, 10).is_empty());
         let first = inside.next_batch().unwrap();
         assert_eq!(first.iter().filter(|admission| names(admission, 2)).count(), 10);
-        let of_two = |admission: &&Admission| matches!(admission.bringer, Bringer::Peer { slot: Slot(2), .. });
+        let of_two =
+            |admission: &&QueuedTransaction| matches!(admission.bringer, Submitter::Peer { slot: Slot(2), .. });
         assert_eq!(first.iter().filter(of_two).count(), 10, "whoever forwards it");
     }
 

@@ -10,18 +10,18 @@ use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use crate::queue::fair::{FairQueue, Room};
+use crate::queue::fair::{Capacity, FairQueue};
 
 /// The verified transactions that wait for the leader to put them in a block.
 #[derive(Debug)]
-pub struct Pool {
+pub struct Mempool {
     queue: FairQueue<PublicKey, VerifiedTransaction>,
     ids: HashSet<TransactionId>,
 }
 
 /// The result of adding a transaction to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Added {
+pub enum MempoolAddResult {
     /// The transaction was queued.
     New,
     /// The transaction was already queued.
@@ -30,10 +30,10 @@ pub enum Added {
     Full,
 }
 
-impl Pool {
+impl Mempool {
     /// Creates an empty mempool with a capacity of `limit`.
     #[must_use]
-    pub fn new(limit: Room) -> Self {
+    pub fn new(limit: Capacity) -> Self {
         Self {
             queue: FairQueue::new(limit),
             ids: HashSet::new(),
@@ -41,17 +41,17 @@ impl Pool {
     }
 
     /// Queues a transaction, unless it is a duplicate or exceeds its sender's quota.
-    pub fn add(&mut self, transaction: VerifiedTransaction) -> Added {
+    pub fn add(&mut self, transaction: VerifiedTransaction) -> MempoolAddResult {
         let id = transaction.id();
         if self.ids.contains(&id) {
-            return Added::Known;
+            return MempoolAddResult::Known;
         }
         let (sender, bytes) = (transaction.body().sender, transaction.bytes().len());
         if self.queue.push(sender, transaction, bytes).is_err() {
-            return Added::Full;
+            return MempoolAddResult::Full;
         }
         self.ids.insert(id);
-        Added::New
+        MempoolAddResult::New
     }
 
     /// Removes and returns the next transactions in fair order: at most `count`, ending with the one that brings their

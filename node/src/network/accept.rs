@@ -16,8 +16,8 @@ use quipu_crypto::key::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::context::Shared;
-use super::session::{self, Peer};
+use super::context::NetworkContext;
+use super::session::{self, RemotePeer};
 use super::{bulk, client_connection};
 use crate::protocol::peer::{BULK_ALPN, PEER_ALPN};
 
@@ -25,7 +25,7 @@ use crate::protocol::peer::{BULK_ALPN, PEER_ALPN};
 pub(crate) const PROTOCOLS: [&[u8]; 4] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN_2, CLIENT_ALPN];
 
 /// Accepts connections until the network is closed.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<NetworkContext>) {
     let max = shared.settings.max_handshakes;
     let handshakes = Arc::new(Semaphore::new(max));
     loop {
@@ -48,7 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 /// Completes the handshake, and dispatches the connection by its ALPN protocol.
-async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePermit) {
+async fn handle_incoming(shared: Arc<NetworkContext>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let Ok(connecting) = incoming.accept() else {
         return;
     };
@@ -73,7 +73,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, permit: OwnedS
         CLIENT_ALPN | CLIENT_ALPN_2 => serve_client(&shared, key, connection).await,
         PEER_ALPN => {
             if let Some(slot) = authorise_peer(&shared, key, &connection) {
-                let dialler = Peer {
+                let dialler = RemotePeer {
                     slot,
                     key,
                     dialled: None,
@@ -92,7 +92,7 @@ async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, permit: OwnedS
 
 /// Returns the peer's slot and lets it open streams, if its key is known and it has a lower slot than this node.
 /// Otherwise closes the connection.
-fn authorise_peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
+fn authorise_peer(shared: &NetworkContext, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
     let slot = shared.directory.borrow().slot_of(&key);
     match slot {
         Some(slot) if slot < shared.settings.slot => {
@@ -111,7 +111,7 @@ fn authorise_peer(shared: &Shared, key: PublicKey, connection: &quinn::Connectio
 }
 
 /// Serves a client connection, if its key is authorised and the connection limits allow it.
-async fn serve_client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connection) {
+async fn serve_client(shared: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
     let known = shared.directory.borrow().members.contains(&key);
     if !known {
         refuse_unknown_key(key, &connection);

@@ -17,7 +17,7 @@ const RESPONSE_ROUND_TRIPS: u32 = 3;
 
 /// The cumulative bytes queued and transmitted in a session.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Totals {
+pub(super) struct ByteTotals {
     pub(super) queued: u64,
     pub(super) transmitted: u64,
 }
@@ -36,18 +36,18 @@ pub(super) fn transmitted(connection: &quinn::Connection) -> u64 {
 /// An estimate of the bytes that a session has yet to transmit.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    last: Totals,
+    last: ByteTotals,
     bytes: u64,
     busy_until: Option<Instant>,
 }
 
 impl Backlog {
     /// Takes a sample. Returns whether the link is transmitting a backlog, or has just done so.
-    pub(super) fn sample(&mut self, totals: Totals, round_trip: Duration, now: Instant) -> bool {
+    pub(super) fn sample(&mut self, totals: ByteTotals, round_trip: Duration, now: Instant) -> bool {
         let queued = totals.queued.saturating_sub(self.last.queued);
         // The total falls when packets are declared lost. Their retransmission then does not count twice.
         let transmitted = totals.transmitted.saturating_sub(self.last.transmitted);
-        self.last = Totals {
+        self.last = ByteTotals {
             transmitted: totals.transmitted.max(self.last.transmitted),
             ..totals
         };
@@ -60,7 +60,7 @@ impl Backlog {
     }
 
     /// Starts again from `totals`, after a connection was replaced and its frames were lost.
-    pub(super) fn reset(&mut self, totals: Totals) {
+    pub(super) fn reset(&mut self, totals: ByteTotals) {
         (self.last, self.bytes) = (totals, 0);
     }
 }
@@ -75,7 +75,7 @@ mod tests {
         let (mut backlog, mut now, queued) = (Backlog::default(), Instant::now(), 100_000);
         let sample = |&transmitted| {
             now += SAMPLE_INTERVAL;
-            backlog.sample(Totals { queued, transmitted }, Duration::from_millis(50), now)
+            backlog.sample(ByteTotals { queued, transmitted }, Duration::from_millis(50), now)
         };
         transmitted.iter().map(sample).collect()
     }

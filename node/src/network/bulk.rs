@@ -16,10 +16,10 @@ use quipu_crypto::id::Slot;
 use tokio::time::{sleep, timeout};
 
 use super::PeerAddress;
-use super::context::Shared;
+use super::context::NetworkContext;
 use super::dial::connect;
-use super::peers::{Session, SessionTag};
-use super::session::{End, accept, close_code_for, open_stream, preamble};
+use super::peers::{PeerSession, SessionTag};
+use super::session::{CloseWith, accept, close_code_for, open_stream, preamble};
 use crate::protocol::peer::BULK_ALPN;
 
 /// Pause before a broken bulk connection is dialled again.
@@ -27,14 +27,18 @@ const REDIAL_DELAY: Duration = Duration::from_millis(500);
 
 /// A bulk connection with its streams open.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct BulkConnection {
     pub(crate) connection: quinn::Connection,
     pub(crate) stream: SendStream,
     pub(crate) reader: FrameReader<RecvStream>,
 }
 
 /// Maintains the bulk connection on the dialling side, until the session ends.
-pub(crate) async fn maintain(shared: Arc<Shared>, session: Arc<Session>, address: PeerAddress) -> End {
+pub(crate) async fn maintain(
+    shared: Arc<NetworkContext>,
+    session: Arc<PeerSession>,
+    address: PeerAddress,
+) -> CloseWith {
     loop {
         if let Ok(connection) = connect(&shared, &address, BULK_ALPN).await {
             match timeout(
@@ -56,13 +60,17 @@ pub(crate) async fn maintain(shared: Arc<Shared>, session: Arc<Session>, address
 }
 
 /// The dialling side's handshake: sends the session tag, and checks that the peer echoes it.
-async fn handshake_outgoing(shared: &Shared, session: &Session, connection: &quinn::Connection) -> Result<Lane, End> {
+async fn handshake_outgoing(
+    shared: &NetworkContext,
+    session: &PeerSession,
+    connection: &quinn::Connection,
+) -> Result<BulkConnection, CloseWith> {
     let stream = send_tag(shared, session.slot, &session.tag, connection).await?;
     let (reader, tag) = receive_tag(shared, session.slot, connection).await?;
     if tag != session.tag {
         return Err(Some(CloseCode::Protocol));
     }
-    Ok(Lane {
+    Ok(BulkConnection {
         connection: connection.clone(),
         stream,
         reader,
@@ -70,12 +78,12 @@ async fn handshake_outgoing(shared: &Shared, session: &Session, connection: &qui
 }
 
 /// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
-pub(crate) async fn handshake_incoming(shared: &Shared, slot: Slot, connection: &quinn::Connection) {
+pub(crate) async fn handshake_incoming(shared: &NetworkContext, slot: Slot, connection: &quinn::Connection) {
     let joined = async {
         let (reader, tag) = receive_tag(shared, slot, connection).await?;
         let session = shared.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;
         let stream = send_tag(shared, slot, &tag, connection).await?;
-        let lane = Lane {
+        let lane = BulkConnection {
             connection: connection.clone(),
             stream,
             reader,
@@ -95,21 +103,21 @@ pub(crate) async fn handshake_incoming(shared: &Shared, slot: Slot, connection: 
 }
 
 async fn send_tag(
-    shared: &Shared,
+    shared: &NetworkContext,
     to: Slot,
     tag: &SessionTag,
     connection: &quinn::Connection,
-) -> Result<SendStream, End> {
+) -> Result<SendStream, CloseWith> {
     let mut first = framed(&preamble(shared, to)).to_vec();
     first.extend_from_slice(&framed(tag));
     open_stream(connection, &first.into()).await.ok_or(None)
 }
 
 async fn receive_tag(
-    shared: &Shared,
+    shared: &NetworkContext,
     from: Slot,
     connection: &quinn::Connection,
-) -> Result<(FrameReader<RecvStream>, SessionTag), End> {
+) -> Result<(FrameReader<RecvStream>, SessionTag), CloseWith> {
     let stream = connection.accept_uni().await.map_err(|_| None)?;
     let mut reader = accept(shared, from, stream).await?;
     match reader.next_value::<SessionTag>().await {

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt};
 use quipu_client::protocol::{
-    Answer, AnyCall, Call, CloseCode, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RETRY_AFTER_MS,
-    Rejection, Response, Unavailable,
+    AnyRequestBody, CloseCode, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RETRY_AFTER_MS, Rejection,
+    RequestBody, Response, ResponseBody, Unavailable,
 };
 use quipu_client::transport::close::close;
-use quipu_client::transport::frame::{Batch, FrameReader};
+use quipu_client::transport::frame::{FrameBatch, FrameReader};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES, MAX_TRANSACTION_BYTES};
@@ -23,10 +23,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::CallHandler;
-use super::context::Shared;
-use super::session::{End, close_code_for};
-use crate::protocol::responder::Reply;
+use super::RequestHandler;
+use super::context::NetworkContext;
+use super::session::{CloseWith, close_code_for};
+use crate::protocol::responder::Responder;
 
 /// Maximum total size of a connection's pending requests, in bytes.
 const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
@@ -44,7 +44,7 @@ const RESPONSE_BATCH: usize = 512;
 const _: () = assert!(MAX_PENDING_REQUESTS * SMALL_RESPONSE_BYTES <= RESPONSE_BUDGET);
 
 /// The resource limits of one connection.
-struct Budget {
+struct ConnectionBudget {
     waiting: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     answers: Arc<Semaphore>,
@@ -53,13 +53,13 @@ struct Budget {
 }
 
 /// A pending request's share of the connection's limits, released on drop.
-struct Charge {
+struct RequestPermit {
     _waiting: OwnedSemaphorePermit,
     _request: OwnedSemaphorePermit,
     _await: Option<OwnedSemaphorePermit>,
 }
 
-impl Budget {
+impl ConnectionBudget {
     fn new() -> Self {
         Self {
             waiting: Arc::new(Semaphore::new(MAX_PENDING_REQUESTS)),
@@ -71,10 +71,10 @@ impl Budget {
     }
 
     /// Reserves capacity for a request of `bytes` bytes. Returns `None` if the client must retry later.
-    fn try_reserve(&self, call: &AnyCall, bytes: usize) -> Option<Charge> {
+    fn try_reserve(&self, call: &AnyRequestBody, bytes: usize) -> Option<RequestPermit> {
         let bytes = u32::try_from(bytes).ok()?;
         let waits = call.is_long_poll();
-        Some(Charge {
+        Some(RequestPermit {
             _waiting: Arc::clone(&self.waiting).try_acquire_owned().ok()?,
             _request: Arc::clone(&self.requests).try_acquire_many_owned(bytes).ok()?,
             _await: if waits {
@@ -87,14 +87,14 @@ impl Budget {
 }
 
 /// A response queued for the writer. It holds its permits until it is written, which bounds the queue.
-struct Outgoing {
+struct QueuedResponse {
     frame: Bytes,
-    _place: Option<Charge>,
+    _place: Option<RequestPermit>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
 /// Serves a client until it disconnects, its key is revoked or the network is closed.
-pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: quinn::Connection) {
+pub(crate) async fn run(shared: &Arc<NetworkContext>, caller: PublicKey, connection: quinn::Connection) {
     let stream = tokio::select! {
         stream = connection.accept_bi() => stream,
         code = shared.closed() => {
@@ -112,10 +112,10 @@ pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: qui
     let (outgoing, answers) = mpsc::unbounded_channel();
     let mut writer = tokio::spawn(write(sending, answers));
     let mut calls = JoinSet::new();
-    let mut client = Service {
+    let mut client = ClientConnection {
         caller,
         handler: Arc::clone(&shared.calls),
-        budget: Budget::new(),
+        budget: ConnectionBudget::new(),
         outgoing,
     };
     let reader = FrameReader::new(receiving, MAX_REQUEST_BYTES);
@@ -143,16 +143,16 @@ pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: qui
 }
 
 /// The state that a connection's requests share.
-struct Service {
+struct ClientConnection {
     caller: PublicKey,
-    handler: Arc<dyn CallHandler>,
-    budget: Budget,
-    outgoing: mpsc::UnboundedSender<Outgoing>,
+    handler: Arc<dyn RequestHandler>,
+    budget: ConnectionBudget,
+    outgoing: mpsc::UnboundedSender<QueuedResponse>,
 }
 
-impl Service {
+impl ClientConnection {
     /// Dispatches requests until the stream ends. Returns a close code if the client violated the protocol.
-    async fn read(&mut self, mut reader: FrameReader<RecvStream>, calls: &mut JoinSet<()>) -> End {
+    async fn read(&mut self, mut reader: FrameReader<RecvStream>, calls: &mut JoinSet<()>) -> CloseWith {
         loop {
             while calls.try_join_next().is_some() {}
             let bytes = match reader.next().await {
@@ -160,7 +160,7 @@ impl Service {
                 Ok(None) => return None,
                 Err(error) => return close_code_for(&error),
             };
-            let (number, call) = match AnyCall::decode_request(&bytes) {
+            let (number, call) = match AnyRequestBody::decode_request(&bytes) {
                 Ok(request) => request,
                 Err(error) => {
                     tracing::warn!(client = %self.caller, %error, "client sent a malformed request");
@@ -174,15 +174,15 @@ impl Service {
         }
     }
 
-    fn dispatch(&self, number: u64, call: AnyCall, charge: Charge, calls: &mut JoinSet<()>) {
+    fn dispatch(&self, number: u64, call: AnyRequestBody, charge: RequestPermit, calls: &mut JoinSet<()>) {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
-        if let AnyCall::Base(Call::Submit { transaction }) = call {
+        if let AnyRequestBody::Base(RequestBody::Submit { transaction }) = call {
             // The response is small, so the limit on pending requests is enough to bound its memory.
-            let reply = Reply::new(move |answer| {
+            let reply = Responder::new(move |answer| {
                 let frame = encode(number, answer);
                 let (_place, _room) = (Some(charge), None);
-                let _gone = outgoing.send(Outgoing { frame, _place, _room });
+                let _gone = outgoing.send(QueuedResponse { frame, _place, _room });
             });
             return self.handler.submit(caller, transaction, reply);
         }
@@ -193,61 +193,67 @@ impl Service {
                 return;
             };
             let answer = match call {
-                AnyCall::Base(call) => handler.call(caller, call).await,
-                AnyCall::Extended(call) => handler.call_extended(caller, call).await,
+                AnyRequestBody::Base(call) => handler.call(caller, call).await,
+                AnyRequestBody::Extended(call) => handler.call_extended(caller, call).await,
             };
             let frame = encode(number, answer);
             // Release the unused part of the reservation now.
             let spare = room.num_permits().saturating_sub(frame.len());
             drop(room.split(spare));
             let (_place, _room) = (Some(charge), Some(room));
-            let _gone = outgoing.send(Outgoing { frame, _place, _room });
+            let _gone = outgoing.send(QueuedResponse { frame, _place, _room });
         });
     }
 
     /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
-    async fn respond_busy(&self, number: u64, call: &AnyCall) -> Option<()> {
+    async fn respond_busy(&self, number: u64, call: &AnyRequestBody) -> Option<()> {
         let answer = match call {
-            AnyCall::Base(Call::Submit { .. }) => Answer::Rejected(Rejection::Busy {
+            AnyRequestBody::Base(RequestBody::Submit { .. }) => ResponseBody::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             }),
-            _ => Answer::Unavailable(Unavailable::Busy),
+            _ => ResponseBody::Unavailable(Unavailable::Busy),
         };
         let _room = Some(Arc::clone(&self.budget.refusals).acquire_owned().await.ok()?);
         let frame = encode(number, answer);
         let _place = None;
-        self.outgoing.send(Outgoing { frame, _place, _room }).ok()
+        self.outgoing.send(QueuedResponse { frame, _place, _room }).ok()
     }
 }
 
 /// The bytes to reserve for the response to `call`.
-fn max_response_bytes(call: &AnyCall) -> u32 {
+fn max_response_bytes(call: &AnyRequestBody) -> u32 {
     let bytes = match call {
-        AnyCall::Base(call) => max_base_response_bytes(call),
-        AnyCall::Extended(_) => MAX_RESPONSE_BYTES,
+        AnyRequestBody::Base(call) => max_base_response_bytes(call),
+        AnyRequestBody::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-const fn max_base_response_bytes(call: &Call) -> usize {
+const fn max_base_response_bytes(call: &RequestBody) -> usize {
     match call {
-        Call::Submit { .. } | Call::Lookup { .. } | Call::Status | Call::Change { .. } | Call::Transfer { .. } => {
+        RequestBody::Submit { .. }
+        | RequestBody::Lookup { .. }
+        | RequestBody::Status
+        | RequestBody::Change { .. }
+        | RequestBody::Transfer { .. } => SMALL_RESPONSE_BYTES,
+        RequestBody::Measures => MAX_METRICS_RESPONSE_BYTES,
+        RequestBody::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
+        RequestBody::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
+        RequestBody::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
+        // These may wait a long time, so they reserve little. `MAX_AWAITS` bounds their number instead.
+        RequestBody::Await { .. } | RequestBody::AwaitCertified { .. } | RequestBody::Backup { .. } => {
             SMALL_RESPONSE_BYTES
         }
-        Call::Measures => MAX_METRICS_RESPONSE_BYTES,
-        Call::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
-        Call::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
-        Call::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
-        // These may wait a long time, so they reserve little. `MAX_AWAITS` bounds their number instead.
-        Call::Await { .. } | Call::AwaitCertified { .. } | Call::Backup { .. } => SMALL_RESPONSE_BYTES,
-        Call::Scan { .. } | Call::History { .. } | Call::Block { .. } | Call::Membership | Call::Supply(_) => {
-            MAX_RESPONSE_BYTES
-        }
+        RequestBody::Scan { .. }
+        | RequestBody::History { .. }
+        | RequestBody::Block { .. }
+        | RequestBody::Membership
+        | RequestBody::Supply(_) => MAX_RESPONSE_BYTES,
     }
 }
 
 /// Encodes a response, or an error response if it would exceed the size limit.
-fn encode(number: u64, answer: Answer) -> Bytes {
+fn encode(number: u64, answer: ResponseBody) -> Bytes {
     let bytes = codec::encode(&Response { number, answer });
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();
@@ -256,13 +262,13 @@ fn encode(number: u64, answer: Answer) -> Bytes {
         "the response would have {} bytes, which exceeds the limit; request less at a time",
         bytes.len()
     );
-    let answer = Answer::Unavailable(Unavailable::Invalid(detail));
+    let answer = ResponseBody::Unavailable(Unavailable::Invalid(detail));
     codec::encode(&Response { number, answer }).into()
 }
 
 /// Writes responses until the channel closes or the stream fails.
-async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<Outgoing>) {
-    let mut batch = Batch::default();
+async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<QueuedResponse>) {
+    let mut batch = FrameBatch::default();
     let mut taken = Vec::new();
     loop {
         let count = tokio::select! {

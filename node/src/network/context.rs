@@ -6,42 +6,42 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quipu_client::protocol::CloseCode;
-use quipu_client::transport::connect::Sockets;
-use quipu_client::transport::quic::Times;
-use quipu_client::transport::tls::Identity;
+use quipu_client::transport::connect::OutgoingSockets;
+use quipu_client::transport::quic::ConnectionTimeouts;
+use quipu_client::transport::tls::TlsIdentity;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{mpsc, watch};
 
 use super::peers::Peers;
-use super::{CallHandler, Directory, NetworkSettings, PeerAddress, PeerEvent};
+use super::{ConnectionDirectory, NetworkSettings, PeerAddress, PeerEvent, RequestHandler};
 
 /// Maximum number of concurrent connections per client key.
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 
 /// The settings, sockets and channels that every connection task uses.
-pub(crate) struct Shared {
+pub(crate) struct NetworkContext {
     pub(crate) settings: NetworkSettings,
-    pub(crate) identity: Identity,
+    pub(crate) identity: TlsIdentity,
     /// The listening socket. Peers are dialled from it too, if it has their IP version.
     pub(crate) endpoint: quinn::Endpoint,
     /// Sockets for dialling peers whose IP version the listening socket lacks.
-    pub(crate) outgoing: Arc<Sockets>,
-    pub(crate) directory: watch::Receiver<Arc<Directory>>,
+    pub(crate) outgoing: Arc<OutgoingSockets>,
+    pub(crate) directory: watch::Receiver<Arc<ConnectionDirectory>>,
     pub(crate) events: mpsc::Sender<PeerEvent>,
     pub(crate) peers: Peers,
-    pub(crate) calls: Arc<dyn CallHandler>,
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) calls: Arc<dyn RequestHandler>,
+    pub(crate) clients: Arc<ClientConnections>,
     /// The close code, once the network is closing.
     pub(crate) closing: watch::Receiver<Option<CloseCode>>,
     /// Dropped with the last task, which signals that all tasks have exited.
     pub(crate) _alive: mpsc::Sender<()>,
 }
 
-impl Shared {
+impl NetworkContext {
     /// The idle timeout and keep-alive interval from the settings.
-    pub(crate) const fn read_schedstat(&self) -> Times {
-        Times {
+    pub(crate) const fn timeouts(&self) -> ConnectionTimeouts {
+        ConnectionTimeouts {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         }
@@ -56,7 +56,7 @@ impl Shared {
     }
 
     /// Waits until the directory no longer satisfies `holds`.
-    pub(crate) async fn wait_while(&self, holds: impl Fn(&Directory) -> bool + Send) {
+    pub(crate) async fn wait_while(&self, holds: impl Fn(&ConnectionDirectory) -> bool + Send) {
         let mut directory = self.directory.clone();
         if directory.wait_for(|directory| !holds(directory)).await.is_err() {
             // The sender is gone, so the directory will never change again.
@@ -65,7 +65,7 @@ impl Shared {
     }
 }
 
-impl Directory {
+impl ConnectionDirectory {
     /// The address to dial for `slot`. Successive attempts rotate through the slot's entries.
     pub(crate) fn peer(&self, slot: Slot, attempt: usize) -> Option<&PeerAddress> {
         let places = || self.peers.iter().filter(|peer| peer.slot == slot);
@@ -80,15 +80,15 @@ impl Directory {
 
 /// The number of client connections, in total and per key.
 #[derive(Debug, Default)]
-pub(crate) struct Clients(Mutex<Counts>);
+pub(crate) struct ClientConnections(Mutex<ConnectionCounts>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct ConnectionCounts {
     all: usize,
     by_key: HashMap<PublicKey, usize>,
 }
 
-impl Clients {
+impl ClientConnections {
     /// The total number of client connections.
     pub(crate) fn count(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).all
@@ -96,7 +96,7 @@ impl Clients {
 
     /// Counts a connection until the returned permit is dropped. Returns `None` if the total has reached `max`, or the
     /// key has reached its own limit.
-    pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientTicket> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientPermit> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = counts.by_key.get(&key).copied().unwrap_or_default();
         if counts.all >= max || own >= MAX_CONNECTIONS_PER_CLIENT {
@@ -104,7 +104,7 @@ impl Clients {
         }
         counts.all = counts.all.saturating_add(1);
         counts.by_key.insert(key, own.saturating_add(1));
-        Some(ClientTicket {
+        Some(ClientPermit {
             clients: Arc::clone(self),
             key,
         })
@@ -113,12 +113,12 @@ impl Clients {
 
 /// One counted client connection, released on drop.
 #[derive(Debug)]
-pub(crate) struct ClientTicket {
-    clients: Arc<Clients>,
+pub(crate) struct ClientPermit {
+    clients: Arc<ClientConnections>,
     key: PublicKey,
 }
 
-impl Drop for ClientTicket {
+impl Drop for ClientPermit {
     fn drop(&mut self) {
         let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.all = counts.all.saturating_sub(1);

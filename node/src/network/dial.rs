@@ -20,8 +20,8 @@ use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::PeerAddress;
-use super::context::Shared;
-use super::session::{self, Peer};
+use super::context::NetworkContext;
+use super::session::{self, RemotePeer};
 use crate::protocol::peer::PEER_ALPN;
 
 /// Minimum timeout of a dial. QUIC retransmits the first packet after 60 ms, 180 ms and 420 ms.
@@ -54,7 +54,7 @@ pub(crate) enum DialError {
 }
 
 /// Spawns a dial loop for every peer with a higher slot, including peers that are added later.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<NetworkContext>) {
     let mut directory = shared.directory.clone();
     let mut begun = BTreeSet::new();
     loop {
@@ -74,7 +74,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 /// Maintains a session with one peer until the network is closed.
-async fn maintain_session(shared: Arc<Shared>, slot: Slot) {
+async fn maintain_session(shared: Arc<NetworkContext>, slot: Slot) {
     let mut pause = MIN_BACKOFF;
     let mut said = BTreeSet::new();
     for attempt in 0_usize.. {
@@ -90,7 +90,7 @@ async fn maintain_session(shared: Arc<Shared>, slot: Slot) {
         pause = match dialled {
             Ok(connection) => {
                 let begun = Instant::now();
-                let peer = Peer {
+                let peer = RemotePeer {
                     slot,
                     key: peer.key,
                     dialled: Some(peer),
@@ -154,7 +154,7 @@ fn dial_error(error: &quinn::ConnectionError) -> DialError {
 
 /// Waits until the peer is in the directory. If it has several keys or addresses, successive attempts rotate through
 /// them.
-async fn wait_for_address(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
+async fn wait_for_address(shared: &NetworkContext, slot: Slot, attempt: usize) -> PeerAddress {
     loop {
         let found = shared.directory.borrow().peer(slot, attempt).cloned();
         if let Some(peer) = found {
@@ -165,7 +165,11 @@ async fn wait_for_address(shared: &Shared, slot: Slot, attempt: usize) -> PeerAd
 }
 
 /// Connects to the peer and authenticates it. The peer may still refuse this node's key afterwards.
-pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) -> Result<quinn::Connection, DialError> {
+pub(crate) async fn connect(
+    shared: &NetworkContext,
+    peer: &PeerAddress,
+    alpn: &[u8],
+) -> Result<quinn::Connection, DialError> {
     let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
     let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
@@ -183,7 +187,7 @@ pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) ->
 }
 
 async fn handshake(
-    shared: &Shared,
+    shared: &NetworkContext,
     address: SocketAddr,
     key: PublicKey,
     alpn: &[u8],
@@ -191,7 +195,7 @@ async fn handshake(
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
     let (crypto, other_key) = shared.identity.client(key, alpn).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic::dial_config(shared.read_schedstat())));
+    config.transport_config(Arc::new(quic::dial_config(shared.timeouts())));
     let listening = shared.endpoint.local_addr().map_err(|error| refused(&error))?;
     let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
     let socket = if is_dual_stack || listening.is_ipv4() == address.is_ipv4() {

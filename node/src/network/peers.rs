@@ -10,13 +10,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quipu_consensus::input::SessionId;
-use quipu_consensus::output::Class;
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
 use tokio::sync::{mpsc, watch};
 
-use super::backlog::{Backlog, Totals, transmitted};
-use super::bulk::Lane;
-use super::send_queue::Queue;
+use super::backlog::{Backlog, ByteTotals, transmitted};
+use super::bulk::BulkConnection;
+use super::send_queue::SendQueue;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
 
 /// Capacity of a session's control queue, in bytes.
@@ -34,16 +34,16 @@ pub(crate) type SessionTag = [u8; 32];
 
 /// A session with a peer: its current connection and its send queues.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct PeerSession {
     pub(crate) slot: Slot,
     pub(crate) id: SessionId,
     pub(crate) tag: SessionTag,
     pub(crate) connection: quinn::Connection,
-    pub(crate) control: Queue,
-    pub(crate) log: Queue,
-    pub(crate) bulk: Queue,
+    pub(crate) control: SendQueue,
+    pub(crate) log: SendQueue,
+    pub(crate) bulk: SendQueue,
     /// Passes a new bulk connection, dialled or accepted, to the session's task.
-    pub(crate) bulk_connections: mpsc::Sender<Lane>,
+    pub(crate) bulk_connections: mpsc::Sender<BulkConnection>,
     /// The total size of all frames queued so far, in bytes.
     queued: AtomicU64,
     /// The backlog estimate, and the bulk connection whose traffic counts towards it.
@@ -52,7 +52,7 @@ pub(crate) struct Session {
     ended: watch::Sender<bool>,
 }
 
-impl Session {
+impl PeerSession {
     /// Waits until the session's `Down` has been reported.
     pub(crate) async fn ended(&self) {
         // The sender lives in `self`, so this cannot fail.
@@ -68,8 +68,8 @@ impl Session {
         backlog.1 = Some(bulk);
     }
 
-    fn totals(&self, bulk: Option<&quinn::Connection>) -> Totals {
-        Totals {
+    fn totals(&self, bulk: Option<&quinn::Connection>) -> ByteTotals {
+        ByteTotals {
             queued: self.queued.load(Ordering::Relaxed),
             transmitted: transmitted(&self.connection).saturating_add(bulk.map_or(0, transmitted)),
         }
@@ -80,13 +80,13 @@ impl Session {
         backlog.sample(self.totals(bulk.as_ref()), self.connection.rtt(), now)
     }
 
-    fn stats(&self) -> SessionLoad {
+    fn stats(&self) -> SessionStats {
         let counted = self.connection.stats();
         let waiting = [&self.control, &self.log, &self.bulk]
-            .map(Queue::queued_bytes)
+            .map(SendQueue::queued_bytes)
             .into_iter();
         let waiting = waiting.fold(0_usize, usize::saturating_add);
-        SessionLoad {
+        SessionStats {
             slot: self.slot,
             round_trip: counted.path.rtt,
             sent_packets: counted.path.sent_packets,
@@ -97,11 +97,11 @@ impl Session {
         }
     }
 
-    fn queue(&self, class: Class) -> &Queue {
+    fn queue(&self, class: StreamClass) -> &SendQueue {
         match class {
-            Class::Control => &self.control,
-            Class::Log => &self.log,
-            Class::Bulk => &self.bulk,
+            StreamClass::Control => &self.control,
+            StreamClass::Log => &self.log,
+            StreamClass::Bulk => &self.bulk,
         }
     }
 }
@@ -112,7 +112,7 @@ pub struct Peers(Arc<Mutex<Sessions>>);
 
 #[derive(Debug)]
 struct Sessions {
-    current: HashMap<Slot, Arc<Session>>,
+    current: HashMap<Slot, Arc<PeerSession>>,
     last: SessionId,
 }
 
@@ -133,7 +133,7 @@ impl Peers {
     /// long. True does not guarantee delivery: the session may end, and frames of [`Class::Bulk`] may also be lost
     /// within a session.
     #[must_use]
-    pub fn send(&self, to: Slot, session: SessionId, class: Class, frame: Bytes) -> bool {
+    pub fn send(&self, to: Slot, session: SessionId, class: StreamClass, frame: Bytes) -> bool {
         if frame.len() > MAX_PEER_FRAME_BYTES {
             return false;
         }
@@ -159,25 +159,25 @@ impl Peers {
         slot: Slot,
         tag: SessionTag,
         connection: quinn::Connection,
-        lanes: mpsc::Sender<Lane>,
-    ) -> (Entered, Option<Arc<Session>>) {
+        lanes: mpsc::Sender<BulkConnection>,
+    ) -> (SessionGuard, Option<Arc<PeerSession>>) {
         let mut sessions = self.lock();
         sessions.last = SessionId(sessions.last.0.saturating_add(1));
-        let session = Arc::new(Session {
+        let session = Arc::new(PeerSession {
             slot,
             id: sessions.last,
             tag,
             connection,
-            control: Queue::new(CONTROL_QUEUE),
-            log: Queue::new(LOG_QUEUE),
-            bulk: Queue::new(BULK_QUEUE),
+            control: SendQueue::new(CONTROL_QUEUE),
+            log: SendQueue::new(LOG_QUEUE),
+            bulk: SendQueue::new(BULK_QUEUE),
             bulk_connections: lanes,
             queued: AtomicU64::new(0),
             backlog: Mutex::default(),
             ended: watch::Sender::new(false),
         });
         let replaced = sessions.current.insert(slot, Arc::clone(&session));
-        let entered = Entered {
+        let entered = SessionGuard {
             peers: self.clone(),
             session,
         };
@@ -185,12 +185,12 @@ impl Peers {
     }
 
     /// The session to which a bulk connection belongs.
-    pub(crate) fn find(&self, slot: Slot, tag: &SessionTag) -> Option<Arc<Session>> {
+    pub(crate) fn find(&self, slot: Slot, tag: &SessionTag) -> Option<Arc<PeerSession>> {
         let session = self.lock().current.get(&slot).cloned()?;
         (session.tag == *tag).then_some(session)
     }
 
-    fn unregister(&self, session: &Session) {
+    fn unregister(&self, session: &PeerSession) {
         let mut sessions = self.lock();
         if sessions
             .current
@@ -208,7 +208,7 @@ impl Peers {
 
 /// Statistics of a session's main connection and send queues. The counters start at zero with each session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SessionLoad {
+pub struct SessionStats {
     /// The peer's slot.
     pub slot: Slot,
     /// The estimated round-trip time.
@@ -228,28 +228,28 @@ pub struct SessionLoad {
 impl Peers {
     /// The statistics of all sessions, ordered by slot.
     #[must_use]
-    pub fn load(&self) -> Vec<SessionLoad> {
+    pub fn load(&self) -> Vec<SessionStats> {
         let sessions: Vec<_> = self.lock().current.values().cloned().collect();
-        let mut load: Vec<SessionLoad> = sessions.iter().map(|session| session.stats()).collect();
+        let mut load: Vec<SessionStats> = sessions.iter().map(|session| session.stats()).collect();
         load.sort_unstable_by_key(|session| session.slot);
         load
     }
 }
 
 /// A guard for a registered session. Dropping it unregisters the session and marks it as ended.
-pub(crate) struct Entered {
+pub(crate) struct SessionGuard {
     peers: Peers,
-    pub(crate) session: Arc<Session>,
+    pub(crate) session: Arc<PeerSession>,
 }
 
-impl Entered {
+impl SessionGuard {
     /// Unregisters the session, so that no more frames can be queued on it.
     pub(crate) fn unregister(&self) {
         self.peers.unregister(&self.session);
     }
 }
 
-impl Drop for Entered {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.unregister();
         self.session.ended.send_replace(true);

@@ -15,20 +15,20 @@ const FRAME_OVERHEAD: usize = 64;
 
 /// The send queue of one stream.
 #[derive(Debug)]
-pub(crate) struct Queue {
+pub(crate) struct SendQueue {
     cap: usize,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueuedFrames>,
     filled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueuedFrames {
     frames: VecDeque<Bytes>,
     /// Invariant: the sum of the frames' costs, at most `cap`.
     bytes: usize,
 }
 
-impl Queue {
+impl SendQueue {
     /// Creates a queue with a capacity of `cap` bytes.
     pub(crate) fn new(cap: usize) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl Queue {
         taken
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueuedFrames> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

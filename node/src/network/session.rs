@@ -12,17 +12,17 @@ use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::close::close;
-use quipu_client::transport::frame::{Batch, FrameError, FrameReader, framed};
+use quipu_client::transport::frame::{FrameBatch, FrameError, FrameReader, framed};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::bulk::{self, Lane};
-use super::context::Shared;
-use super::peers::{Entered, Session, SessionTag};
-use super::send_queue::Queue;
+use super::bulk::{self, BulkConnection};
+use super::context::NetworkContext;
+use super::peers::{PeerSession, SessionGuard, SessionTag};
+use super::send_queue::SendQueue;
 use super::{PeerAddress, PeerEvent};
 use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble, decode_frame};
 
@@ -34,10 +34,10 @@ const TAG_LABEL: &[u8] = b"quipu session";
 const DOWN_EVENT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The code with which to close a connection. `None` if the other side has disconnected or closed it already.
-pub(crate) type End = Option<CloseCode>;
+pub(crate) type CloseWith = Option<CloseCode>;
 
 /// The peer at the other end of a session.
-pub(crate) struct Peer {
+pub(crate) struct RemotePeer {
     pub(crate) slot: Slot,
     pub(crate) key: PublicKey,
     /// The address that this node dialled, or `None` if the peer dialled.
@@ -45,14 +45,14 @@ pub(crate) struct Peer {
 }
 
 /// This node's two outgoing streams, and the peer's first stream with its preamble consumed.
-struct Streams {
+struct SessionStreams {
     control: SendStream,
     log: SendStream,
     first: FrameReader<RecvStream>,
 }
 
 /// Runs a session on an authenticated connection until it ends. Returns whether the session came up.
-pub(crate) async fn run(shared: &Arc<Shared>, peer: Peer, connection: quinn::Connection) -> bool {
+pub(crate) async fn run(shared: &Arc<NetworkContext>, peer: RemotePeer, connection: quinn::Connection) -> bool {
     let opened = timeout(shared.settings.handshake_timeout, open(shared, peer.slot, &connection)).await;
     let streams = match opened {
         Ok(Ok(streams)) => streams,
@@ -84,11 +84,11 @@ pub(crate) async fn run(shared: &Arc<Shared>, peer: Peer, connection: quinn::Con
 
 /// Reports `Up`, runs the session, and reports `Down`.
 async fn report_and_drive(
-    shared: &Arc<Shared>,
-    peer: &Peer,
-    entered: &Entered,
-    streams: Streams,
-    lanes: mpsc::Receiver<Lane>,
+    shared: &Arc<NetworkContext>,
+    peer: &RemotePeer,
+    entered: &SessionGuard,
+    streams: SessionStreams,
+    lanes: mpsc::Receiver<BulkConnection>,
 ) {
     let (slot, session) = (peer.slot, &entered.session);
     let id = session.id;
@@ -124,7 +124,11 @@ async fn report_and_drive(
 }
 
 /// Opens this side's streams and reads the other side's first preamble.
-async fn open(shared: &Shared, slot: Slot, connection: &quinn::Connection) -> Result<Streams, End> {
+async fn open(
+    shared: &NetworkContext,
+    slot: Slot,
+    connection: &quinn::Connection,
+) -> Result<SessionStreams, CloseWith> {
     let preamble = framed(&preamble(shared, slot));
     let control = open_stream(connection, &preamble).await.ok_or(None)?;
     // This fails only if the stream is closed, which the next write detects.
@@ -132,11 +136,11 @@ async fn open(shared: &Shared, slot: Slot, connection: &quinn::Connection) -> Re
     let log = open_stream(connection, &preamble).await.ok_or(None)?;
     let first = connection.accept_uni().await.map_err(|_| None)?;
     let first = accept(shared, slot, first).await?;
-    Ok(Streams { control, log, first })
+    Ok(SessionStreams { control, log, first })
 }
 
 /// The preamble that this node sends at the start of every stream to the peer `to`.
-pub(crate) fn preamble(shared: &Shared, to: Slot) -> Preamble {
+pub(crate) fn preamble(shared: &NetworkContext, to: Slot) -> Preamble {
     Preamble {
         version: PEER_VERSION,
         network: shared.settings.network,
@@ -153,7 +157,11 @@ pub(crate) async fn open_stream(connection: &quinn::Connection, first: &Bytes) -
 }
 
 /// Reads the preamble of an incoming stream, and checks its version, network and slots.
-pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> Result<FrameReader<RecvStream>, End> {
+pub(crate) async fn accept(
+    shared: &NetworkContext,
+    from: Slot,
+    stream: RecvStream,
+) -> Result<FrameReader<RecvStream>, CloseWith> {
     let mut reader = FrameReader::new(stream, MAX_PREAMBLE_BYTES);
     let expected = Preamble {
         from,
@@ -172,20 +180,20 @@ pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> R
 }
 
 /// The close code for a failed read.
-pub(crate) fn close_code_for(error: &FrameError) -> End {
+pub(crate) fn close_code_for(error: &FrameError) -> CloseWith {
     error.is_protocol_violation().then_some(CloseCode::Protocol)
 }
 
 /// Sends and receives frames until the session ends. All of the session's tasks have stopped when this returns.
 async fn drive(
-    shared: &Arc<Shared>,
-    peer: &Peer,
-    session: &Arc<Session>,
-    streams: Streams,
-    mut lanes: mpsc::Receiver<Lane>,
-) -> End {
+    shared: &Arc<NetworkContext>,
+    peer: &RemotePeer,
+    session: &Arc<PeerSession>,
+    streams: SessionStreams,
+    mut lanes: mpsc::Receiver<BulkConnection>,
+) -> CloseWith {
     let mut main = JoinSet::new();
-    let Streams { control, log, first } = streams;
+    let SessionStreams { control, log, first } = streams;
     let writing = Arc::clone(session);
     main.spawn(async move { write(control, &writing.control).await });
     let writing = Arc::clone(session);
@@ -195,7 +203,7 @@ async fn drive(
     if let Some(address) = peer.dialled.clone() {
         main.spawn(bulk::maintain(Arc::clone(shared), Arc::clone(session), address));
     }
-    let mut second = Second::default();
+    let mut second = ActiveBulk::default();
     let end = loop {
         tokio::select! {
             Some(ended) = main.join_next() => break ended.unwrap_or(None),
@@ -216,15 +224,15 @@ async fn drive(
 
 /// The bulk connection in use, if there is one.
 #[derive(Default)]
-struct Second {
+struct ActiveBulk {
     connection: Option<quinn::Connection>,
-    tasks: JoinSet<End>,
+    tasks: JoinSet<CloseWith>,
 }
 
-impl Second {
-    async fn replace(&mut self, shared: &Arc<Shared>, session: &Arc<Session>, lane: Lane) {
+impl ActiveBulk {
+    async fn replace(&mut self, shared: &Arc<NetworkContext>, session: &Arc<PeerSession>, lane: BulkConnection) {
         self.stop(CloseCode::Replaced).await;
-        let Lane {
+        let BulkConnection {
             connection,
             stream,
             reader,
@@ -245,8 +253,8 @@ impl Second {
 }
 
 /// Writes queued frames until the stream is closed.
-async fn write(mut stream: SendStream, queue: &Queue) -> End {
-    let mut batch = Batch::default();
+async fn write(mut stream: SendStream, queue: &SendQueue) -> CloseWith {
+    let mut batch = FrameBatch::default();
     loop {
         let frames = tokio::select! {
             frames = queue.take() => frames,
@@ -262,7 +270,7 @@ async fn write(mut stream: SendStream, queue: &Queue) -> End {
 }
 
 /// Accepts and reads the peer's second stream, which carries the log.
-async fn read_log_stream(shared: Arc<Shared>, session: Arc<Session>) -> End {
+async fn read_log_stream(shared: Arc<NetworkContext>, session: Arc<PeerSession>) -> CloseWith {
     let stream = session.connection.accept_uni().await.ok()?;
     match accept(&shared, session.slot, stream).await {
         Ok(reader) => read(shared, session, reader).await,
@@ -271,7 +279,11 @@ async fn read_log_stream(shared: Arc<Shared>, session: Arc<Session>) -> End {
 }
 
 /// Reports the frames of one stream until it ends.
-async fn read(shared: Arc<Shared>, session: Arc<Session>, mut reader: FrameReader<RecvStream>) -> End {
+async fn read(
+    shared: Arc<NetworkContext>,
+    session: Arc<PeerSession>,
+    mut reader: FrameReader<RecvStream>,
+) -> CloseWith {
     reader.set_cap(MAX_PEER_FRAME_BYTES);
     loop {
         let bytes = match reader.next().await {

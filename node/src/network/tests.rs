@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
-use quipu_client::protocol::{Answer, Call, CloseCode};
+use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody};
 use quipu_client::transport::quic;
-use quipu_client::transport::quic::Times;
-use quipu_client::transport::tls::{Identity, SERVER_NAME};
+use quipu_client::transport::quic::ConnectionTimeouts;
+use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
@@ -26,9 +26,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent};
+use super::{ConnectionDirectory, Network, NetworkSettings, PeerAddress, PeerEvent, RequestHandler};
 use crate::protocol::peer::PeerFrame;
-use crate::protocol::responder::Reply;
+use crate::protocol::responder::Responder;
 
 /// The key of a slot.
 pub(crate) fn key(slot: u32) -> SecretKey {
@@ -43,16 +43,16 @@ pub(crate) fn network_id() -> NetworkId {
 /// Answers nothing but where it stands.
 pub(crate) struct Echo;
 
-impl CallHandler for Echo {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
-        reply.respond(Answer::Pending);
+impl RequestHandler for Echo {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
+        reply.respond(ResponseBody::Pending);
     }
 
-    fn call(&self, _caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         Box::pin(async move {
             match call {
-                Call::Await { after } => Answer::NotFound { height: after },
-                _ => Answer::Pending,
+                RequestBody::Await { after } => ResponseBody::NotFound { height: after },
+                _ => ResponseBody::Pending,
             }
         })
     }
@@ -74,16 +74,25 @@ pub(crate) struct Node {
     pub(crate) slot: Slot,
     pub(crate) network: Network,
     pub(crate) events: mpsc::Receiver<PeerEvent>,
-    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    pub(crate) directory: watch::Sender<Arc<ConnectionDirectory>>,
     runtime: Own,
 }
 
 impl Node {
-    pub(crate) fn start_at(listen: SocketAddr, slot: u32, directory: Directory, calls: Arc<dyn CallHandler>) -> Self {
+    pub(crate) fn start_at(
+        listen: SocketAddr,
+        slot: u32,
+        directory: ConnectionDirectory,
+        calls: Arc<dyn RequestHandler>,
+    ) -> Self {
         Self::start_with(NetworkSettings::new(listen, Slot(slot), network_id()), directory, calls)
     }
 
-    pub(crate) fn start_with(settings: NetworkSettings, directory: Directory, calls: Arc<dyn CallHandler>) -> Self {
+    pub(crate) fn start_with(
+        settings: NetworkSettings,
+        directory: ConnectionDirectory,
+        calls: Arc<dyn RequestHandler>,
+    ) -> Self {
         let (sender, receiver) = watch::channel(Arc::new(directory));
         let (events, incoming) = mpsc::channel(64);
         let slot = settings.slot;
@@ -130,7 +139,7 @@ impl Node {
     }
 
     pub(crate) fn start(slot: u32) -> Self {
-        Self::start_at(loopback(), slot, Directory::default(), Arc::new(Echo))
+        Self::start_at(loopback(), slot, ConnectionDirectory::default(), Arc::new(Echo))
     }
 
     pub(crate) fn address(&self) -> PeerAddress {
@@ -144,7 +153,8 @@ impl Node {
     pub(crate) fn know(&self, peers: &[&Self]) {
         let peers = peers.iter().map(|peer| peer.address()).collect();
         let members = BTreeSet::new();
-        self.directory.send_replace(Arc::new(Directory { peers, members }));
+        self.directory
+            .send_replace(Arc::new(ConnectionDirectory { peers, members }));
     }
 
     pub(crate) async fn event(&mut self) -> PeerEvent {
@@ -220,7 +230,7 @@ impl Raw {
 
     /// Like [`Self::connect`], for a node that may refuse the handshake.
     pub(crate) async fn try_connect(node: &Node, slot: u32, alpn: &[u8]) -> Result<Self, quinn::ConnectionError> {
-        let identity = Identity::new(&key(slot)).unwrap();
+        let identity = TlsIdentity::new(&key(slot)).unwrap();
         let tls = identity
             .client_tls(key(node.slot.0).public(), alpn, Default::default())
             .unwrap();
@@ -236,7 +246,7 @@ impl Raw {
     pub(crate) fn parts(tls: rustls::ClientConfig) -> (quinn::Endpoint, quinn::ClientConfig) {
         let crypto = QuicClientConfig::try_from(tls).unwrap();
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(quic::dial_config(Times {
+        config.transport_config(Arc::new(quic::dial_config(ConnectionTimeouts {
             idle: Duration::from_secs(5),
             keep_alive: None,
         })));
@@ -260,8 +270,8 @@ impl Raw {
 }
 
 /// Nobody but these members.
-pub(crate) fn directory_of(members: &[u32]) -> Directory {
-    Directory {
+pub(crate) fn directory_of(members: &[u32]) -> ConnectionDirectory {
+    ConnectionDirectory {
         peers: vec![],
         members: members.iter().map(|member| key(*member).public()).collect(),
     }
@@ -292,21 +302,21 @@ impl Held {
     }
 }
 
-impl CallHandler for Held {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
+impl RequestHandler for Held {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
         self.calls.fetch_add(1, Ordering::Relaxed);
         let mut open = self.open.subscribe();
         tokio::spawn(async move {
             open.wait_for(|open| *open).await.unwrap();
-            reply.respond(Answer::Pending);
+            reply.respond(ResponseBody::Pending);
         });
     }
 
-    fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         self.calls.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             self.open.subscribe().wait_for(|open| *open).await.unwrap();
-            Answer::Pending
+            ResponseBody::Pending
         })
     }
 }

@@ -12,7 +12,7 @@ use quipu_consensus::block::{Block as EngineBlock, Configuration};
 use quipu_consensus::message::{Append, Message, VoteSignature};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::BlockId;
-use quipu_ledger::block::{Block, Kind};
+use quipu_ledger::block::{Block, BlockKind};
 use quipu_ledger::limits::MAX_SIGNATURE_ENTRIES;
 use quipu_ledger::membership::{Membership, NodeRole};
 use quipu_ledger::rules::ChainTip;
@@ -81,7 +81,7 @@ impl EngineBlock for ChainBlock {
     }
 
     fn is_opening(&self) -> bool {
-        self.block.header().kind == Kind::Opening
+        self.block.header().kind == BlockKind::Opening
     }
 
     fn size(&self) -> u64 {

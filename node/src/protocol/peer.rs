@@ -41,17 +41,17 @@ pub struct Preamble {
 }
 
 /// A block in its wire encoding (see `Block::encode` in the ledger). A header alone exceeds the minimum length.
-pub type BlockBytes = LongBytes<200>;
+pub type BlockBytes = MinLengthBytes<200>;
 /// A signed transaction in its wire encoding. Its fixed fields and signature alone exceed the minimum length.
-pub type TransactionBytes = LongBytes<140>;
+pub type TransactionBytes = MinLengthBytes<140>;
 
 /// A byte string that fails to deserialise if it is shorter than `MIN`. This limits the memory for a decoded list of
 /// them to a small multiple of its encoded size.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct LongBytes<const MIN: usize>(#[serde(with = "serde_bytes")] Vec<u8>);
+pub struct MinLengthBytes<const MIN: usize>(#[serde(with = "serde_bytes")] Vec<u8>);
 
-impl<const MIN: usize> LongBytes<MIN> {
+impl<const MIN: usize> MinLengthBytes<MIN> {
     /// Returns the bytes as a vector.
     #[must_use]
     pub fn into_vec(self) -> Vec<u8> {
@@ -65,13 +65,13 @@ impl<const MIN: usize> LongBytes<MIN> {
     }
 }
 
-impl<const MIN: usize> From<Vec<u8>> for LongBytes<MIN> {
+impl<const MIN: usize> From<Vec<u8>> for MinLengthBytes<MIN> {
     fn from(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }
 }
 
-impl<'de, const MIN: usize> Deserialize<'de> for LongBytes<MIN> {
+impl<'de, const MIN: usize> Deserialize<'de> for MinLengthBytes<MIN> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes: Vec<u8> = serde_bytes::deserialize(deserializer)?;
         if bytes.len() < MIN {

@@ -6,18 +6,18 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Unavailable};
+use quipu_client::protocol::{ResponseBody, Unavailable};
 
 /// A handle that sends exactly one response to a waiting client.
-pub struct Reply {
-    callback: Option<Box<dyn FnOnce(Answer) + Send>>,
+pub struct Responder {
+    callback: Option<Box<dyn FnOnce(ResponseBody) + Send>>,
     since: Instant,
 }
 
-impl Reply {
+impl Responder {
     /// Creates a handle and starts timing the request. `tell` is called once with the response, and must not block.
     #[must_use]
-    pub fn new(tell: impl FnOnce(Answer) + Send + 'static) -> Self {
+    pub fn new(tell: impl FnOnce(ResponseBody) + Send + 'static) -> Self {
         Self {
             callback: Some(Box::new(tell)),
             since: Instant::now(),
@@ -31,24 +31,24 @@ impl Reply {
     }
 
     /// Sends the response.
-    pub fn respond(mut self, answer: Answer) {
+    pub fn respond(mut self, answer: ResponseBody) {
         self.respond_once(answer);
     }
 
-    fn respond_once(&mut self, answer: Answer) {
+    fn respond_once(&mut self, answer: ResponseBody) {
         if let Some(tell) = self.callback.take() {
             tell(answer);
         }
     }
 }
 
-impl Drop for Reply {
+impl Drop for Responder {
     fn drop(&mut self) {
-        self.respond_once(Answer::Unavailable(Unavailable::Stopping));
+        self.respond_once(ResponseBody::Unavailable(Unavailable::Stopping));
     }
 }
 
-impl fmt::Debug for Reply {
+impl fmt::Debug for Responder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Responder")
             .field("since", &self.since)
@@ -67,11 +67,14 @@ mod tests {
         let (heard, answers) = mpsc::channel();
         let reply = || {
             let heard = heard.clone();
-            Reply::new(move |answer| heard.send(answer).unwrap())
+            Responder::new(move |answer| heard.send(answer).unwrap())
         };
-        reply().respond(Answer::Pending);
+        reply().respond(ResponseBody::Pending);
         drop(reply());
-        let stopping = Answer::Unavailable(Unavailable::Stopping);
-        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Answer::Pending, stopping]);
+        let stopping = ResponseBody::Unavailable(Unavailable::Stopping);
+        assert_eq!(
+            answers.try_iter().collect::<Vec<_>>(),
+            [ResponseBody::Pending, stopping]
+        );
     }
 }

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A bounded queue that drops its oldest item when full. Clones share the same queue.
 #[derive(Debug)]
-pub struct Youngest<T> {
+pub struct DropOldestQueue<T> {
     capacity: usize,
     waiting: Arc<Mutex<VecDeque<T>>>,
 }
 
-impl<T> Clone for Youngest<T> {
+impl<T> Clone for DropOldestQueue<T> {
     fn clone(&self) -> Self {
         Self {
             capacity: self.capacity,
@@ -21,7 +21,7 @@ impl<T> Clone for Youngest<T> {
     }
 }
 
-impl<T> Youngest<T> {
+impl<T> DropOldestQueue<T> {
     /// Creates a queue that holds at most `most` items.
     #[must_use]
     pub fn new(most: usize) -> Self {
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn nobody_who_takes_costs_no_more_than_the_bound() {
-        let queue = Youngest::new(3);
+        let queue = DropOldestQueue::new(3);
         let other_end = queue.clone();
         (0..10).for_each(|item| queue.push(item));
         assert_eq!(other_end.take(), [7, 8, 9]);

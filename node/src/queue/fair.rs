@@ -22,14 +22,14 @@ const ITEM_COST: usize = 512;
 
 /// A limit or a usage, in items and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct Capacity {
     /// The number of items.
     pub items: usize,
     /// Their total size in bytes.
     pub bytes: usize,
 }
 
-impl Room {
+impl Capacity {
     fn add(&mut self, bytes: usize) {
         self.items = self.items.saturating_add(1);
         self.bytes = self.bytes.saturating_add(bytes);
@@ -44,19 +44,19 @@ impl Room {
 
 /// Tracks how much of a bounded capacity each sender uses.
 #[derive(Debug)]
-pub struct Shares<K> {
-    limit: Room,
-    used: Room,
-    by_sender: HashMap<K, Room>,
+pub struct Quotas<K> {
+    limit: Capacity,
+    used: Capacity,
+    by_sender: HashMap<K, Capacity>,
 }
 
-impl<K: Copy + Eq + Hash> Shares<K> {
+impl<K: Copy + Eq + Hash> Quotas<K> {
     /// Creates quotas for a total capacity of `limit`, all of it unused.
     #[must_use]
-    pub fn new(limit: Room) -> Self {
+    pub fn new(limit: Capacity) -> Self {
         Self {
             limit,
-            used: Room::default(),
+            used: Capacity::default(),
             by_sender: HashMap::new(),
         }
     }
@@ -92,14 +92,14 @@ impl<K: Copy + Eq + Hash> Shares<K> {
 
     /// Returns the total usage of all senders.
     #[must_use]
-    pub const fn used(&self) -> Room {
+    pub const fn used(&self) -> Capacity {
         self.used
     }
 }
 
 /// One sender's queued items, each with its size in bytes.
 #[derive(Debug)]
-struct Lane<T> {
+struct SubQueue<T> {
     waiting: VecDeque<(T, usize)>,
     /// The deficit counter: the bytes that this sender may still dequeue. It is discarded when the sub-queue empties.
     credit: usize,
@@ -108,8 +108,8 @@ struct Lane<T> {
 /// A bounded queue with one sub-queue per sender, served by deficit round robin.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
-    quotas: Shares<K>,
-    sub_queues: HashMap<K, Lane<T>>,
+    quotas: Quotas<K>,
+    sub_queues: HashMap<K, SubQueue<T>>,
     /// The senders that have queued items, in the order in which they are served.
     schedule: VecDeque<K>,
 }
@@ -117,9 +117,9 @@ pub struct FairQueue<K, T> {
 impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// Creates an empty queue with a total capacity of `limit`.
     #[must_use]
-    pub fn new(limit: Room) -> Self {
+    pub fn new(limit: Capacity) -> Self {
         Self {
-            quotas: Shares::new(limit),
+            quotas: Quotas::new(limit),
             sub_queues: HashMap::new(),
             schedule: VecDeque::new(),
         }
@@ -137,7 +137,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         let turns = &mut self.schedule;
         let lane = self.sub_queues.entry(sender).or_insert_with(|| {
             turns.push_back(sender);
-            Lane {
+            SubQueue {
                 waiting: VecDeque::new(),
                 credit: QUANTUM,
             }
@@ -189,7 +189,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
 
     /// Returns the number of items and bytes in the queue.
     #[must_use]
-    pub const fn held(&self) -> Room {
+    pub const fn held(&self) -> Capacity {
         self.quotas.used()
     }
 }
@@ -201,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Room = Room {
+    const LIMIT: Capacity = Capacity {
         items: 120,
         bytes: 1 << 20,
     };
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn whoever_waits_with_little_is_served_among_those_who_wait_with_much() {
-        let mut queue = FairQueue::new(Room {
+        let mut queue = FairQueue::new(Capacity {
             items: 10_000,
             bytes: 1 << 24,
         });
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn large_items_and_small_ones_get_the_same_bytes() {
-        let mut queue = FairQueue::new(Room {
+        let mut queue = FairQueue::new(Capacity {
             items: 10_000,
             bytes: 1 << 26,
         });
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     #[should_panic = "a sender that releases capacity has acquired some"]
     fn who_holds_nothing_gives_nothing_back() {
-        let mut shares = Shares::new(LIMIT);
+        let mut shares = Quotas::new(LIMIT);
         shares.acquire(1, 100);
         shares.release(&2, 100);
     }
@@ -290,7 +290,7 @@ mod tests {
         ) {
             let mut queue = FairQueue::new(LIMIT);
             let mut expected: HashMap<u8, VecDeque<(usize, usize)>> = HashMap::new();
-            let mut held = Room::default();
+            let mut held = Capacity::default();
             for (number, step) in steps.into_iter().enumerate() {
                 match step {
                     Some((sender, bytes)) => {
@@ -304,7 +304,7 @@ mod tests {
                             prop_assert_eq!(expected.get_mut(&sender).unwrap().pop_front(), Some((number, bytes)));
                             held.remove(bytes);
                         }
-                        None => prop_assert_eq!(held, Room::default()),
+                        None => prop_assert_eq!(held, Capacity::default()),
                     },
                 }
                 prop_assert_eq!(queue.held(), held);

@@ -13,25 +13,25 @@ use std::sync::Arc;
 use quipu_consensus::block::Block as _;
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input, PersistSeq, SessionId, Tick};
-use quipu_consensus::output::Class;
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::signature::Signature;
-use quipu_ledger::certificate::{self, Certificate, CertificateFault};
+use quipu_ledger::certificate::{self, Certificate, CertificateError};
 use quipu_ledger::evidence::SignedHeader;
-use quipu_ledger::quorum::QuorumFault;
+use quipu_ledger::quorum::QuorumError;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::vote::SignatureEntry;
 
-use super::{Action, Moment, Replica, send_control_frame};
-use crate::evidence::fork::Contradiction;
+use super::{Action, Replica, StepContext, send_control_frame};
+use crate::evidence::fork::CertifiedFork;
 use crate::limits::{CERTIFY_AGAIN_MS, CERTIFY_INTERVAL_MS};
 use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::PeerFrame;
-use crate::validation::Signed;
+use crate::validation::CommitSignature;
 
 /// The newest certificate, and the state of signing and collecting the next one.
 #[derive(Debug)]
-pub(super) struct Certifying {
+pub(super) struct CertificateCollector {
     /// The newest certificate. Its block is in the local chain and is final.
     newest: Option<Certificate>,
     /// The header of that block, if the engine had the block in memory.
@@ -41,7 +41,7 @@ pub(super) struct Certifying {
     /// The block that the engine wants signed, and the write that must be durable before the signature is sent.
     to_sign: Option<(Arc<ChainTip>, Option<PersistSeq>)>,
     /// On the leader: its own signatures, and the write that must be durable before they count.
-    own: Option<(PersistSeq, Vec<Signed>)>,
+    own: Option<(PersistSeq, Vec<CommitSignature>)>,
     /// Writes up to this one are durable.
     durable: Option<PersistSeq>,
     /// On the leader: each voter's latest signature and its block, keyed by `(slot, outgoing)`.
@@ -52,7 +52,7 @@ pub(super) struct Certifying {
     is_collecting: bool,
 }
 
-impl Certifying {
+impl CertificateCollector {
     /// Starts from the newest certificate in the store.
     pub(super) fn new(newest: Option<Certificate>) -> Self {
         Self {
@@ -117,10 +117,10 @@ impl Replica {
         let Some((tip, after)) = self.certificates.to_sign.take() else {
             return;
         };
-        let digest = Signed::statement(&tip).digest();
+        let digest = CommitSignature::statement(&tip).digest();
         let entries = self.keys.sign(self.slot, tip.membership(), &digest).into_iter();
         if self.role == Role::Leader {
-            let signed = |entry| Signed {
+            let signed = |entry| CommitSignature {
                 tip: Arc::clone(&tip),
                 entry,
             };
@@ -135,7 +135,7 @@ impl Replica {
                 Action::Send {
                     to: leader,
                     session,
-                    class: Class::Control,
+                    class: StreamClass::Control,
                     frame: crate::protocol::peer::encode_frame(&signed),
                     after,
                 }
@@ -144,7 +144,7 @@ impl Replica {
     }
 
     /// On the leader: counts its own signatures once the signed block is locally durable.
-    pub(super) fn count_own_signature(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn count_own_signature(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certificates.own.take_if(|(after, _)| *after <= durable) {
             own.into_iter()
@@ -154,8 +154,13 @@ impl Replica {
 
     /// On the leader: records a voter's verified signature, and creates a certificate once a quorum has signed the
     /// block.
-    pub(super) fn on_commit_signature(&mut self, moment: &mut Moment<'_>, signed: Signed, out: &mut Vec<Action>) {
-        let Signed { tip, entry } = signed;
+    pub(super) fn on_commit_signature(
+        &mut self,
+        moment: &mut StepContext<'_>,
+        signed: CommitSignature,
+        out: &mut Vec<Action>,
+    ) {
+        let CommitSignature { tip, entry } = signed;
         let block = tip.id();
         // A signature for a block of another term is stale. Every block of the current term was proposed by this
         // leader.
@@ -170,15 +175,20 @@ impl Replica {
             outgoing: *outgoing,
             signature: *signature,
         };
-        let certificate = Signed::statement(&tip).certified_by(of_block.map(entry).collect());
+        let certificate = CommitSignature::statement(&tip).certified_by(of_block.map(entry).collect());
         match certificate::verify_with_voter_set(&certificate, tip.header(), &tip.membership().electorate(), true) {
             Ok(()) => self.on_certificate_formed(moment, &certificate, out),
-            Err(CertificateFault::Quorum(QuorumFault::NoMajority { .. })) => {}
+            Err(CertificateError::Quorum(QuorumError::NoMajority { .. })) => {}
             Err(fault) => tracing::error!(%block, %fault, "verified signatures do not form a valid certificate"),
         }
     }
 
-    fn on_certificate_formed(&mut self, moment: &mut Moment<'_>, certificate: &Certificate, out: &mut Vec<Action>) {
+    fn on_certificate_formed(
+        &mut self,
+        moment: &mut StepContext<'_>,
+        certificate: &Certificate,
+        out: &mut Vec<Action>,
+    ) {
         let height = certificate.height;
         self.certificates.is_collecting = false;
         self.store_certificate(certificate, out);
@@ -226,7 +236,7 @@ impl Replica {
 
     /// Handles a certificate that conflicts with a block in the store, and halts the node if that block is committed.
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
-    pub(super) fn on_certified_fork(&self, found: Box<Contradiction>, out: &mut Vec<Action>) {
+    pub(super) fn on_certified_fork(&self, found: Box<CertifiedFork>, out: &mut Vec<Action>) {
         let height = found.held.height;
         let replaced = self
             .engine
@@ -272,7 +282,7 @@ impl Replica {
     }
 
     /// On an idle leader: requests signatures for the tip, if it is not certified yet.
-    pub(super) fn certify_tip(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn certify_tip(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader && self.chain.tip().id().height > self.certified() {
             self.request_signatures_if_due(moment.now);
             self.drain_engine_inputs(moment, out);

@@ -23,7 +23,7 @@ const HANDOVER_AFTER_MS: u64 = 2_000;
 /// The local and peer clocks. Each is stored as its offset from the monotonic clock in milliseconds, so a jump of one
 /// does not disturb the others.
 #[derive(Debug, Default)]
-pub(super) struct Clocks {
+pub(super) struct ClockTracker {
     /// The clocks of the other voters that have a session with this node.
     peers: BTreeMap<Slot, i64>,
     /// For each such voter, the earlier of its clock and the local clock when the two last agreed during this session.
@@ -40,7 +40,7 @@ pub(super) struct Clocks {
     wrong_since: Option<Tick>,
 }
 
-impl Clocks {
+impl ClockTracker {
     /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
@@ -154,8 +154,8 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     /// Clocks that were right at tick 0, with peers that are ahead by these amounts.
-    fn clocks(peers_ahead: &[u64]) -> Clocks {
-        let mut clocks = Clocks::default();
+    fn clocks(peers_ahead: &[u64]) -> ClockTracker {
+        let mut clocks = ClockTracker::default();
         clocks.observe(Tick(0), TimeMs(START), TimeMs(START));
         for (slot, ahead) in (2..).zip(peers_ahead) {
             clocks.record_peer(Slot(slot), TimeMs(START + ahead), Tick(0));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     /// The time of a block that is made at `now`, while the wall clock is `ahead`.
-    fn block_at(clocks: &mut Clocks, now: u64, ahead: u64) -> u64 {
+    fn block_at(clocks: &mut ClockTracker, now: u64, ahead: u64) -> u64 {
         clocks.observe(Tick(now), TimeMs(START + now + ahead), TimeMs(START));
         clocks.for_block(Tick(now)).get() - START
     }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_client::protocol::{ChangeRefusal, Receipt, Rejection};
+use quipu_client::protocol::{ChangeRejection, Rejection, TransactionStatus};
 use quipu_consensus::input::{FetchId, PersistSeq, SessionId};
 use quipu_consensus::message::Message;
-use quipu_consensus::output::{Class, Evidence, LogOperation};
+use quipu_consensus::output::{ConflictEvidence, LogOperation, StreamClass};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::{Block, Executed};
+use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::SignedHeader;
 use quipu_ledger::membership::{Membership, SignedRequest};
@@ -19,10 +19,10 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use crate::evidence::divergence::Divergence;
-use crate::evidence::fork::Contradiction;
-use crate::membership::Standing;
+use crate::evidence::fork::CertifiedFork;
+use crate::membership::MembershipAt;
 use crate::protocol::block::ChainBlock;
-use crate::validation::Signed;
+use crate::validation::CommitSignature;
 
 /// Identifies a client request that is waiting for a response at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,11 +57,11 @@ pub enum Event {
     /// A peer sent an invalid message that no honest node sends.
     Faulty { from: Slot },
     /// A voter's verified signature for a commit certificate.
-    Signed(Signed),
+    Signed(CommitSignature),
     /// A verified certificate from a peer.
     Certified(Certificate),
     /// A valid certificate for a block that conflicts with the stored block at the same height.
-    Contradicted(Box<Contradiction>),
+    Contradicted(Box<CertifiedFork>),
     /// An admitted transaction to be ordered.
     Submit {
         origin: Origin,
@@ -138,7 +138,7 @@ pub struct ExecutedBlock {
     /// The block's time.
     pub time: TimeMs,
     /// The execution commitment after this block.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The results of the block's transactions, in block order.
     pub results: Vec<TransactionResult>,
 }
@@ -157,7 +157,7 @@ pub enum Action {
     Send {
         to: Slot,
         session: SessionId,
-        class: Class,
+        class: StreamClass,
         frame: Bytes,
         after: Option<PersistSeq>,
     },
@@ -174,7 +174,7 @@ pub enum Action {
         max_bytes: u64,
     },
     /// Respond with the result of an executed transaction.
-    Answer { ticket: Ticket, receipt: Receipt },
+    Answer { ticket: Ticket, receipt: TransactionStatus },
     /// The transaction was executed earlier. Respond with the result of its first execution, from the transaction
     /// index.
     AnswerFromIndex { ticket: Ticket, id: TransactionId },
@@ -183,11 +183,11 @@ pub enum Action {
     /// Respond to a membership change request with the height of the block that starts the change, or with an error.
     Changed {
         ticket: Ticket,
-        outcome: Result<Height, ChangeRefusal>,
+        outcome: Result<Height, ChangeRejection>,
     },
     /// Publish the committed membership, and the appended but uncommitted one (`next`) if there is one.
     Members {
-        committed: Standing,
+        committed: MembershipAt,
         next: Option<Arc<Membership>>,
     },
     /// Serve the read from the executed state. `confirmed` is `false` if the read timed out or too many reads were
@@ -196,9 +196,9 @@ pub enum Action {
     /// Store this certificate, which is the newest. Its block was appended earlier.
     Certify(Certificate),
     /// Report that the engine saw two different blocks with the same height and term.
-    Evidence(Evidence),
+    Evidence(ConflictEvidence),
     /// Save the evidence and halt: a quorum has certified a block that conflicts with a locally committed one.
-    Contradicted(Box<Contradiction>),
+    Contradicted(Box<CertifiedFork>),
     /// Report that the leader's header `said` contains a different execution commitment than this node computed. The
     /// replica informs the engine itself.
     Distrusted {

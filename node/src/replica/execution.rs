@@ -4,9 +4,9 @@
 
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::Input;
-use quipu_consensus::message::Report;
+use quipu_consensus::message::ExecutionReport;
 
-use super::{Action, ExecutedBlock, Moment, Replica};
+use super::{Action, ExecutedBlock, Replica, StepContext};
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
 use crate::protocol::block::to_configuration;
 
@@ -27,7 +27,12 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_block_executed(&mut self, moment: &mut Moment<'_>, block: &ExecutedBlock, out: &mut Vec<Action>) {
+    pub(super) fn on_block_executed(
+        &mut self,
+        moment: &mut StepContext<'_>,
+        block: &ExecutedBlock,
+        out: &mut Vec<Action>,
+    ) {
         let height = block.id.height;
         assert_eq!(
             height,
@@ -42,7 +47,7 @@ impl Replica {
                 .discard_below(committed.block().header().executed.height);
         }
         self.proposer.executed(&block.results);
-        let report = Report {
+        let report = ExecutionReport {
             height,
             digest: block.executed.hash(),
         };

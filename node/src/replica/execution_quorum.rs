@@ -7,27 +7,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_consensus::block::Configuration;
-use quipu_consensus::message::Report;
+use quipu_consensus::message::ExecutionReport;
 use quipu_crypto::id::{Height, Slot};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 
 /// The execution results of this node and its peers.
 #[derive(Debug)]
-pub(super) struct Agreement {
+pub(super) struct ExecutionQuorum {
     /// This node's execution commitments, starting with the one in the last committed header.
-    own: BTreeMap<Height, Executed>,
+    own: BTreeMap<Height, ExecutionCommitment>,
     /// The height up to which each peer is known to agree.
     agreed: BTreeMap<Slot, Height>,
     /// Each peer's oldest and newest report for heights that this node has not executed yet. The oldest is kept because
     /// it can be compared soon, even if the peer always stays ahead.
-    ahead: BTreeMap<Slot, (Report, Report)>,
+    ahead: BTreeMap<Slot, (ExecutionReport, ExecutionReport)>,
     /// The peers that reported a different execution commitment.
     differing: BTreeSet<Slot>,
 }
 
-impl Agreement {
+impl ExecutionQuorum {
     /// Starts from the execution commitments in the store. `own` must not be empty.
-    pub(super) fn new(own: BTreeMap<Height, Executed>) -> Self {
+    pub(super) fn new(own: BTreeMap<Height, ExecutionCommitment>) -> Self {
         Self {
             own,
             agreed: BTreeMap::new(),
@@ -37,7 +37,7 @@ impl Agreement {
     }
 
     /// Returns this node's execution commitment at `height`, if it has been computed and is still retained.
-    pub(super) fn commitment_at(&self, height: Height) -> Option<&Executed> {
+    pub(super) fn commitment_at(&self, height: Height) -> Option<&ExecutionCommitment> {
         self.own.get(&height)
     }
 
@@ -47,10 +47,10 @@ impl Agreement {
     }
 
     /// Records the result of the next locally executed block, and compares the reports that were waiting for it.
-    pub(super) fn record_local_result(&mut self, executed: Executed) {
+    pub(super) fn record_local_result(&mut self, executed: ExecutionCommitment) {
         self.own.insert(executed.height, executed);
-        let is_due = |report: &Report| report.height <= executed.height;
-        let due: Vec<(Slot, Report, Report)> = self
+        let is_due = |report: &ExecutionReport| report.height <= executed.height;
+        let due: Vec<(Slot, ExecutionReport, ExecutionReport)> = self
             .ahead
             .iter()
             .filter(|(_, (oldest, _))| is_due(oldest))
@@ -72,7 +72,7 @@ impl Agreement {
     }
 
     /// Records a peer's report of its execution result.
-    pub(super) fn record_report(&mut self, slot: Slot, report: Report) {
+    pub(super) fn record_report(&mut self, slot: Slot, report: ExecutionReport) {
         if report.height > self.executed_height() {
             let (_, newest) = self.ahead.entry(slot).or_insert((report, report));
             *newest = report;
@@ -92,7 +92,7 @@ impl Agreement {
     }
 
     /// Returns the highest execution commitment on which this node and a majority of each voter set agree.
-    pub(super) fn quorum_commitment(&self, me: Slot, configuration: &Configuration) -> Option<&Executed> {
+    pub(super) fn quorum_commitment(&self, me: Slot, configuration: &Configuration) -> Option<&ExecutionCommitment> {
         let own = self.executed_height();
         let mut height = self.majority_height(me, own, &configuration.voters);
         if !configuration.outgoing.is_empty() {
@@ -129,16 +129,16 @@ mod tests {
 
     use super::*;
 
-    fn quadruple(height: u64, byte: u8) -> Executed {
-        Executed {
+    fn quadruple(height: u64, byte: u8) -> ExecutionCommitment {
+        ExecutionCommitment {
             height: Height(height),
             state_digest: Hash::from_bytes([byte; 32]),
-            ..Executed::default()
+            ..ExecutionCommitment::default()
         }
     }
 
-    fn report(height: u64, byte: u8) -> Report {
-        Report {
+    fn report(height: u64, byte: u8) -> ExecutionReport {
+        ExecutionReport {
             height: Height(height),
             digest: quadruple(height, byte).hash(),
         }
@@ -151,8 +151,8 @@ mod tests {
         }
     }
 
-    fn executed_to(height: u64) -> Agreement {
-        let mut agreement = Agreement::new(BTreeMap::from([(Height(0), quadruple(0, 0))]));
+    fn executed_to(height: u64) -> ExecutionQuorum {
+        let mut agreement = ExecutionQuorum::new(BTreeMap::from([(Height(0), quadruple(0, 0))]));
         (1..=height).for_each(|height| agreement.record_local_result(quadruple(height, 0)));
         agreement
     }

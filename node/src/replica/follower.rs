@@ -12,22 +12,22 @@ use quipu_consensus::block::Block as _;
 use quipu_consensus::input::{Input, SessionId};
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Slot, Term};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::evidence::SignedHeader;
 
-use super::{Action, Moment, Replica};
+use super::{Action, Replica, StepContext};
 use crate::limits::MAX_DEFERRED_BYTES;
 use crate::protocol::block::{ChainBlock, clamp_commit, take_blocks, with_blocks};
 
 /// The appends from one session that wait for local execution, in arrival order.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct DeferredAppends {
     from: Option<(Slot, SessionId)>,
     queue: VecDeque<Append<ChainBlock>>,
     bytes: u64,
 }
 
-impl Held {
+impl DeferredAppends {
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -76,7 +76,7 @@ fn append_bytes(append: &Append<ChainBlock>) -> u64 {
 }
 
 /// Whether a block may be passed to the engine.
-enum Verdict {
+enum BlockDisposition {
     Pass,
     /// This node has not yet executed the height that the block's execution commitment refers to.
     Defer,
@@ -89,7 +89,7 @@ enum Verdict {
 impl Replica {
     pub(super) fn on_append(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         mut append: Append<ChainBlock>,
@@ -126,14 +126,14 @@ impl Replica {
     }
 
     /// Retries the deferred appends after execution has advanced.
-    pub(super) fn retry_deferred(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn retry_deferred(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while let Some((from, session, append)) = self.deferred.pop() {
             let parent = self.header_commitment(append.previous);
             let first = append
                 .blocks
                 .first()
                 .map(|block| self.classify_block(moment, &append, block, parent));
-            if matches!(first, Some(Verdict::Defer)) {
+            if matches!(first, Some(BlockDisposition::Defer)) {
                 if self.has_block(append.previous) {
                     self.deferred.push_front(append);
                     return;
@@ -153,7 +153,7 @@ impl Replica {
     /// Passes the acceptable prefix of `append` to the engine. Returns the rest if it must be deferred.
     fn pass_prefix(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,
@@ -167,10 +167,10 @@ impl Replica {
         }
         let mut parent = self.header_commitment(append.previous);
         let mut passed = 0_usize;
-        let mut stopped_by = Verdict::Pass;
+        let mut stopped_by = BlockDisposition::Pass;
         for block in &append.blocks {
             match self.classify_block(moment, &append, block, parent) {
-                Verdict::Pass => passed = passed.saturating_add(1),
+                BlockDisposition::Pass => passed = passed.saturating_add(1),
                 other => {
                     stopped_by = other;
                     break;
@@ -186,19 +186,19 @@ impl Replica {
             prefix.commit = clamp_commit(append.commit, last);
         }
         self.pass_append_to_engine(moment, from, session, prefix, out);
-        if matches!(stopped_by, Verdict::Mismatch) {
+        if matches!(stopped_by, BlockDisposition::Mismatch) {
             self.track_mismatch(&rest);
         }
         self.extend_mismatched_branch(&rest, out);
         match stopped_by {
-            Verdict::Pass | Verdict::TooFarAhead => None,
+            BlockDisposition::Pass | BlockDisposition::TooFarAhead => None,
             // Defer only blocks that extend the engine's chain. Others would block the queue forever.
-            Verdict::Defer => (self.leader == Some(from) && self.has_block(last)).then(|| Append {
+            BlockDisposition::Defer => (self.leader == Some(from) && self.has_block(last)).then(|| Append {
                 previous: last,
                 blocks: rest,
                 ..append
             }),
-            Verdict::Mismatch => {
+            BlockDisposition::Mismatch => {
                 let said = rest.first().and_then(|block| SignedHeader::of(block.block()));
                 let said = said.map(Box::new);
                 out.push(Action::Distrusted { leader: from, said });
@@ -210,29 +210,29 @@ impl Replica {
 
     fn classify_block(
         &self,
-        moment: &Moment<'_>,
+        moment: &StepContext<'_>,
         append: &Append<ChainBlock>,
         block: &ChainBlock,
-        parent: Option<Executed>,
-    ) -> Verdict {
+        parent: Option<ExecutionCommitment>,
+    ) -> BlockDisposition {
         let header = block.block().header();
         if header.height <= self.committed.height {
-            return Verdict::Pass; // already committed; the engine compares its hash
+            return BlockDisposition::Pass; // already committed; the engine compares its hash
         }
         if header.height > append.commit.height && self.is_from_the_future(moment, header) {
             tracing::warn!(height = %header.height, time = %header.time,
                 "block time is too far ahead of this node's clock; ignoring the block for now");
-            return Verdict::TooFarAhead;
+            return BlockDisposition::TooFarAhead;
         }
         if parent == Some(header.executed) {
-            return Verdict::Pass;
+            return BlockDisposition::Pass;
         }
         match self.execution_quorum.commitment_at(header.executed.height) {
-            Some(own) if *own == header.executed => Verdict::Pass,
-            Some(_) => Verdict::Mismatch,
-            None if header.executed.height > self.execution_quorum.executed_height() => Verdict::Defer,
+            Some(own) if *own == header.executed => BlockDisposition::Pass,
+            Some(_) => BlockDisposition::Mismatch,
+            None if header.executed.height > self.execution_quorum.executed_height() => BlockDisposition::Defer,
             // The commitment is older than any that a valid block above the commit height can contain.
-            None => Verdict::Mismatch,
+            None => BlockDisposition::Mismatch,
         }
     }
 
@@ -244,13 +244,13 @@ impl Replica {
 
     /// Returns the execution commitment in the header of a local block, or `None` if that header is not in memory. The
     /// caller then requires a locally computed commitment, which is stricter.
-    fn header_commitment(&self, id: BlockId) -> Option<Executed> {
+    fn header_commitment(&self, id: BlockId) -> Option<ExecutionCommitment> {
         Some(self.chain.at(id)?.header().executed)
     }
 
     fn pass_append_to_engine(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,

@@ -4,18 +4,18 @@
 //! Invariant: no client waits forever. It gets either the transaction's result, or an expiry error once an executed
 //! block's time has reached the expiry. On an idle network, the leader is asked to propose such a block.
 
-use quipu_client::protocol::{RETRY_AFTER_MS, Receipt, Rejection};
+use quipu_client::protocol::{RETRY_AFTER_MS, Rejection, TransactionStatus};
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{SessionId, Tick};
-use quipu_consensus::output::Class;
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{Slot, TimeMs, TransactionId};
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use super::{Action, ExecutedBlock, Moment, Origin, Replica, send_control_frame};
+use super::{Action, ExecutedBlock, Origin, Replica, StepContext, send_control_frame};
 use crate::limits::{FORWARD_AGAIN_MS, FORWARD_FRAME_BYTES};
-use crate::mempool::pool::Added;
+use crate::mempool::pool::MempoolAddResult;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
 
 impl Replica {
@@ -34,7 +34,7 @@ impl Replica {
                     return;
                 }
                 self.proposer.record_awaiting_peer(slot);
-                if !self.proposer.in_chain(&id) && self.mempool.add(transaction) == Added::Full {
+                if !self.proposer.in_chain(&id) && self.mempool.add(transaction) == MempoolAddResult::Full {
                     self.dropped_forwards.entry((slot, session)).or_default().push(id);
                 }
                 return;
@@ -58,7 +58,7 @@ impl Replica {
             return;
         }
         let leads = self.role == Role::Leader;
-        if leads && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == Added::Full {
+        if leads && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full {
             out.push(Action::Reject {
                 ticket,
                 rejection: busy,
@@ -94,7 +94,7 @@ impl Replica {
             out.push(Action::Send {
                 to: leader,
                 session,
-                class: Class::Log,
+                class: StreamClass::Log,
                 frame,
                 after: None,
             });
@@ -123,7 +123,8 @@ impl Replica {
             };
             unsettled.mark_sent(now);
             let id = unsettled.transaction.id();
-            if !self.proposer.in_chain(&id) && self.mempool.add(unsettled.transaction.clone()) == Added::Full {
+            if !self.proposer.in_chain(&id) && self.mempool.add(unsettled.transaction.clone()) == MempoolAddResult::Full
+            {
                 full.push(id);
             }
         }
@@ -189,7 +190,7 @@ impl Replica {
                         height: block.id.height,
                         position,
                     };
-                    let receipt = Receipt {
+                    let receipt = TransactionStatus {
                         id: result.id,
                         version,
                         outcome: result.outcome,
@@ -204,7 +205,7 @@ impl Replica {
     /// Periodically sweeps the pending transactions. It resends those that timed out, rejects those that expired by the
     /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
     /// time.
-    pub(super) fn sweep_pending(&mut self, moment: &Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn sweep_pending(&mut self, moment: &StepContext<'_>, out: &mut Vec<Action>) {
         if moment.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
             return;
         }

@@ -13,30 +13,30 @@ use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::Ticket;
 use crate::limits::{FORWARD_AGAIN_MS, PENDING_CAPACITY};
-use crate::queue::fair::Shares;
+use crate::queue::fair::Quotas;
 
 /// The maximum number of times that the resend timeout doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 3;
 
 /// A request that waits for a transaction, and the key whose quota it is charged to.
 #[derive(Debug)]
-struct Place {
+struct PendingRequest {
     ticket: Ticket,
     charged_to: PublicKey,
 }
 
 /// A transaction without a result, and the requests that wait for it.
 #[derive(Debug)]
-pub(super) struct Unsettled {
+pub(super) struct PendingTransaction {
     pub(super) transaction: VerifiedTransaction,
-    requests: Vec<Place>,
+    requests: Vec<PendingRequest>,
     /// When it was last sent to the leader or added to the local mempool. `None` if it must be sent at once.
     sent: Option<Tick>,
     /// The number of times it was sent.
     send_count: u32,
 }
 
-impl Unsettled {
+impl PendingTransaction {
     /// Records that the transaction was sent to the leader or added to the local mempool.
     pub(super) fn mark_sent(&mut self, now: Tick) {
         self.sent = Some(now);
@@ -57,35 +57,35 @@ impl Unsettled {
 
 /// The sequence number of a pending transaction, in arrival order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Arrival(u64);
+pub(super) struct PendingSeq(u64);
 
 /// All pending transactions, in arrival order and by id.
 #[derive(Debug)]
-pub(super) struct Waiting {
-    all: BTreeMap<Arrival, Unsettled>,
+pub(super) struct PendingTransactions {
+    all: BTreeMap<PendingSeq, PendingTransaction>,
     /// Indexes exactly the transactions in `all`. Never iterated, because its order is not deterministic.
-    by_id: HashMap<TransactionId, Arrival>,
-    last: Arrival,
-    quotas: Shares<PublicKey>,
+    by_id: HashMap<TransactionId, PendingSeq>,
+    last: PendingSeq,
+    quotas: Quotas<PublicKey>,
     /// The transactions to send at the next opportunity.
-    pub(super) outbox: Vec<Arrival>,
+    pub(super) outbox: Vec<PendingSeq>,
     pub(super) swept: Tick,
 }
 
-impl Default for Waiting {
+impl Default for PendingTransactions {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
             by_id: HashMap::new(),
-            last: Arrival::default(),
-            quotas: Shares::new(PENDING_CAPACITY),
+            last: PendingSeq::default(),
+            quotas: Quotas::new(PENDING_CAPACITY),
             outbox: Vec::new(),
             swept: Tick::default(),
         }
     }
 }
 
-impl Waiting {
+impl PendingTransactions {
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
@@ -95,11 +95,11 @@ impl Waiting {
     }
 
     /// Iterates over the pending transactions, oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (Arrival, &Unsettled)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PendingSeq, &PendingTransaction)> {
         self.all.iter().map(|(arrival, unsettled)| (*arrival, unsettled))
     }
 
-    pub(super) fn get_mut(&mut self, arrival: Arrival) -> Option<&mut Unsettled> {
+    pub(super) fn get_mut(&mut self, arrival: PendingSeq) -> Option<&mut PendingTransaction> {
         self.all.get_mut(&arrival)
     }
 
@@ -119,7 +119,7 @@ impl Waiting {
         let Some(unsettled) = unsettled else {
             return false;
         };
-        unsettled.requests.push(Place {
+        unsettled.requests.push(PendingRequest {
             ticket,
             charged_to: caller,
         });
@@ -128,14 +128,18 @@ impl Waiting {
     }
 
     /// Adds a transaction that is not pending yet, with its first request.
-    pub(super) fn insert(&mut self, transaction: VerifiedTransaction, ticket: Ticket) -> (Arrival, &mut Unsettled) {
+    pub(super) fn insert(
+        &mut self,
+        transaction: VerifiedTransaction,
+        ticket: Ticket,
+    ) -> (PendingSeq, &mut PendingTransaction) {
         let holder = transaction.body().sender;
         self.quotas.acquire(holder, transaction.bytes().len());
-        self.last = Arrival(self.last.0.saturating_add(1));
+        self.last = PendingSeq(self.last.0.saturating_add(1));
         self.by_id.insert(transaction.id(), self.last);
-        let unsettled = Unsettled {
+        let unsettled = PendingTransaction {
             transaction,
-            requests: vec![Place {
+            requests: vec![PendingRequest {
                 ticket,
                 charged_to: holder,
             }],
@@ -146,7 +150,7 @@ impl Waiting {
     }
 
     /// Removes a transaction whose outcome is known, and releases its quota.
-    pub(super) fn remove(&mut self, id: &TransactionId) -> Option<Unsettled> {
+    pub(super) fn remove(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
         let arrival = self.by_id.remove(id)?;
         let unsettled = self
             .all
@@ -162,7 +166,7 @@ impl Waiting {
 
     /// Removes a transaction that the leader had no capacity for. If it was sent more than once it stays pending,
     /// because another send may have been accepted.
-    pub(super) fn remove_if_sent_once(&mut self, id: &TransactionId) -> Option<Unsettled> {
+    pub(super) fn remove_if_sent_once(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
         let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get(arrival))?;
         if unsettled.send_count > 1 {
             return None;
@@ -185,7 +189,7 @@ mod tests {
     use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
     use super::*;
-    use crate::queue::fair::Room;
+    use crate::queue::fair::Capacity;
 
     fn key(seed: u8) -> SecretKey {
         SecretKey::from_seed([seed; 32])
@@ -211,7 +215,7 @@ mod tests {
 
     #[test]
     fn those_who_wait_are_bounded_in_bytes_and_in_number_also_for_one_transaction() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingTransactions::default();
         let sender = key(1).public();
         let large = |nonce| transaction(nonce, 200_000);
         let length = large(0).bytes().len();
@@ -236,12 +240,12 @@ mod tests {
         }
         assert_eq!(tickets, PENDING_CAPACITY.items / 2);
         begun.iter().for_each(|settled| drop(waiting.remove(&settled.id())));
-        assert_eq!(waiting.quotas.used(), Room::default());
+        assert_eq!(waiting.quotas.used(), Capacity::default());
     }
 
     #[test]
     fn whoever_asks_for_the_transaction_of_another_takes_nothing_of_its_room() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingTransactions::default();
         let (sender, other) = (key(1).public(), key(2).public());
         let first = transaction(1, 100);
         waiting.insert(first.clone(), Ticket(0));
@@ -259,12 +263,12 @@ mod tests {
             PENDING_CAPACITY.items / 2 + 1,
             "and the first one"
         );
-        assert_eq!(waiting.quotas.used(), Room::default());
+        assert_eq!(waiting.quotas.used(), Capacity::default());
     }
 
     #[test]
     fn only_what_went_once_is_given_back_where_there_was_no_room() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingTransactions::default();
         let (once, twice) = (transaction(1, 10), transaction(2, 10));
         waiting.insert(once.clone(), Ticket(1)).1.mark_sent(Tick(1));
         let unsettled = waiting.insert(twice.clone(), Ticket(2)).1;
@@ -284,7 +288,7 @@ mod tests {
 
     #[test]
     fn what_came_first_is_sent_again_first_whatever_its_id() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingTransactions::default();
         let came: Vec<_> = (0..40).map(|nonce| transaction(nonce, 10)).collect();
         for (ticket, transaction) in (0..).zip(&came) {
             waiting.insert(transaction.clone(), Ticket(ticket)).1.mark_sent(Tick(1));

@@ -12,14 +12,14 @@ use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input, Tick};
 use quipu_consensus::message::{Message, VoteSignature};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
-use quipu_ledger::block::{Block, Body, Executed, Items};
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Items};
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_TRANSACTIONS};
 use quipu_ledger::result::TransactionResult;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
-use super::{Action, Moment, Replica};
+use super::{Action, Replica, StepContext};
 use crate::limits::{
     CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
     UNEXECUTED_BLOCKS,
@@ -31,7 +31,7 @@ const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
 
 /// The state that a leader needs to build blocks.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct ProposerState {
     /// The transactions in blocks that this node has appended but not yet executed.
     in_chain: HashSet<TransactionId>,
     /// Recently executed transactions, so that a late resubmission is not put in a second block. `executed_order` lists
@@ -50,7 +50,7 @@ pub(super) struct Leading {
     awaiting: BTreeSet<Slot>,
 }
 
-impl Leading {
+impl ProposerState {
     pub(super) fn new(last_transactions: Height) -> Self {
         Self {
             in_chain: HashSet::new(),
@@ -128,7 +128,12 @@ impl Leading {
 impl Replica {
     /// Proposes the opening block, which carries the votes that elected this node, including its own. Does nothing if
     /// this node may not add blocks.
-    pub(super) fn on_elected(&mut self, moment: &Moment<'_>, votes: &[(Slot, VoteSignature)], out: &mut Vec<Action>) {
+    pub(super) fn on_elected(
+        &mut self,
+        moment: &StepContext<'_>,
+        votes: &[(Slot, VoteSignature)],
+        out: &mut Vec<Action>,
+    ) {
         let Some(proposal) = self.engine.proposal() else {
             // A leader that is no longer a voter in its own chain only replicates its existing blocks and then
             // transfers leadership (M-7 in `docs/consensus.md`).
@@ -199,7 +204,7 @@ impl Replica {
     }
 
     /// Builds and proposes as many blocks as are due.
-    pub(super) fn propose_due_blocks(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn propose_due_blocks(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
             if proposal.opening || !self.is_block_due(moment) {
@@ -234,7 +239,7 @@ impl Replica {
     /// Returns whether a block is due. A full block never waits. Others wait for the disk and for execution. A small
     /// block also waits until earlier blocks are committed, because every block has a fixed cost on every node, and
     /// transactions that arrive in the meantime can join it.
-    fn is_block_due(&self, moment: &Moment<'_>) -> bool {
+    fn is_block_due(&self, moment: &StepContext<'_>) -> bool {
         if self.mempool.is_empty() {
             return self.is_empty_block_due(moment);
         }
@@ -247,13 +252,13 @@ impl Replica {
     /// Returns whether execution is so far behind that another block would only queue for it. Proposing anyway would
     /// fragment the load: each small block's responses trigger the next small block, and the per-block cost slows
     /// execution further.
-    fn is_execution_backlogged(&self, moment: &Moment<'_>) -> bool {
+    fn is_execution_backlogged(&self, moment: &StepContext<'_>) -> bool {
         let waited = moment.now.0.saturating_sub(self.proposer.last_built_at.0);
         self.committed.height.since(self.execution_quorum.executed_height()) >= UNEXECUTED_BLOCKS
             && waited < EXECUTION_WAIT_MS
     }
 
-    fn is_empty_block_due(&self, moment: &Moment<'_>) -> bool {
+    fn is_empty_block_due(&self, moment: &StepContext<'_>) -> bool {
         let tip = self.chain.tip().header();
         let awaited = self.proposer.awaited_time(self.block_time(moment));
         let served_at = self.proposer.expiry_served_at;
@@ -268,7 +273,7 @@ impl Replica {
 
     /// Returns the execution commitment for the next block: the highest that this node and a quorum agree on, or the
     /// parent's if there is no newer one.
-    fn next_commitment(&self) -> Executed {
+    fn next_commitment(&self) -> ExecutionCommitment {
         let parent = self.chain.tip().header().executed;
         self.execution_quorum
             .quorum_commitment(self.slot, &to_configuration(self.chain.tip().membership()))
@@ -278,7 +283,7 @@ impl Replica {
     }
 
     /// Builds the next block and queues it for the engine.
-    pub(super) fn propose(&mut self, moment: &Moment<'_>, items: Items, out: &mut Vec<Action>) {
+    pub(super) fn propose(&mut self, moment: &StepContext<'_>, items: Items, out: &mut Vec<Action>) {
         match self.build_block(moment, self.engine.status().term, items) {
             Ok(block) => self.queue_proposal(moment, block),
             Err(error) => out.push(Action::Halt(format!("this node built an invalid block: {error}"))),
@@ -286,7 +291,7 @@ impl Replica {
     }
 
     /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
-    pub(super) fn queue_proposal(&mut self, moment: &Moment<'_>, block: ChainBlock) {
+    pub(super) fn queue_proposal(&mut self, moment: &StepContext<'_>, block: ChainBlock) {
         self.request_signatures_if_due(moment.now);
         let awaited_by = self.proposer.awaiting.clone();
         if self.mempool.is_empty() {
@@ -295,7 +300,7 @@ impl Replica {
         self.engine_inputs.push_back(Input::Propose { block, awaited_by });
     }
 
-    pub(super) fn build_block(&self, moment: &Moment<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
+    pub(super) fn build_block(&self, moment: &StepContext<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
         let time = self.time_for(moment, &items);
         let body = Body {
             items,
@@ -319,7 +324,7 @@ mod tests {
     /// Regression: a late query about a past time hid all later ones on an idle network.
     #[test]
     fn a_late_question_about_a_past_time_does_not_hide_a_later_one() {
-        let mut leading = Leading::new(Height::ZERO);
+        let mut leading = ProposerState::new(Height::ZERO);
         leading.request_time(TimeMs(10), TimeMs(20));
         leading.request_time(TimeMs(40), TimeMs(20));
         leading.request_time(TimeMs(30), TimeMs(20));

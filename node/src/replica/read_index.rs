@@ -10,7 +10,7 @@ use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input, ReadTicket, SessionId, Tick};
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Action, Moment, Replica, Ticket, send_control_frame};
+use super::{Action, Replica, StepContext, Ticket, send_control_frame};
 use crate::limits::{MAX_PENDING_READS, READ_WAIT_MS};
 use crate::protocol::peer::PeerFrame;
 
@@ -19,7 +19,7 @@ const READ_INDEX_RETRY_MS: u64 = 200;
 
 /// The client or peer for which the engine is confirming a read.
 #[derive(Clone, Copy, Debug)]
-enum Asker {
+enum ReadOrigin {
     Client(Ticket),
     Peer {
         slot: Slot,
@@ -29,32 +29,32 @@ enum Asker {
 }
 
 /// A client's read, and its arrival time.
-type Reader = (Ticket, Tick);
+type PendingRead = (Ticket, Tick);
 
 /// A `ReadIndex` request to the leader, on behalf of the reads that arrived before it was sent.
 #[derive(Debug)]
-struct Question {
+struct ReadIndexRequest {
     leader: (Slot, SessionId),
     sent_at: Tick,
-    readers: Vec<Reader>,
+    readers: Vec<PendingRead>,
 }
 
 /// The linearizable reads in progress.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct LinearizableReads {
     next: u64,
     /// Reads that the local engine is confirming, by engine ticket.
-    confirming: BTreeMap<u64, (Asker, Tick)>,
+    confirming: BTreeMap<u64, (ReadOrigin, Tick)>,
     /// Reads that wait for the next `ReadIndex` request.
-    waiting: Vec<Reader>,
+    waiting: Vec<PendingRead>,
     /// Outstanding requests by number. A response to one also answers all earlier ones.
-    requests: BTreeMap<u64, Question>,
+    requests: BTreeMap<u64, ReadIndexRequest>,
     /// Confirmed reads that wait for their height to be executed. The number in the key distinguishes reads of the same
     /// height.
-    confirmed: BTreeMap<(Height, u64), Reader>,
+    confirmed: BTreeMap<(Height, u64), PendingRead>,
 }
 
-impl Reads {
+impl LinearizableReads {
     fn next_number(&mut self) -> u64 {
         self.next = self.next.wrapping_add(1);
         self.next
@@ -70,7 +70,7 @@ impl Reads {
 }
 
 impl Replica {
-    pub(super) fn on_read(&mut self, moment: &mut Moment<'_>, ticket: Ticket, out: &mut Vec<Action>) {
+    pub(super) fn on_read(&mut self, moment: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Action>) {
         if self.reads.len() >= MAX_PENDING_READS {
             out.push(Action::ReadNow {
                 ticket,
@@ -84,27 +84,27 @@ impl Replica {
 
     /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
     /// all of them, and reads that arrive in the meantime share the next request.
-    fn confirm_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    fn confirm_reads(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
             let asked = std::mem::take(&mut self.reads.requests);
             let asked = asked.into_values().flat_map(|question| question.readers);
-            let readers: Vec<Reader> = asked.chain(std::mem::take(&mut self.reads.waiting)).collect();
+            let readers: Vec<PendingRead> = asked.chain(std::mem::take(&mut self.reads.waiting)).collect();
             for (ticket, since) in readers {
-                self.confirm_with_engine(moment, Asker::Client(ticket), since, out);
+                self.confirm_with_engine(moment, ReadOrigin::Client(ticket), since, out);
             }
             return;
         }
         let Some(leader) = self.leader_session() else { return };
         let now = moment.now;
         let last = self.reads.requests.last_key_value().map(|(_, question)| question);
-        let is_open = |question: &Question| {
+        let is_open = |question: &ReadIndexRequest| {
             question.leader == leader && now.0.saturating_sub(question.sent_at.0) < READ_INDEX_RETRY_MS
         };
         if last.is_some_and(is_open) || (last.is_none() && self.reads.waiting.is_empty()) {
             return;
         }
         let number = self.reads.next_number();
-        let question = Question {
+        let question = ReadIndexRequest {
             leader,
             sent_at: now,
             readers: std::mem::take(&mut self.reads.waiting),
@@ -114,7 +114,13 @@ impl Replica {
         out.push(send_control_frame(slot, session, &PeerFrame::ReadIndex { number }));
     }
 
-    fn confirm_with_engine(&mut self, moment: &mut Moment<'_>, asker: Asker, since: Tick, out: &mut Vec<Action>) {
+    fn confirm_with_engine(
+        &mut self,
+        moment: &mut StepContext<'_>,
+        asker: ReadOrigin,
+        since: Tick,
+        out: &mut Vec<Action>,
+    ) {
         let number = self.reads.next_number();
         self.reads.confirming.insert(number, (asker, since));
         let ticket = ReadTicket(number);
@@ -123,7 +129,7 @@ impl Replica {
 
     pub(super) fn on_read_index_request(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         slot: Slot,
         session: SessionId,
         number: u64,
@@ -137,7 +143,7 @@ impl Replica {
             ));
             return;
         }
-        let asker = Asker::Peer { slot, session, number };
+        let asker = ReadOrigin::Peer { slot, session, number };
         self.confirm_with_engine(moment, asker, moment.now, out);
     }
 
@@ -147,21 +153,21 @@ impl Replica {
             return;
         };
         match asker {
-            Asker::Peer { slot, session, number } => {
+            ReadOrigin::Peer { slot, session, number } => {
                 out.push(send_control_frame(
                     slot,
                     session,
                     &PeerFrame::ReadHeight { number, height },
                 ));
             }
-            Asker::Client(ticket) => self.resolve_read((ticket, since), height, out),
+            ReadOrigin::Client(ticket) => self.resolve_read((ticket, since), height, out),
         }
     }
 
     /// Handles the leader's response to a `ReadIndex` request.
     pub(super) fn on_read_index_response(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         number: u64,
         height: Option<Height>,
         out: &mut Vec<Action>,
@@ -180,7 +186,7 @@ impl Replica {
         }
     }
 
-    fn resolve_read(&mut self, reader: Reader, height: Option<Height>, out: &mut Vec<Action>) {
+    fn resolve_read(&mut self, reader: PendingRead, height: Option<Height>, out: &mut Vec<Action>) {
         match height {
             Some(height) if height <= self.execution_quorum.executed_height() => out.push(Action::ReadNow {
                 ticket: reader.0,
@@ -206,13 +212,13 @@ impl Replica {
 
     /// Fails the reads that have timed out, including confirmed ones that wait for lagging execution or a block repair.
     /// Retries the others if a retry is due.
-    pub(super) fn expire_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn expire_reads(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let now = moment.now.0;
         let patience = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
         let late = move |since: &Tick| now.saturating_sub(since.0) >= patience;
         let reads = &mut self.reads;
         let mut given_up: Vec<Ticket> = Vec::new();
-        let mut give_up = |readers: &mut Vec<Reader>| {
+        let mut give_up = |readers: &mut Vec<PendingRead>| {
             let late = readers.extract_if(.., |(_, since)| late(since));
             given_up.extend(late.map(|(ticket, _)| ticket));
         };
@@ -224,8 +230,8 @@ impl Replica {
         reads.requests.retain(|_, question| !late(&question.sent_at));
         let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
         given_up.extend(confirming.filter_map(|(_, (asker, _))| match asker {
-            Asker::Client(ticket) => Some(ticket),
-            Asker::Peer { .. } => None,
+            ReadOrigin::Client(ticket) => Some(ticket),
+            ReadOrigin::Peer { .. } => None,
         }));
         let behind = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
         given_up.extend(behind.map(|(_, (ticket, _))| ticket));

@@ -9,28 +9,28 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_client::protocol::ChangeRefusal;
-use quipu_consensus::engine::{Change, PeerStatus, Role};
+use quipu_client::protocol::ChangeRejection;
+use quipu_consensus::engine::{AllowedChange, PeerStatus, Role};
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Items;
 use quipu_ledger::membership::{Membership, Node, SignedRequest};
 use quipu_ledger::quorum::majority;
 
-use super::{Action, Moment, Replica};
+use super::{Action, Replica, StepContext};
 use crate::limits::PROMOTION_MS;
-use crate::membership::{Standing, addresses};
+use crate::membership::{MembershipAt, addresses};
 
 impl Replica {
     /// Starts the requested membership change. Returns the height of its joint membership block.
     pub(super) fn begin_change(
         &mut self,
-        moment: &mut Moment<'_>,
+        moment: &mut StepContext<'_>,
         request: SignedRequest,
         out: &mut Vec<Action>,
-    ) -> Result<Height, ChangeRefusal> {
+    ) -> Result<Height, ChangeRejection> {
         if self.role != Role::Leader || self.stopping {
-            return Err(ChangeRefusal::NotLeader);
+            return Err(ChangeRejection::NotLeader);
         }
         let tip = Arc::clone(self.chain.tip());
         if tip.pending_change() == Some(request.request.hash()) {
@@ -38,26 +38,26 @@ impl Replica {
         }
         if tip.pending_change().is_some() {
             let begun = tip.membership_height();
-            return Err(ChangeRefusal::UnderWay { begun });
+            return Err(ChangeRejection::UnderWay { begun });
         }
-        let proposal = self.engine.proposal().ok_or(ChangeRefusal::NotYet)?;
+        let proposal = self.engine.proposal().ok_or(ChangeRejection::NotYet)?;
         let asked = request.request.membership.clone();
         let items = Items::Membership(Box::new(tip.begin_change(request)));
         let block = self.build_block(moment, proposal.term, items);
-        let block = block.map_err(ChangeRefusal::Invalid)?;
+        let block = block.map_err(ChangeRejection::Invalid)?;
         tip.check_stored(block.block())
-            .map_err(|fault| ChangeRefusal::Invalid(fault.to_string()))?;
+            .map_err(|fault| ChangeRejection::Invalid(fault.to_string()))?;
         addresses::check_distinct(tip.membership(), &asked)
-            .map_err(|shared| ChangeRefusal::Invalid(shared.to_string()))?;
+            .map_err(|shared| ChangeRejection::Invalid(shared.to_string()))?;
         let peers = self.engine.status().peers;
-        let answering = Answering {
+        let answering = PeerLiveness {
             own: self.slot,
             peers: &peers,
             now: moment.now,
         };
         answering.check_change(tip.membership(), &asked)?;
-        if proposal.change != Change::Joint {
-            return Err(ChangeRefusal::NotYet);
+        if proposal.change != AllowedChange::Joint {
+            return Err(ChangeRejection::NotYet);
         }
         let height = block.block().header().height;
         self.queue_proposal(moment, block);
@@ -67,10 +67,10 @@ impl Replica {
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
     /// started it.
-    pub(super) fn finish_change(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn finish_change(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let may = |engine: &super::BoxedEngine| {
             let proposal = engine.proposal();
-            proposal.is_some_and(|proposal| proposal.change == Change::Final && !proposal.opening)
+            proposal.is_some_and(|proposal| proposal.change == AllowedChange::Final && !proposal.opening)
         };
         if self.role != Role::Leader
             || self.stopping
@@ -97,7 +97,7 @@ impl Replica {
         }
         self.published_membership = Some(standing);
         out.push(Action::Members {
-            committed: Standing {
+            committed: MembershipAt {
                 height: committed.membership_height(),
                 membership: Arc::clone(committed.membership()),
             },
@@ -107,22 +107,22 @@ impl Replica {
 }
 
 /// The leader's view of which nodes are responsive.
-struct Answering<'a> {
+struct PeerLiveness<'a> {
     own: Slot,
     peers: &'a BTreeMap<Slot, PeerStatus>,
     now: Tick,
 }
 
-impl Answering<'_> {
+impl PeerLiveness<'_> {
     /// Checks that every new voter has caught up, and that the responsive voters form a majority in both memberships.
-    fn check_change(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRefusal> {
+    fn check_change(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRejection> {
         let votes = |slot: Slot| now.voters().any(|voter| voter.slot == slot);
         if let Some(behind) = asked
             .voters()
             .find(|node| !votes(node.slot) && !self.is_caught_up(node.slot))
         {
             let node = behind.name.clone();
-            return Err(ChangeRefusal::Behind { node });
+            return Err(ChangeRejection::Behind { node });
         }
         self.check_majority(now)?;
         self.check_majority(asked)
@@ -133,7 +133,7 @@ impl Answering<'_> {
         near.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
     }
 
-    fn check_majority(&self, membership: &Membership) -> Result<(), ChangeRefusal> {
+    fn check_majority(&self, membership: &Membership) -> Result<(), ChangeRejection> {
         let answers =
             |node: &&Node| node.slot == self.own || self.peers.get(&node.slot).is_some_and(|peer| peer.active);
         let (answering, silent): (Vec<&Node>, Vec<&Node>) = membership.voters().partition(answers);
@@ -143,7 +143,7 @@ impl Answering<'_> {
             return Ok(());
         }
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        Err(ChangeRefusal::NoQuorum {
+        Err(ChangeRejection::NoQuorum {
             voters: count(all),
             need: count(need),
             answering: count(answering.len()),

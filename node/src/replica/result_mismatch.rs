@@ -6,7 +6,7 @@
 use quipu_consensus::block::Block as _;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::block::{Executed, Header};
+use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
 
 use super::{Action, Replica};
@@ -16,15 +16,15 @@ use crate::protocol::block::ChainBlock;
 
 /// A branch of rejected blocks, starting with one whose execution commitment differs from the local one.
 #[derive(Debug)]
-pub(super) struct Refused {
+pub(super) struct MismatchedBranch {
     /// The execution commitment that this node computed.
-    computed: Executed,
+    computed: ExecutionCommitment,
     /// The rejected headers in chain order: at least one, and at most as many as the message validator caches.
     headers: Vec<(Hash, Header)>,
 }
 
-impl Refused {
-    fn new(found: Executed, first: &ChainBlock) -> Self {
+impl MismatchedBranch {
+    fn new(found: ExecutionCommitment, first: &ChainBlock) -> Self {
         let headers = vec![(first.id().hash, first.block().header().clone())];
         Self {
             computed: found,
@@ -72,7 +72,7 @@ impl Replica {
     /// branch and the local commitment for that height is no longer retained.
     pub(super) fn track_mismatch(&mut self, blocks: &[ChainBlock]) {
         let Some(first) = blocks.first() else { return };
-        let goes_on = |refused: &Refused| refused.contains(first.id().hash) || refused.is_followed_by(first);
+        let goes_on = |refused: &MismatchedBranch| refused.contains(first.id().hash) || refused.is_followed_by(first);
         if !self.mismatched.as_ref().is_some_and(goes_on) {
             let Some(found) = self
                 .execution_quorum
@@ -80,7 +80,7 @@ impl Replica {
             else {
                 return;
             };
-            self.mismatched = Some(Refused::new(*found, first));
+            self.mismatched = Some(MismatchedBranch::new(*found, first));
         }
         // Add the rest of the append, so that the branch has no gap when the leader sends more.
         self.mismatched

@@ -8,7 +8,7 @@ use quipu_ledger::block::{Header, Items};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::membership::MembershipRecord;
 
-use super::{Action, Moment, Replica, send_control_frame};
+use super::{Action, Replica, StepContext, send_control_frame};
 use crate::limits::CLOCK_INTERVAL_MS;
 use crate::protocol::peer::PeerFrame;
 
@@ -42,7 +42,7 @@ impl Replica {
 
     /// Runs at every tick. Tells the engine whether it may campaign, transfers leadership if the clock is wrong, and
     /// reports the clock to the peers when that is due.
-    pub(super) fn check_clock(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn check_clock(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
         // A node that lacks one of its listed keys could not build an opening block, because its own vote would not
         // count in both voter sets.
         let membership = self.chain.tip().membership();
@@ -66,7 +66,7 @@ impl Replica {
     /// Sends a peer this node's clock and its newest certificate.
     pub(super) fn send_clock_and_certificate(
         &self,
-        moment: &Moment<'_>,
+        moment: &StepContext<'_>,
         to: Slot,
         session: SessionId,
         out: &mut Vec<Action>,
@@ -77,7 +77,7 @@ impl Replica {
     }
 
     /// Returns the time for a block with transactions that is built now.
-    pub(super) fn block_time(&self, moment: &Moment<'_>) -> TimeMs {
+    pub(super) fn block_time(&self, moment: &StepContext<'_>) -> TimeMs {
         self.clocks.for_block(moment.now).max(self.chain.tip().header().time)
     }
 
@@ -87,7 +87,7 @@ impl Replica {
     /// confirm it: a transaction or a request that has not expired shows that the clock is not far ahead. A block
     /// without either therefore moves the chain's time only a little past its parent, or past an expiry that a client
     /// is waiting for.
-    pub(super) fn time_for(&self, moment: &Moment<'_>, items: &Items) -> TimeMs {
+    pub(super) fn time_for(&self, moment: &StepContext<'_>, items: &Items) -> TimeMs {
         let time = self.block_time(moment);
         let has_witness = match items {
             Items::Transactions(transactions) => !transactions.is_empty(),
@@ -105,7 +105,7 @@ impl Replica {
     /// Whether a follower must refuse an uncommitted block for now, because its time is in the future. This holds for
     /// blocks of earlier terms too, or the next election would make such a block final. A block that repeats the time
     /// of the tip does not move the chain's time, so a chain that is already ahead can go on.
-    pub(super) fn is_from_the_future(&self, moment: &Moment<'_>, header: &Header) -> bool {
+    pub(super) fn is_from_the_future(&self, moment: &StepContext<'_>, header: &Header) -> bool {
         let is_ahead = header.time.since(self.time(moment.now)) > MAX_TIME_AHEAD_MS;
         is_ahead && header.time != self.chain.tip().header().time
     }

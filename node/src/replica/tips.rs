@@ -16,13 +16,13 @@ use crate::protocol::block::ChainBlock;
 
 /// The chain tips from the last committed block to the last appended block.
 #[derive(Debug)]
-pub(super) struct Chain {
+pub(super) struct ChainTips {
     /// The tips below `tip`, in ascending order of height.
     below: VecDeque<Arc<ChainTip>>,
     tip: Arc<ChainTip>,
 }
 
-impl Chain {
+impl ChainTips {
     /// Starts from the tip of the committed chain.
     pub(super) fn new(base: Arc<ChainTip>) -> Self {
         Self {

@@ -15,94 +15,94 @@ use quipu_ledger::membership::Node;
 use quipu_ledger::store::{Executor, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::identity::Place;
-use super::load::Restart;
-use super::rollback_check::Kept;
+use super::identity::NodeIdentity;
+use super::load::StartupState;
+use super::rollback_check::LoadedWatermark;
 use super::state_sync::STATE_SYNC_DIR;
-use super::{Prepared, StartError, state_sync};
-use crate::api::admin::health::Running;
-use crate::api::http::{About, Http, HttpError};
+use super::{PreparedNode, StartError, state_sync};
+use crate::api::admin::health::NodeHandles;
+use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
 use crate::api::service::ClientService;
-use crate::backup::Backups;
-use crate::clock::Ticks;
+use crate::backup::BackupService;
+use crate::clock::MonotonicClock;
 use crate::config::NEXT_KEY_FILE;
-use crate::event_loop::{Hands, Runner, peer_inbound};
-use crate::evidence::Files;
-use crate::inbox::{Ended, Inbox, RunEvent};
+use crate::event_loop::{EventLoop, Handles, peer_inbound};
+use crate::evidence::EvidenceFiles;
+use crate::inbox::{ExitReason, Inbox, LoopEvent};
 use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE, PEER_QUEUE};
-use crate::membership::{Members, Own, Roll, Standing};
-use crate::mempool::admission::{Admitted, Admitter};
-use crate::mempool::ingress::{Door, DoorLoad};
-use crate::network::{Directory, Network, NetworkError, NetworkSettings, PeerEvent, Peers};
-use crate::queue::drop_oldest::Youngest;
+use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
+use crate::mempool::admission::{AdmittedBatch, Admitter};
+use crate::mempool::ingress::{IngressGauge, IngressSender};
+use crate::network::{ConnectionDirectory, Network, NetworkError, NetworkSettings, PeerEvent, Peers};
+use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Replica;
-use crate::storage::corruption::Damages;
+use crate::storage::corruption::CorruptionReporter;
 use crate::storage::log_writer::LogWriter;
 use crate::storage::watermark::WatermarkFile;
 use crate::storage::{disk_monitor, executor, pruner, scrubber};
-use crate::sync::backfill::Historian;
-use crate::sync::lag_monitor::Watch;
-use crate::sync::snapshot_server::Images;
-use crate::telemetry::latency::Stages;
+use crate::sync::backfill::Backfiller;
+use crate::sync::lag_monitor::LagMonitor;
+use crate::sync::snapshot_server::SnapshotServer;
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
-use crate::validation::signature_cache::VerifiedMemory;
-use crate::validation::signature_pool::Checkers;
-use crate::validation::{ChainNews, Inspector};
+use crate::validation::signature_cache::SignatureCache;
+use crate::validation::signature_pool::SignaturePool;
+use crate::validation::{MessageValidator, TipUpdate};
 
 /// The subdirectory for RocksDB's text log while the scrubber reads the tables.
 const SCRUB_DIR: &str = "scrub";
 
 /// The listeners and the event loop of a running node.
-pub(super) struct Parts {
+pub(super) struct Components {
     network: Network,
-    http: Option<Http>,
-    handles: Running,
-    events: Sender<RunEvent>,
-    loop_exit: oneshot::Receiver<Result<Ended, String>>,
+    http: Option<HttpServer>,
+    handles: NodeHandles,
+    events: Sender<LoopEvent>,
+    loop_exit: oneshot::Receiver<Result<ExitReason, String>>,
 }
 
-impl Parts {
+impl Components {
     /// Spawns all threads and listeners. The node is active from then on.
     pub(super) fn start(
-        prepared: &Prepared,
-        place: &Place,
+        prepared: &PreparedNode,
+        place: &NodeIdentity,
         store: Store,
         executor: Executor,
-        restart: Restart,
-        kept: Kept,
-        ticks: Ticks,
+        restart: StartupState,
+        kept: LoadedWatermark,
+        ticks: MonotonicClock,
     ) -> Result<Self, StartError> {
-        let Place {
+        let NodeIdentity {
             node,
             keys,
             peer_membership: told,
         } = place;
-        let committed = Standing {
+        let committed = MembershipAt {
             height: restart.base.membership_height(),
             membership: Arc::clone(restart.base.membership()),
         };
-        let roll =
-            Roll::new(own_keys(prepared, place), committed, told.clone()).with_contacts(&prepared.config.contacts);
+        let roll = MembershipPublisher::new(own_keys(prepared, place), committed, told.clone())
+            .with_contacts(&prepared.config.contacts);
         let (events, run_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
             events: run_queue,
             admitted: admitted_queue,
         };
-        let shared = Shared {
+        let shared = SharedHandles {
             members: roll.members(),
             status: Arc::new(SharedStatus::new(
                 initial_status(prepared, &place.node, &restart, &kept),
                 restart.beginning.executed_time,
             )),
-            signature_cache: Arc::new(VerifiedMemory::with(Checkers::for_this_machine())),
-            corruption: Damages::new(store.clone(), events.clone()),
-            stages: Arc::new(Stages::default()),
+            signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
+            corruption: CorruptionReporter::new(store.clone(), events.clone()),
+            stages: Arc::new(PipelineLatencies::default()),
             store,
         };
         let (door, door_load) = shared.spawn_admission(admitted, &events);
         let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
-        let listens = Listens {
+        let listens = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
             directory: roll.directory(),
@@ -114,10 +114,10 @@ impl Parts {
             http = http.as_ref().map(|http| http.address().to_string()),
             network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "node started");
 
-        let chain = Youngest::new(CACHED_BLOCKS);
+        let chain = DropOldestQueue::new(CACHED_BLOCKS);
         let to_inspector = chain.clone();
         let stored = restart.blocks.into_iter();
-        let inspector = Inspector::new(node.slot, Arc::clone(&shared.signature_cache), restart.base, stored);
+        let inspector = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), restart.base, stored);
         let (inspected, stages) = (events.clone(), Arc::clone(&shared.stages));
         let stored_chain = shared.corruption.clone();
         spawn_essential("inspect", &events, move || {
@@ -128,7 +128,7 @@ impl Parts {
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
         let hands = shared.spawn_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
         let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
-        let runner = spawn_loop(Runner::new(replica, ticks, hands), inbox);
+        let runner = spawn_loop(EventLoop::new(replica, ticks, hands), inbox);
         Ok(Self {
             network,
             http,
@@ -139,12 +139,12 @@ impl Parts {
     }
 
     /// The handles that health checks and metrics read.
-    pub(super) fn handles(&self) -> Running {
+    pub(super) fn handles(&self) -> NodeHandles {
         self.handles.clone()
     }
 
     /// Serves until `stop` resolves or the event loop exits, then closes the listeners.
-    pub(super) async fn serve(self, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
+    pub(super) async fn serve(self, stop: impl Future<Output = ()>) -> Result<ExitReason, StartError> {
         let Self {
             network,
             http,
@@ -156,7 +156,7 @@ impl Parts {
             ended = &mut runner => ended,
             () = stop => {
                 tracing::info!("shutting down; transferring leadership first if this node is the leader");
-                let told = events.send(RunEvent::Stop(Ended::Stopped));
+                let told = events.send(LoopEvent::Stop(ExitReason::Stopped));
                 if told.is_err() {
                     tracing::warn!("event loop has already exited");
                 }
@@ -177,23 +177,23 @@ impl Parts {
 }
 
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
-fn spawn_loop(runner: Runner, inbox: Inbox) -> oneshot::Receiver<Result<Ended, String>> {
+fn spawn_loop(runner: EventLoop, inbox: Inbox) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (ended, result) = oneshot::channel();
     spawn("replica", move || drop(ended.send(runner.run(&inbox))));
     result
 }
 
 /// The identity with which the QUIC listener runs, and the keys that may connect to it.
-struct Listens<'a> {
+struct ListenerIdentity<'a> {
     slot: Slot,
     key: &'a SecretKey,
-    directory: watch::Receiver<Arc<Directory>>,
+    directory: watch::Receiver<Arc<ConnectionDirectory>>,
 }
 
-impl Listens<'_> {
+impl ListenerIdentity<'_> {
     fn start(
         self,
-        prepared: &Prepared,
+        prepared: &PreparedNode,
         peer_events: mpsc::Sender<PeerEvent>,
         service: Arc<ClientService>,
     ) -> Result<Network, NetworkError> {
@@ -207,8 +207,8 @@ impl Listens<'_> {
 }
 
 /// This node's slot and public keys, for the membership publisher.
-fn own_keys(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
-    Own {
+fn own_keys(prepared: &PreparedNode, NodeIdentity { node, keys, .. }: &NodeIdentity) -> LocalNodeKeys {
+    LocalNodeKeys {
         slot: node.slot,
         key: keys.in_use().public(),
         next_key: keys.next().map(SecretKey::public),
@@ -217,32 +217,36 @@ fn own_keys(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
 }
 
 /// Starts the HTTP API if it is configured.
-fn serve_http(prepared: &Prepared, key: &SecretKey, service: Arc<ClientService>) -> Result<Option<Http>, HttpError> {
+fn serve_http(
+    prepared: &PreparedNode,
+    key: &SecretKey,
+    service: Arc<ClientService>,
+) -> Result<Option<HttpServer>, HttpError> {
     let Some(settings) = &prepared.config.http else {
         return Ok(None);
     };
-    let about = About {
+    let about = HttpNodeInfo {
         network: prepared.genesis.network_id(),
         name: prepared.genesis.name().to_owned(),
         key: key.clone(),
     };
     let (credentials, proxy) = (prepared.credentials.http.clone(), prepared.extra.proxy.clone());
-    Http::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
+    HttpServer::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
 }
 
 /// The handles that several components share.
-struct Shared {
+struct SharedHandles {
     store: Store,
-    members: Members,
+    members: CurrentMembership,
     status: Arc<SharedStatus>,
-    signature_cache: Arc<VerifiedMemory>,
-    corruption: Damages,
-    stages: Arc<Stages>,
+    signature_cache: Arc<SignatureCache>,
+    corruption: CorruptionReporter,
+    stages: Arc<PipelineLatencies>,
 }
 
-impl Shared {
-    fn monitoring_handles(&self, network: &Network, door: &DoorLoad, events: &Sender<RunEvent>) -> Running {
-        Running {
+impl SharedHandles {
+    fn monitoring_handles(&self, network: &Network, door: &IngressGauge, events: &Sender<LoopEvent>) -> NodeHandles {
+        NodeHandles {
             store: self.store.clone(),
             status: Arc::clone(&self.status),
             stages: Arc::clone(&self.stages),
@@ -255,8 +259,12 @@ impl Shared {
         }
     }
 
-    fn spawn_admission(&self, admitted: Sender<Admitted>, events: &Sender<RunEvent>) -> (Door, DoorLoad) {
-        let (door, queue) = Door::new(self.members.clone());
+    fn spawn_admission(
+        &self,
+        admitted: Sender<AdmittedBatch>,
+        events: &Sender<LoopEvent>,
+    ) -> (IngressSender, IngressGauge) {
+        let (door, queue) = IngressSender::new(self.members.clone());
         let admitter = Admitter {
             store: self.store.clone(),
             members: self.members.clone(),
@@ -273,10 +281,10 @@ impl Shared {
     /// Creates the client service, which handles both QUIC and HTTP requests.
     fn client_service(
         &self,
-        prepared: &Prepared,
+        prepared: &PreparedNode,
         key: &SecretKey,
-        door: &Door,
-        events: &Sender<RunEvent>,
+        door: &IngressSender,
+        events: &Sender<LoopEvent>,
     ) -> Arc<ClientService> {
         Arc::new(ClientService {
             store: self.store.clone(),
@@ -286,18 +294,18 @@ impl Shared {
             status: Arc::clone(&self.status),
             damages: self.corruption.clone(),
             stages: Arc::clone(&self.stages),
-            backups: Backups::new(
+            backups: BackupService::new(
                 &prepared.dir,
                 &prepared.config,
                 self.store.clone(),
                 Arc::clone(&self.status),
             ),
-            images: Images::new(self.store.clone(), key.clone()),
+            images: SnapshotServer::new(self.store.clone(), key.clone()),
         })
     }
 
     /// Spawns the free-space monitor and, if enabled, the scrubber.
-    fn spawn_disk_monitors(&self, prepared: &Prepared, events: &Sender<RunEvent>) {
+    fn spawn_disk_monitors(&self, prepared: &PreparedNode, events: &Sender<LoopEvent>) {
         let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
         let floor = prepared.config.min_free();
         spawn_essential("free-space", events, move || {
@@ -315,10 +323,10 @@ impl Shared {
     }
 
     /// Spawns the lag monitor, the backfiller and the pruner, each only if it is needed.
-    fn spawn_history_threads(&self, prepared: &Prepared, slot: Slot, key: &SecretKey, events: &Sender<RunEvent>) {
+    fn spawn_history_threads(&self, prepared: &PreparedNode, slot: Slot, key: &SecretKey, events: &Sender<LoopEvent>) {
         let wanted = prepared.config.history;
         if state_sync::is_possible(prepared) {
-            let watch = Watch {
+            let watch = LagMonitor {
                 store: self.store.clone(),
                 members: self.members.clone(),
                 slot,
@@ -330,7 +338,7 @@ impl Shared {
             spawn("behind", move || watch.run());
         }
         if self.store.gap().is_some() {
-            let historian = Historian {
+            let historian = Backfiller {
                 store: self.store.clone(),
                 members: self.members.clone(),
                 slot,
@@ -352,10 +360,10 @@ impl Shared {
         self,
         executor: Executor,
         watermark: WatermarkFile,
-        events: &Sender<RunEvent>,
-        inspector: Youngest<ChainNews>,
-        (peers, roll): (Peers, Roll),
-    ) -> Hands {
+        events: &Sender<LoopEvent>,
+        inspector: DropOldestQueue<TipUpdate>,
+        (peers, roll): (Peers, MembershipPublisher),
+    ) -> Handles {
         let Self {
             store,
             members: _,
@@ -367,7 +375,7 @@ impl Shared {
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (suspicions, suspicion_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
-        let (files, accused) = (Files::open(store.clone()), Arc::clone(&status));
+        let (files, accused) = (EvidenceFiles::open(store.clone()), Arc::clone(&status));
         spawn("evidence", move || files.run(&suspicion_queue, &accused));
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
         let writer = LogWriter {
@@ -387,7 +395,7 @@ impl Shared {
         spawn_essential("fetcher", events, move || {
             executor::run_fetcher(&fetched, &told, &fetch_queue, &found);
         });
-        Hands {
+        Handles {
             log,
             executor: executions,
             fetcher,
@@ -404,21 +412,21 @@ impl Shared {
 }
 
 /// A guard that halts the event loop when an essential thread exits or panics.
-struct EndOf {
+struct ThreadExitGuard {
     name: &'static str,
-    events: Sender<RunEvent>,
+    events: Sender<LoopEvent>,
 }
 
-impl Drop for EndOf {
+impl Drop for ThreadExitGuard {
     fn drop(&mut self) {
-        let broken = RunEvent::Broken(format!("thread '{}' exited unexpectedly; see the log", self.name));
+        let broken = LoopEvent::Broken(format!("thread '{}' exited unexpectedly; see the log", self.name));
         let _loop_is_gone = self.events.send_timeout(broken, Duration::from_secs(1));
     }
 }
 
 /// Spawns a thread whose exit halts the node.
-fn spawn_essential(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce() + Send + 'static) {
-    let end = EndOf {
+fn spawn_essential(name: &'static str, events: &Sender<LoopEvent>, work: impl FnOnce() + Send + 'static) {
+    let end = ThreadExitGuard {
         name,
         events: events.clone(),
     };
@@ -437,7 +445,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn initial_status(prepared: &Prepared, node: &Node, restart: &Restart, kept: &Kept) -> NodeStatus {
+fn initial_status(prepared: &PreparedNode, node: &Node, restart: &StartupState, kept: &LoadedWatermark) -> NodeStatus {
     let engine = restart.beginning.engine.status();
     debug_assert_ne!(engine.role, Role::Leader, "a node never starts as leader");
     NodeStatus {

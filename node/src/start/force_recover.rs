@@ -11,25 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
-use quipu_client::protocol::{Answer, Call, NodeStatus};
-use quipu_client::{Client, ClientSettings, Contact, Endpoint};
-use quipu_consensus::message::Promise;
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
+use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
+use quipu_consensus::message::Watermark;
 use quipu_consensus::quorum;
 use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, Recovered, RecoveryRequest, SignedRecovery};
-use quipu_ledger::rules::{self, ChainTip, Fault};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummary, SignedRecovery};
+use quipu_ledger::rules::{self, BlockValidationError, ChainTip};
 use quipu_ledger::store::schema::VoteRecord;
 use quipu_ledger::store::{LogChange, Store};
 use tokio::task::JoinSet;
 
-use super::{Prepared, StartError, identity, load, lock_directory, open_store, rollback_check};
+use super::{PreparedNode, StartError, identity, load, lock_directory, open_store, rollback_check};
 use crate::clock;
 use crate::config::{DATA_DIR, node_dir};
-use crate::membership::keyring::Keys;
+use crate::membership::keyring::Keyring;
 use crate::protocol::block::to_configuration;
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 
@@ -97,14 +97,14 @@ pub enum RecoverError {
     },
     /// The request does not match this chain, or lacks approvals.
     #[error("the request cannot be applied on this node, and nothing was changed: {0}")]
-    Refused(Fault),
+    Refused(BlockValidationError),
     /// The request refers to a node that is not in the membership.
     #[error("the request names a node that is not in this network, and nothing was changed; create a new request")]
     Unknown,
 }
 
 /// Another node and the status that it reported.
-pub struct Other {
+pub struct ProbedPeer {
     /// The node's membership record.
     pub node: Node,
     /// The reported status, or `None` if the node did not respond.
@@ -116,7 +116,7 @@ pub struct Survivor {
     /// This node's membership record.
     pub node: Node,
     /// All other nodes in the latest membership.
-    pub others: Vec<Other>,
+    pub others: Vec<ProbedPeer>,
     /// The tip of this node's chain.
     pub tip: Arc<ChainTip>,
     /// The last block that the node acknowledged, if its store no longer has it.
@@ -139,7 +139,7 @@ impl Survivor {
     ///
     /// # Errors
     /// A [`RecoverError`], in particular if a quorum is still reachable.
-    pub async fn find(prepared: &Prepared) -> Result<Self, RecoverError> {
+    pub async fn find(prepared: &PreparedNode) -> Result<Self, RecoverError> {
         let lock = lock_directory(&prepared.dir)?;
         let data = prepared.dir.join(DATA_DIR);
         if !node_dir::read_incarnation(&data).map_err(StartError::from)?.1 {
@@ -152,7 +152,7 @@ impl Survivor {
         let height = tip.id().height;
         let member = identity::own_node(prepared, tip.membership()).cloned();
         let node = member.ok_or(RecoverError::NoMember(height))?;
-        let keys = Keys::new(prepared.key.clone(), prepared.next_key.clone());
+        let keys = Keyring::new(prepared.key.clone(), prepared.next_key.clone());
         let key = keys.find(&node.key).cloned().ok_or_else(|| StartError::OtherKey {
             node: node.name.clone(),
             expected: node.key,
@@ -264,7 +264,7 @@ impl Survivor {
     ///
     /// # Errors
     /// If a verifier would reject the block, or the store or the watermark cannot be written.
-    pub fn force_recover(mut self, request: SignedRecovery) -> Result<Recovered, RecoverError> {
+    pub fn force_recover(mut self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> {
         let broken = |error: String| store_error(&self.store, &error);
         let vote = self.store.vote().map_err(|error| broken(error.to_string()))?;
         let starts = self.store.starts().map_err(|error| broken(error.to_string()))?;
@@ -285,7 +285,7 @@ impl Survivor {
         self.tip
             .check_with_ancestors(&block, &self.store)
             .map_err(RecoverError::Refused)?;
-        let recovered = Recovered::of(&block).ok_or(RecoverError::Unknown)?;
+        let recovered = RecoverySummary::of(&block).ok_or(RecoverError::Unknown)?;
         let accepted = block.id();
         let cut = self.first_corrupt.map(|from| LogChange::Truncate { from });
         let changes = cut.into_iter().chain([
@@ -300,7 +300,7 @@ impl Survivor {
         ]);
         let written = self.store.write_log(&changes.collect::<Vec<_>>(), true);
         written.map_err(|error| broken(error.to_string()))?;
-        let promise = Promise {
+        let promise = Watermark {
             start: starts,
             vote: term,
             accepted,
@@ -316,7 +316,7 @@ impl Survivor {
     }
 }
 
-impl Other {
+impl ProbedPeer {
     fn is_reachable(&self, slot: Slot) -> bool {
         self.node.slot == slot && self.status.is_some()
     }
@@ -330,7 +330,7 @@ fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
 }
 
 /// Requests the status of all other nodes in `membership`, concurrently.
-async fn probe_peers(membership: &Membership, contacts: &[Contact], own: &Node, key: &SecretKey) -> Vec<Other> {
+async fn probe_peers(membership: &Membership, contacts: &[SeedNode], own: &Node, key: &SecretKey) -> Vec<ProbedPeer> {
     let mut asked = JoinSet::new();
     let mut slots = vec![own.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
@@ -344,15 +344,15 @@ async fn probe_peers(membership: &Membership, contacts: &[Contact], own: &Node, 
     others
 }
 
-async fn probe_peer(node: Node, contacts: Vec<Contact>, key: SecretKey) -> Other {
+async fn probe_peer(node: Node, contacts: Vec<SeedNode>, key: SecretKey) -> ProbedPeer {
     let mut status = None;
     if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
         // A slow resolver must not make a running node look lost.
         client.resolve_names().await;
-        if let Ok(Answer::Status(answer)) = client.call(Call::Status, STATUS_TIMEOUT).await {
+        if let Ok(ResponseBody::Status(answer)) = client.call(RequestBody::Status, STATUS_TIMEOUT).await {
             status = Some(answer).filter(|answer| answer.slot == node.slot);
         }
         client.close().await;
     }
-    Other { node, status }
+    ProbedPeer { node, status }
 }

@@ -7,18 +7,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_ledger::store::{BlockDamage, Store, StoreError};
+use quipu_ledger::store::{BlockCorruption, Store, StoreError};
 
-use super::{Prepared, StartError};
+use super::{PreparedNode, StartError};
 use crate::config::node_dir;
-use crate::membership::Standing;
-use crate::membership::keyring::Keys;
+use crate::membership::MembershipAt;
+use crate::membership::keyring::Keyring;
 
 /// Timeout of each request to the peers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,17 +26,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's membership record and keys.
-pub(super) struct Place {
+pub(super) struct NodeIdentity {
     /// The node's record in the latest known membership.
     pub(super) node: Node,
     /// The node's keys. The one in use is the one in `node`.
-    pub(super) keys: Keys,
+    pub(super) keys: Keyring,
     /// The membership reported by peers, if it is newer than the one in the local chain.
-    pub(super) peer_membership: Option<Standing>,
+    pub(super) peer_membership: Option<MembershipAt>,
 }
 
 /// This node's status according to the local chain.
-enum Own {
+enum LocalMembershipStatus {
     Listed(Node),
     /// The node was removed by the committed block at this height.
     Removed(Height),
@@ -44,16 +44,16 @@ enum Own {
 }
 
 /// Finds the node's identity. If the node is not a member yet, waits until it has been added.
-pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, StartError> {
+pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeIdentity, StartError> {
     let failed = |error: StoreError| StartError::Store {
         data: store.dir().to_owned(),
         message: error.to_string(),
     };
     let known = membership_at(store, store.tip().height).map_err(failed)?;
     let own = match search_local_chain(prepared, store).map_err(failed)? {
-        Own::Removed(height) => return Err(StartError::Removed { height }),
-        Own::Listed(node) => Some(node),
-        Own::NeverListed => None,
+        LocalMembershipStatus::Removed(height) => return Err(StartError::Removed { height }),
+        LocalMembershipStatus::Listed(node) => Some(node),
+        LocalMembershipStatus::NeverListed => None,
     };
     let next = prepared.next_key.as_ref();
     if let Some(node) = own
@@ -90,13 +90,17 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
 }
 
 /// Builds the identity for `node`. Fails unless one of the local keys is the key in that record.
-fn with_local_keys(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place, StartError> {
-    let Prepared { key, next_key, .. } = prepared;
+fn with_local_keys(
+    prepared: &PreparedNode,
+    node: Node,
+    told: Option<MembershipAt>,
+) -> Result<NodeIdentity, StartError> {
+    let PreparedNode { key, next_key, .. } = prepared;
     let (in_use, next) = match next_key {
         Some(next) if next.public() == node.key => (next, Some(key)),
         next => (key, next.as_ref()),
     };
-    let keys = Keys::new(in_use.clone(), next.cloned());
+    let keys = Keyring::new(in_use.clone(), next.cloned());
     if keys.find(&node.key).is_none() {
         return Err(StartError::OtherKey {
             node: node.name,
@@ -104,7 +108,7 @@ fn with_local_keys(prepared: &Prepared, node: Node, told: Option<Standing>) -> R
             found: key.public(),
         });
     }
-    Ok(Place {
+    Ok(NodeIdentity {
         node,
         keys,
         peer_membership: told,
@@ -113,20 +117,23 @@ fn with_local_keys(prepared: &Prepared, node: Node, told: Option<Standing>) -> R
 
 /// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
 /// the old key still counts.
-pub(super) fn own_node<'m>(prepared: &Prepared, membership: &'m Membership) -> Option<&'m Node> {
+pub(super) fn own_node<'m>(prepared: &PreparedNode, membership: &'m Membership) -> Option<&'m Node> {
     let mut nodes = membership.outgoing.iter().chain(&membership.nodes);
     nodes.find(|node| node.incarnation == prepared.incarnation)
 }
 
 /// Searches the local chain's membership blocks, newest first, for one that lists this node.
-fn search_local_chain(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
+fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMembershipStatus, StoreError> {
     let committed = store.commit_hint()?;
     let mut removed = None;
     let mut at = store.tip().height;
     loop {
         let standing = membership_at(store, at)?;
         if let Some(node) = own_node(prepared, &standing.membership) {
-            return Ok(removed.map_or_else(|| Own::Listed(node.clone()), Own::Removed));
+            return Ok(removed.map_or_else(
+                || LocalMembershipStatus::Listed(node.clone()),
+                LocalMembershipStatus::Removed,
+            ));
         }
         // An uncommitted removal may still be truncated, so the node remains a member until it commits.
         if standing.height <= committed {
@@ -134,24 +141,24 @@ fn search_local_chain(prepared: &Prepared, store: &Store) -> Result<Own, StoreEr
         }
         match standing.height.previous() {
             Some(below) => at = below,
-            None => return Ok(Own::NeverListed),
+            None => return Ok(LocalMembershipStatus::NeverListed),
         }
     }
 }
 
 /// The membership in force at a height of the stored chain.
-pub(super) fn membership_at(store: &Store, at: Height) -> Result<Standing, StoreError> {
+pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, StoreError> {
     let height = store.header(at)?.map_or(Height::ZERO, |header| header.membership);
-    let damage = BlockDamage::NoMembership;
+    let damage = BlockCorruption::NoMembership;
     let block = store.block(height)?;
     let membership = block.as_ref().and_then(Block::membership);
     let membership = membership.ok_or(StoreError::DamagedBlock { height, damage })?;
     let membership = Arc::new(membership.clone());
-    Ok(Standing { height, membership })
+    Ok(MembershipAt { height, membership })
 }
 
 /// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
-async fn fetch_membership(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> Option<Standing> {
+async fn fetch_membership(prepared: &PreparedNode, in_force: Option<&Block>, key: &SecretKey) -> Option<MembershipAt> {
     let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(in_force?.clone());
     let network = network
         .with_contacts(&prepared.config.contacts)
@@ -162,7 +169,7 @@ async fn fetch_membership(prepared: &Prepared, in_force: Option<&Block>, key: &S
         let height = last.header().membership;
         let carrier = fetch_block(&client, Some(height)).await?;
         let membership = Arc::new(carrier.membership()?.clone());
-        Some(Standing { height, membership })
+        Some(MembershipAt { height, membership })
     };
     let told = asked.await;
     client.close().await;
@@ -170,8 +177,8 @@ async fn fetch_membership(prepared: &Prepared, in_force: Option<&Block>, key: &S
 }
 
 async fn fetch_block(client: &Client, height: Option<Height>) -> Option<Block> {
-    match client.call(Call::Block { height }, REQUEST_TIMEOUT).await {
-        Ok(Answer::Block { block, .. }) => Block::decode(&block?).ok(),
+    match client.call(RequestBody::Block { height }, REQUEST_TIMEOUT).await {
+        Ok(ResponseBody::Block { block, .. }) => Block::decode(&block?).ok(),
         _ => None,
     }
 }

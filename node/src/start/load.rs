@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use quipu_consensus::engine::{Restored, Settings};
+use quipu_consensus::engine::{EngineSettings, RestoredState};
 use quipu_consensus::input::{Entropy, Tick};
-use quipu_consensus::message::Promise;
+use quipu_consensus::message::Watermark;
 use quipu_consensus::output::VoteRecord;
 use quipu_consensus::raft::{Raft, RaftRules};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::block::{Block, Executed, Header, Kind};
+use quipu_ledger::block::{Block, BlockKind, ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Node;
-use quipu_ledger::rules::{ChainTip, Fault};
-use quipu_ledger::store::schema::PromiseRecord;
+use quipu_ledger::rules::{BlockValidationError, ChainTip};
+use quipu_ledger::store::schema::PeerWatermarkRecord;
 use quipu_ledger::store::{Store, StoreError};
 
-use crate::membership::keyring::Keys;
+use crate::membership::keyring::Keyring;
 use crate::protocol::block::{ChainBlock, to_configuration};
-use crate::replica::Beginning;
+use crate::replica::InitialState;
 
 /// The storage reads that startup needs. Heights above the tip read as `None`.
 #[expect(missing_docs, reason = "as the methods of `Store` of the same names")]
@@ -32,7 +32,7 @@ use crate::replica::Beginning;
     clippy::missing_errors_doc,
     reason = "each method fails if the record is unreadable or corrupt"
 )]
-pub trait Stored {
+pub trait StartupStorage {
     /// The error of a failed read.
     type Error: Display;
 
@@ -40,7 +40,7 @@ pub trait Stored {
     fn cut_at_opening(&self) -> bool;
     fn commit_hint(&self) -> Result<Height, Self::Error>;
     fn vote(&self) -> Result<VoteRecord, Self::Error>;
-    fn promises(&self) -> Result<BTreeMap<Slot, Promise>, Self::Error>;
+    fn promises(&self) -> Result<BTreeMap<Slot, Watermark>, Self::Error>;
     fn starts(&self) -> Result<u64, Self::Error>;
     fn recovering(&self) -> Result<Option<BlockId>, Self::Error>;
     fn signed(&self) -> Result<Option<(Term, BlockId)>, Self::Error>;
@@ -49,27 +49,27 @@ pub trait Stored {
     fn header(&self, height: Height) -> Result<Option<Header>, Self::Error>;
     fn block(&self, height: Height) -> Result<Option<Block>, Self::Error>;
     fn frontier_to(&self, last: Height) -> Result<Frontier, Self::Error>;
-    fn executed_at(&self, height: Height) -> Result<Option<Executed>, Self::Error>;
+    fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, Self::Error>;
     /// Whether the error may be transient, such as an I/O failure, as opposed to corrupt data.
     fn may_pass(error: &Self::Error) -> bool;
 }
 
 /// The inputs to loading that do not come from the store.
-pub struct Start<'a> {
+pub struct LoadOptions<'a> {
     /// This node's membership record.
     pub node: &'a Node,
     /// This node's signing keys.
-    pub keys: &'a Keys,
+    pub keys: &'a Keyring,
     /// The watermark read from the watermark file, if any.
-    pub watermark: Option<Promise>,
+    pub watermark: Option<Watermark>,
     /// The engine's timeouts and limits.
-    pub settings: Settings,
+    pub settings: EngineSettings,
 }
 
 /// The state loaded from storage.
-pub struct Restart {
+pub struct StartupState {
     /// The replica's initial state, including the engine.
-    pub beginning: Beginning,
+    pub beginning: InitialState,
     /// The tip of the committed chain.
     pub base: Arc<ChainTip>,
     /// The stored blocks above `base`, in order.
@@ -87,21 +87,21 @@ pub struct Restart {
 ///
 /// # Errors
 /// A description of the unreadable, corrupt or inconsistent data.
-pub fn read<S: Stored>(
+pub fn read<S: StartupStorage>(
     stored: &S,
-    executed: Executed,
-    start: &Start<'_>,
+    executed: ExecutionCommitment,
+    start: &LoadOptions<'_>,
     now: Tick,
     entropy: &mut dyn Entropy,
-) -> Result<Restart, String> {
-    let Chain { base, blocks, cut } = read_chain(stored, executed.height)?;
+) -> Result<StartupState, String> {
+    let StoredChain { base, blocks, cut } = read_chain(stored, executed.height)?;
     let lacking = if has_accepted_loss(start, &base) {
         None
     } else {
         stringify_error(recovery_target(stored, cut))?
     };
     let tip = last_tip(&base, &blocks);
-    let restored = Restored {
+    let restored = RestoredState {
         slot: start.node.slot,
         incarnation: start.node.incarnation,
         starts: stringify_error(stored.starts())?,
@@ -120,7 +120,7 @@ pub fn read<S: Stored>(
     };
     let engine = Raft::new(start.settings, restored, RaftRules, now, entropy);
     let header = stringify_error(stored.header(executed.height))?.ok_or("the executed block is missing")?;
-    let beginning = Beginning {
+    let beginning = InitialState {
         slot: start.node.slot,
         keys: start.keys.clone(),
         engine: Box::new(engine),
@@ -130,7 +130,7 @@ pub fn read<S: Stored>(
         executed: stringify_error(read_commitments(stored, base.header().executed.height, executed))?,
         executed_time: header.time,
     };
-    Ok(Restart {
+    Ok(StartupState {
         beginning,
         base,
         blocks,
@@ -141,7 +141,7 @@ pub fn read<S: Stored>(
 }
 
 /// The stored chain from the last committed block onwards.
-pub(super) struct Chain {
+pub(super) struct StoredChain {
     /// The tip of the committed chain.
     pub(super) base: Arc<ChainTip>,
     /// The valid blocks above `base`.
@@ -151,7 +151,7 @@ pub(super) struct Chain {
 }
 
 /// Reads the committed tip and the blocks above it. `executed` is the last executed height.
-pub(super) fn read_chain<S: Stored>(stored: &S, executed: Height) -> Result<Chain, String> {
+pub(super) fn read_chain<S: StartupStorage>(stored: &S, executed: Height) -> Result<StoredChain, String> {
     // An executed block is committed, even if the stored commit hint is older.
     let committed = stringify_error(stored.commit_hint())?
         .max(executed)
@@ -160,7 +160,7 @@ pub(super) fn read_chain<S: Stored>(stored: &S, executed: Height) -> Result<Chai
     let base = chain_tip(stored, committed).or_else(|_| chain_tip(stored, executed))?;
     let base = Arc::new(base);
     let (blocks, cut) = blocks_above(stored, &base)?;
-    Ok(Chain { base, blocks, cut })
+    Ok(StoredChain { base, blocks, cut })
 }
 
 /// The tip of the chain formed by `blocks` on top of `base`.
@@ -171,7 +171,7 @@ pub(super) fn last_tip(base: &Arc<ChainTip>, blocks: &[ChainBlock]) -> Arc<Chain
 
 /// The target of amnesia recovery: the highest of an unfinished earlier target, the tip of a corrupt log, and a block
 /// that RocksDB dropped on opening. Such blocks may have been acknowledged, and the watermark may not cover them yet.
-fn recovery_target<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
+fn recovery_target<S: StartupStorage>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
     let known = stored.recovering()?;
     let end = cut.map(|_| stored.tip());
     let gone = if stored.cut_at_opening() {
@@ -189,7 +189,7 @@ fn recovery_target<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<
 }
 
 /// Whether this node is the only voter and the operator has removed the watermark file to accept lost writes.
-fn has_accepted_loss(start: &Start<'_>, base: &ChainTip) -> bool {
+fn has_accepted_loss(start: &LoadOptions<'_>, base: &ChainTip) -> bool {
     let mut voters = base.membership().voters();
     start.watermark.is_none() && voters.all(|voter| voter.slot == start.node.slot)
 }
@@ -199,7 +199,7 @@ fn stringify_error<T, E: Display>(read: Result<T, E>) -> Result<T, String> {
 }
 
 /// The chain up to `height`, from the stored headers.
-fn chain_tip<S: Stored>(stored: &S, height: Height) -> Result<ChainTip, String> {
+fn chain_tip<S: StartupStorage>(stored: &S, height: Height) -> Result<ChainTip, String> {
     let header = stringify_error(stored.header(height))?.ok_or("a header is missing")?;
     let hash = header.hash();
     let frontier = stringify_error(stored.frontier_to(height))?;
@@ -208,7 +208,10 @@ fn chain_tip<S: Stored>(stored: &S, height: Height) -> Result<ChainTip, String> 
 }
 
 /// The valid blocks above `base`, and the height of the first corrupt one.
-fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<ChainBlock>, Option<Height>), String> {
+fn blocks_above<S: StartupStorage>(
+    stored: &S,
+    base: &Arc<ChainTip>,
+) -> Result<(Vec<ChainBlock>, Option<Height>), String> {
     let mut blocks = Vec::new();
     let mut tip = Arc::clone(base);
     while tip.id().height < stored.tip().height {
@@ -227,7 +230,7 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
         let next = match tip.check_stored(&block) {
             Ok(next) => next,
             // The block is intact but belongs to another branch, so the write that replaced it was lost.
-            Err(Fault::WrongPrevious { .. }) => return Ok((blocks, Some(height))),
+            Err(BlockValidationError::WrongPrevious { .. }) => return Ok((blocks, Some(height))),
             Err(fault) => return Err(format!("block {height}: {fault}")),
         };
         tip = Arc::new(next);
@@ -237,11 +240,11 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
 }
 
 /// The local execution commitments from `from` to the executed height. Uncommitted blocks may reference them.
-fn read_commitments<S: Stored>(
+fn read_commitments<S: StartupStorage>(
     stored: &S,
     from: Height,
-    executed: Executed,
-) -> Result<BTreeMap<Height, Executed>, S::Error> {
+    executed: ExecutionCommitment,
+) -> Result<BTreeMap<Height, ExecutionCommitment>, S::Error> {
     let mut quadruples = BTreeMap::from([(executed.height, executed)]);
     let mut height = from.min(executed.height);
     while height < executed.height {
@@ -255,11 +258,11 @@ fn read_commitments<S: Stored>(
 
 /// The height of the last block with transactions above the tip's execution commitment, or 0 if there is none. A block
 /// whose header is unreadable is assumed to have transactions.
-fn last_transactions<S: Stored>(stored: &S, tip: &ChainTip) -> Height {
+fn last_transactions<S: StartupStorage>(stored: &S, tip: &ChainTip) -> Height {
     let mut height = tip.id().height;
     while height > tip.header().executed.height {
         let header = stored.header(height).ok().flatten();
-        if header.is_none_or(|header| header.kind == Kind::Transactions && header.item_count > 0) {
+        if header.is_none_or(|header| header.kind == BlockKind::Transactions && header.item_count > 0) {
             return height;
         }
         height = height.previous().unwrap_or_default();
@@ -268,14 +271,14 @@ fn last_transactions<S: Stored>(stored: &S, tip: &ChainTip) -> Height {
 }
 
 /// The newest certificate, if its block is in this chain. An unreadable one is ignored, as the next will replace it.
-pub(super) fn read_certificate<S: Stored>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
+pub(super) fn read_certificate<S: StartupStorage>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
     let newest = stored.newest_certificate().ok().flatten()?;
     let header = stored.header(newest.height).ok().flatten();
     let here = newest.height <= tip.id().height && header.is_some_and(|header| header.hash() == newest.hash);
     here.then_some(newest)
 }
 
-impl Stored for Store {
+impl StartupStorage for Store {
     type Error = StoreError;
 
     fn tip(&self) -> BlockId {
@@ -298,8 +301,8 @@ impl Stored for Store {
         })
     }
 
-    fn promises(&self) -> Result<BTreeMap<Slot, Promise>, StoreError> {
-        let promise = |kept: PromiseRecord| Promise {
+    fn promises(&self) -> Result<BTreeMap<Slot, Watermark>, StoreError> {
+        let promise = |kept: PeerWatermarkRecord| Watermark {
             start: kept.start,
             vote: kept.vote,
             accepted: kept.accepted,
@@ -341,7 +344,7 @@ impl Stored for Store {
         self.frontier_to(last)
     }
 
-    fn executed_at(&self, height: Height) -> Result<Option<Executed>, StoreError> {
+    fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, StoreError> {
         self.executed_at(height)
     }
 

@@ -11,9 +11,9 @@ use tokio_rustls::TlsAcceptor;
 use crate::api::http;
 use crate::api::http::HttpError;
 use crate::api::http::credentials::Credentials;
-use crate::config::http::{Settings, Tls};
+use crate::config::http::{HttpSettings, Tls};
 use crate::config::{self, CONFIG_FILE, ConfigError, ConfigFile, ExtraSections};
-use crate::start::Prepared;
+use crate::start::PreparedNode;
 use crate::telemetry::logging::{LogError, LogFilter};
 
 /// Why a reload changed nothing.
@@ -57,8 +57,12 @@ impl Reloader {
     ///
     /// # Errors
     /// If a certificate or a key cannot be used.
-    pub fn attach(prepared: &mut Prepared, logs: LogFilter, filter_override: Option<&str>) -> Result<Self, HttpError> {
-        let load = |settings: &Settings| Credentials::load(&prepared.dir, settings);
+    pub fn attach(
+        prepared: &mut PreparedNode,
+        logs: LogFilter,
+        filter_override: Option<&str>,
+    ) -> Result<Self, HttpError> {
+        let load = |settings: &HttpSettings| Credentials::load(&prepared.dir, settings);
         let credentials = SharedCredentials {
             http: prepared.config.http.as_ref().map(load).transpose()?,
             operations: prepared.config.operations.listener().as_ref().map(load).transpose()?,
@@ -154,18 +158,18 @@ mod tests {
     fn a_file_for_loopback_cannot_expose_a_listener_that_is_remote() {
         let mut running = ConfigFile::new("127.0.0.1:7400".parse().unwrap());
         let mut file = running.clone();
-        let local = Settings {
+        let local = HttpSettings {
             tls: Some(Tls {
                 certificate: "a".into(),
                 key: "b".into(),
             }),
-            ..Settings::local(7400)
+            ..HttpSettings::local(7400)
         };
         let tokens = vec![Token {
             name: "one".to_owned(),
             sha256: [0; 32],
         }];
-        running.http = Some(Settings {
+        running.http = Some(HttpSettings {
             listen: "0.0.0.0:7400".parse().unwrap(),
             tokens: tokens.clone(),
             ..local.clone()

@@ -8,13 +8,13 @@
 use std::fs;
 use std::path::Path;
 
-use quipu_consensus::message::Promise;
+use quipu_consensus::message::Watermark;
 use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::store::{Store, StoreError};
 
-use super::load::Restart;
-use super::{Prepared, StartError};
+use super::load::StartupState;
+use super::{PreparedNode, StartError};
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 
 /// The subdirectory for RocksDB's text log during the read-only inspection.
@@ -27,7 +27,7 @@ const INSPECTION_DIR: &str = "look";
 ///
 /// # Errors
 /// [`StartError::LostBlocks`] if the store lacks the block in the watermark, or the end of its log is corrupt.
-pub(super) fn check_before_opening(prepared: &Prepared, data: &Path) -> Result<(), StartError> {
+pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Result<(), StartError> {
     // A network that has shrunk to one voter is recognised only once the store is open. `compare` covers that case.
     if !is_sole_voter(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
         return Ok(());
@@ -72,12 +72,12 @@ fn last_readable_height(store: &Store) -> Result<Height, StoreError> {
 }
 
 /// Whether `membership` has no voter other than this node.
-fn is_sole_voter(prepared: &Prepared, membership: &Membership) -> bool {
+fn is_sole_voter(prepared: &PreparedNode, membership: &Membership) -> bool {
     let mut voters = membership.voters();
     voters.all(|voter| voter.incarnation == prepared.incarnation)
 }
 
-fn lost_blocks(prepared: &Prepared, data: &Path, tip: Height, missing: u64) -> StartError {
+fn lost_blocks(prepared: &PreparedNode, data: &Path, tip: Height, missing: u64) -> StartError {
     StartError::LostBlocks {
         data: data.to_owned(),
         tip,
@@ -87,18 +87,18 @@ fn lost_blocks(prepared: &Prepared, data: &Path, tip: Height, missing: u64) -> S
 }
 
 /// The watermark file and what it contained at startup.
-pub(super) struct Kept {
+pub(super) struct LoadedWatermark {
     /// The open watermark file, which the log writer takes over.
     pub(super) file: WatermarkFile,
     /// The recorded watermark, or `None` if the file had none.
-    pub(super) watermark: Option<Promise>,
+    pub(super) watermark: Option<Watermark>,
     /// The last block that was once durable, if the store no longer has it.
     pub(super) lost: Option<BlockId>,
 }
 
-impl Kept {
+impl LoadedWatermark {
     /// Opens and reads the watermark file. `starts` is the store's start counter.
-    pub(super) fn read(prepared: &Prepared, starts: u64) -> Result<Self, StartError> {
+    pub(super) fn read(prepared: &PreparedNode, starts: u64) -> Result<Self, StartError> {
         let (file, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
         if watermark.is_none() && starts > 0 {
             tracing::warn!(
@@ -116,10 +116,10 @@ impl Kept {
     /// voter, and are only logged otherwise.
     pub(super) fn compare(
         &mut self,
-        prepared: &Prepared,
+        prepared: &PreparedNode,
         store: &Store,
         starts: u64,
-        restart: &Restart,
+        restart: &StartupState,
     ) -> Result<(), StartError> {
         let tip = restart.tip.id();
         let failed = |error: StoreError| StartError::Store {

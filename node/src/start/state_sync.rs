@@ -15,22 +15,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{ArrivalStep, Arriving, CloseCode, Supply, SupplyCall};
+use quipu_client::protocol::{CloseCode, SyncPhase, SyncProgress, SyncRequest, SyncResponse};
 use quipu_client::transport::quic;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::CHUNK_BYTES;
-use quipu_ledger::snapshot::{Arrival, ArrivalError, Assembled, Deceit, Wanted};
-use quipu_ledger::store::{Store, StoreOptions, Workers};
+use quipu_ledger::snapshot::{InvalidSyncData, NextFetch, RestoreOutcome, SnapshotDownload, StateSyncError};
+use quipu_ledger::store::{ExecutionPool, Store, StoreOptions};
 use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
 
-use super::identity::Place;
-use super::{Prepared, StartError, identity, syncing_service};
+use super::identity::NodeIdentity;
+use super::{PreparedNode, StartError, identity, syncing_service};
 use crate::config::DATA_DIR;
 use crate::config::node_dir::INCARNATION_FILE;
 use crate::evidence;
-use crate::sync::peer_set::{Outside, Suppliers};
+use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
 use crate::telemetry::status::SharedStatus;
 
 #[cfg(test)]
@@ -59,7 +59,7 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the certified chain conflicts with a block that this node has committed, or the node's own store, socket or sync
 /// thread fails.
-pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Result<Store, StartError> {
+pub(super) async fn run(prepared: &PreparedNode, place: &NodeIdentity, store: Store) -> Result<Store, StartError> {
     let dir = prepared.dir.join(STATE_SYNC_DIR);
     // A node that found its identity in its own chain has run before. It skips state sync, unless the lag monitor or an
     // earlier attempt has left the sync directory.
@@ -75,7 +75,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
     let status = Arc::new(syncing_service::joining_status(prepared, place, &store));
     let answers = syncing_service::serve_status(prepared, place, &own, Arc::clone(&status))?;
     let stop = StopOnDrop(Arc::default());
-    let job = Job {
+    let job = StateSyncJob {
         dir: dir.clone(),
         data: prepared.dir.join(DATA_DIR),
         settings: prepared.config.store(),
@@ -94,7 +94,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
     let contacts = prepared.config.contacts.clone();
     let (done, ended) = oneshot::channel();
     let begun = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
-        let brought = match Suppliers::with_contacts(&membership, &contacts, slot, &key) {
+        let brought = match SyncPeers::with_contacts(&membership, &contacts, slot, &key) {
             Ok(suppliers) => job.run(store, suppliers),
             Err(_) => Ok(Some(store)),
         };
@@ -113,7 +113,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
     match store? {
         Ok(Some(store)) => return Ok(store),
         Ok(None) => {}
-        Err(error @ ArrivalError::Conflict(_)) => {
+        Err(error @ StateSyncError::Conflict(_)) => {
             let message = error.to_string();
             return Err(StartError::Store { data, message });
         }
@@ -144,7 +144,7 @@ fn clear_download(dir: &Path) {
 
 /// Whether the configuration allows state sync, and the data directory can be replaced by a rename. A mount point or a
 /// symlink cannot.
-pub(super) fn is_possible(prepared: &Prepared) -> bool {
+pub(super) fn is_possible(prepared: &PreparedNode) -> bool {
     let device = |path: &Path| {
         let found = std::fs::symlink_metadata(path).ok();
         found.filter(std::fs::Metadata::is_dir).map(|found| found.dev())
@@ -163,7 +163,7 @@ impl Drop for StopOnDrop {
 }
 
 /// The settings and shared state of the state-sync thread.
-struct Job {
+struct StateSyncJob {
     dir: PathBuf,
     data: PathBuf,
     settings: StoreOptions,
@@ -179,7 +179,7 @@ struct Job {
 }
 
 /// The timers of a download.
-struct Pace {
+struct SyncTimers {
     /// When progress was last logged. The next two fields are when data last arrived, and when a peer last sent a
     /// manifest or said that it is not ready.
     logged_at: Instant,
@@ -189,7 +189,7 @@ struct Pace {
     timeout: Duration,
 }
 
-impl Pace {
+impl SyncTimers {
     const fn new(now: Instant) -> Self {
         Self {
             logged_at: now,
@@ -201,7 +201,7 @@ impl Pace {
 }
 
 /// The outcome of one sync request.
-enum Came {
+enum FetchOutcome {
     /// A chunk, or a batch of headers or blocks, was received.
     Data,
     /// A manifest was received. This is not progress, because the peer may never deliver the chunks.
@@ -211,10 +211,10 @@ enum Came {
     Nothing,
 }
 
-impl Job {
+impl StateSyncJob {
     /// Runs state sync if the node is far enough behind. Returns `own` unchanged, or `None` if a new store has replaced
     /// it on disk.
-    fn run<O: Outside>(self, own: Store, mut suppliers: Suppliers<O>) -> Result<Option<Store>, ArrivalError> {
+    fn run<O: SyncEnvironment>(self, own: Store, mut suppliers: SyncPeers<O>) -> Result<Option<Store>, StateSyncError> {
         let executed = own.view()?.height();
         let Some(newest) = self.wait_for_peer_height(&suppliers) else {
             if !self.stop.load(Ordering::Relaxed) {
@@ -238,7 +238,7 @@ impl Job {
         // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
         // busy machine.
         crate::priority::lower_thread_priority();
-        let arrival = Arrival::open(&self.dir, &own, &self.settings)?;
+        let arrival = SnapshotDownload::open(&self.dir, &own, &self.settings)?;
         let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
             return Ok(Some(own));
         };
@@ -251,7 +251,7 @@ impl Job {
 
     /// The highest executed height that a peer reports. Retries for up to `STATUS_TIMEOUT`, because silence does not
     /// mean that no peer is ahead.
-    fn wait_for_peer_height<O: Outside>(&self, suppliers: &Suppliers<O>) -> Option<Height> {
+    fn wait_for_peer_height<O: SyncEnvironment>(&self, suppliers: &SyncPeers<O>) -> Option<Height> {
         let outside = suppliers.environment();
         let begun = outside.now();
         loop {
@@ -269,13 +269,13 @@ impl Job {
 
     /// Downloads the snapshot and builds a store from it. Returns `None` if no peer supplies it or the sync is
     /// cancelled.
-    fn fetch<O: Outside>(
+    fn fetch<O: SyncEnvironment>(
         &self,
-        mut arrival: Arrival,
+        mut arrival: SnapshotDownload,
         own: &Store,
-        suppliers: &mut Suppliers<O>,
-    ) -> Result<Option<Arrival>, ArrivalError> {
-        let mut pace = Pace::new(suppliers.environment().now());
+        suppliers: &mut SyncPeers<O>,
+    ) -> Result<Option<SnapshotDownload>, StateSyncError> {
+        let mut pace = SyncTimers::new(suppliers.environment().now());
         let mut giver = None;
         loop {
             if self.stop.load(Ordering::Relaxed) {
@@ -298,13 +298,13 @@ impl Job {
             if self.abandon_unusable_snapshot(&mut arrival, &wanted, suppliers, &mut pace)? {
                 continue;
             }
-            if wanted == Wanted::Nothing {
-                let workers = Workers::new(self.threads)?;
+            if wanted == NextFetch::Nothing {
+                let workers = ExecutionPool::new(self.threads)?;
                 arrival = match arrival.assemble(own, &self.settings, workers)? {
-                    Assembled::Whole(arrival) => return Ok(Some(arrival)),
-                    Assembled::Deceived(arrival, signed, deceit) => {
+                    RestoreOutcome::Whole(arrival) => return Ok(Some(arrival)),
+                    RestoreOutcome::Deceived(arrival, signed, deceit) => {
                         suppliers.ban_for_invalid_data(&deceit, signed.signer);
-                        if matches!(deceit, Deceit::State(_)) {
+                        if matches!(deceit, InvalidSyncData::State(_)) {
                             self.save_evidence(&signed, suppliers);
                         }
                         arrival
@@ -315,21 +315,21 @@ impl Job {
             let came = fetch_next(&mut arrival, wanted, next, suppliers);
             let now = suppliers.environment().now();
             match came {
-                Ok(Came::Data) => (pace.progressed_at, pace.timeout) = (now, PROGRESS_TIMEOUT),
-                Ok(Came::Manifest) => pace.offered_at = now,
-                Ok(Came::NotReady) => {
+                Ok(FetchOutcome::Data) => (pace.progressed_at, pace.timeout) = (now, PROGRESS_TIMEOUT),
+                Ok(FetchOutcome::Manifest) => pace.offered_at = now,
+                Ok(FetchOutcome::NotReady) => {
                     (pace.offered_at, pace.timeout) = (now, SNAPSHOT_CREATION_TIMEOUT);
                     suppliers.environment().rest(POLL_INTERVAL);
                 }
-                Ok(Came::Nothing) => suppliers.environment().rest(POLL_INTERVAL),
-                Err(ArrivalError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
+                Ok(FetchOutcome::Nothing) => suppliers.environment().rest(POLL_INTERVAL),
+                Err(StateSyncError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Saves the signed manifest of an invalid snapshot as evidence, which anyone with the chain can verify.
-    fn save_evidence<O: Outside>(&self, signed: &SignedManifest, suppliers: &Suppliers<O>) {
+    fn save_evidence<O: SyncEnvironment>(&self, signed: &SignedManifest, suppliers: &SyncPeers<O>) {
         let kept = self.data.parent().zip(suppliers.slot(&signed.signer));
         let kept = kept.map_or(Ok(()), |(dir, slot)| evidence::save_invalid_snapshot(dir, slot, signed));
         if let Err(error) = kept {
@@ -339,23 +339,23 @@ impl Job {
 
     /// Drops the current manifest and bans its signer if the snapshot does not fit on the disk or has stalled. A
     /// manifest is unverified at this point, so it may describe anything. Returns whether it was dropped.
-    fn abandon_unusable_snapshot<O: Outside>(
+    fn abandon_unusable_snapshot<O: SyncEnvironment>(
         &self,
-        arrival: &mut Arrival,
-        wanted: &Wanted,
-        suppliers: &mut Suppliers<O>,
-        pace: &mut Pace,
-    ) -> Result<bool, ArrivalError> {
+        arrival: &mut SnapshotDownload,
+        wanted: &NextFetch,
+        suppliers: &mut SyncPeers<O>,
+        pace: &mut SyncTimers,
+    ) -> Result<bool, StateSyncError> {
         let Some(signer) = arrival.manifest().map(|signed| signed.signer) else {
             return Ok(false);
         };
         let now = suppliers.environment().now();
         let waited = now.saturating_duration_since(pace.progressed_at.max(pace.offered_at));
-        if matches!(wanted, Wanted::Chunk(_)) && !self.ensure_disk_space(arrival, suppliers.environment())? {
+        if matches!(wanted, NextFetch::Chunk(_)) && !self.ensure_disk_space(arrival, suppliers.environment())? {
             suppliers.ban_for_unusable_snapshot(signer, "not enough free disk space for the snapshot");
             arrival.forget_manifest()?;
             arrival.forget_other_chunks()?;
-        } else if *wanted != Wanted::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
+        } else if *wanted != NextFetch::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
             suppliers.ban_for_unusable_snapshot(signer, "the download has stalled");
             arrival.forget_manifest()?;
         } else {
@@ -367,7 +367,11 @@ impl Job {
 
     /// Whether the disk has space for the missing chunks and for the state built from all chunks. If not, deletes the
     /// chunks of earlier snapshots and checks again.
-    fn ensure_disk_space(&self, arrival: &Arrival, outside: &impl Outside) -> Result<bool, ArrivalError> {
+    fn ensure_disk_space(
+        &self,
+        arrival: &SnapshotDownload,
+        outside: &impl SyncEnvironment,
+    ) -> Result<bool, StateSyncError> {
         let (chunks, missing) = arrival.chunks();
         let bytes = chunks.saturating_add(missing).saturating_mul(CHUNK_BYTES);
         let room = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_add(self.min_free);
@@ -379,19 +383,19 @@ impl Job {
     }
 
     /// Publishes the progress in the node's status, and logs it periodically.
-    fn report_progress(&self, arrival: &Arrival, wanted: &Wanted, told: &mut Instant, now: Instant) {
+    fn report_progress(&self, arrival: &SnapshotDownload, wanted: &NextFetch, told: &mut Instant, now: Instant) {
         let (chunks, missing) = arrival.chunks();
         let image = arrival.manifest().map_or(Height::ZERO, |signed| signed.manifest.height);
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
         let (step, done, total) = match wanted {
-            Wanted::Manifest => (ArrivalStep::State, 0, 0),
-            Wanted::Chunk(_) => (ArrivalStep::State, count(chunks.saturating_sub(missing)), count(chunks)),
-            Wanted::Headers(first) => (ArrivalStep::Headers, first.get(), image.get().max(first.get())),
-            Wanted::Blocks(_, last) => (ArrivalStep::Blocks, arrival.tip().height.since(*last), image.get()),
-            Wanted::Nothing => (ArrivalStep::Execution, 0, 0),
+            NextFetch::Manifest => (SyncPhase::State, 0, 0),
+            NextFetch::Chunk(_) => (SyncPhase::State, count(chunks.saturating_sub(missing)), count(chunks)),
+            NextFetch::Headers(first) => (SyncPhase::Headers, first.get(), image.get().max(first.get())),
+            NextFetch::Blocks(_, last) => (SyncPhase::Blocks, arrival.tip().height.since(*last), image.get()),
+            NextFetch::Nothing => (SyncPhase::Execution, 0, 0),
         };
         self.status
-            .set(|node| node.arriving = Some(Arriving { step, done, total }));
+            .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
         if now.saturating_duration_since(*told) >= PROGRESS_LOG_INTERVAL {
             *told = now;
             tracing::info!(step = step.name(), done, total, "state sync in progress");
@@ -400,42 +404,42 @@ impl Job {
 }
 
 /// Sends the next request to the current peer, whose key is `giver`, and adds the response to the download.
-fn fetch_next<O: Outside>(
-    arrival: &mut Arrival,
-    wanted: Wanted,
+fn fetch_next<O: SyncEnvironment>(
+    arrival: &mut SnapshotDownload,
+    wanted: NextFetch,
     giver: PublicKey,
-    suppliers: &mut Suppliers<O>,
-) -> Result<Came, ArrivalError> {
+    suppliers: &mut SyncPeers<O>,
+) -> Result<FetchOutcome, StateSyncError> {
     let call = match wanted {
-        Wanted::Nothing => return Ok(Came::Nothing),
-        Wanted::Manifest => SupplyCall::Image,
-        Wanted::Chunk(hash) => SupplyCall::Chunk { hash },
-        Wanted::Headers(first) => SupplyCall::Headers { first },
-        Wanted::Blocks(first, last) => SupplyCall::Blocks { first, last },
+        NextFetch::Nothing => return Ok(FetchOutcome::Nothing),
+        NextFetch::Manifest => SyncRequest::Image,
+        NextFetch::Chunk(hash) => SyncRequest::Chunk { hash },
+        NextFetch::Headers(first) => SyncRequest::Headers { first },
+        NextFetch::Blocks(first, last) => SyncRequest::Blocks { first, last },
     };
     match (suppliers.ask(call), wanted) {
-        (Some(Supply::Image(signed)), Wanted::Manifest) => {
+        (Some(SyncResponse::Image(signed)), NextFetch::Manifest) => {
             arrival.add_manifest(*signed, &giver)?;
-            return Ok(Came::Manifest);
+            return Ok(FetchOutcome::Manifest);
         }
-        (Some(Supply::Chunk(Some(bytes))), Wanted::Chunk(hash)) => arrival.add_chunk(hash, &bytes)?,
-        (Some(Supply::Headers(Some(run))), Wanted::Headers(_)) => arrival.add_headers(*run)?,
-        (Some(Supply::Blocks(past)), Wanted::Blocks(..)) if !past.is_empty() => arrival.add_blocks(past)?,
-        (Some(Supply::Later), Wanted::Manifest | Wanted::Chunk(_)) => return Ok(Came::NotReady),
-        (Some(Supply::Chunk(None)), Wanted::Chunk(_)) => {
+        (Some(SyncResponse::Chunk(Some(bytes))), NextFetch::Chunk(hash)) => arrival.add_chunk(hash, &bytes)?,
+        (Some(SyncResponse::Headers(Some(run))), NextFetch::Headers(_)) => arrival.add_headers(*run)?,
+        (Some(SyncResponse::Blocks(past)), NextFetch::Blocks(..)) if !past.is_empty() => arrival.add_blocks(past)?,
+        (Some(SyncResponse::Later), NextFetch::Manifest | NextFetch::Chunk(_)) => return Ok(FetchOutcome::NotReady),
+        (Some(SyncResponse::Chunk(None)), NextFetch::Chunk(_)) => {
             // The peer has a newer snapshot, so fetch a new manifest; chunks that both share are kept. If the peer
             // lacks a chunk of its own manifest, switch peers, because it could repeat that forever.
             if arrival.manifest().map(|signed| signed.signer) == Some(giver) {
                 suppliers.next_peer();
             }
             arrival.forget_manifest()?;
-            return Ok(Came::Nothing);
+            return Ok(FetchOutcome::Nothing);
         }
         (Some(_), _) => {
             suppliers.next_peer();
-            return Ok(Came::Nothing);
+            return Ok(FetchOutcome::Nothing);
         }
-        (None, _) => return Ok(Came::Nothing),
+        (None, _) => return Ok(FetchOutcome::Nothing),
     }
-    Ok(Came::Data)
+    Ok(FetchOutcome::Data)
 }

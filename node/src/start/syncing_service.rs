@@ -5,39 +5,39 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quipu_client::protocol::{Answer, Call, ClockStatus, DiskStatus, NodeStatus, Unavailable};
+use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus, RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::store::Store;
 use tokio::sync::mpsc;
 
-use super::Prepared;
-use super::identity::Place;
+use super::PreparedNode;
+use super::identity::NodeIdentity;
 use crate::limits::PEER_QUEUE;
-use crate::membership::{Own, Roll, Standing};
-use crate::network::{CallHandler, Network, NetworkError, NetworkSettings};
-use crate::protocol::responder::Reply;
+use crate::membership::{LocalNodeKeys, MembershipAt, MembershipPublisher};
+use crate::network::{Network, NetworkError, NetworkSettings, RequestHandler};
+use crate::protocol::responder::Responder;
 use crate::telemetry::status::SharedStatus;
 
 /// Responds to status requests, and to all others with "no leader".
-struct Newcomer(Arc<SharedStatus>);
+struct StatusOnlyHandler(Arc<SharedStatus>);
 
-impl CallHandler for Newcomer {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.respond(Answer::Unavailable(Unavailable::NoLeader));
+impl RequestHandler for StatusOnlyHandler {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
+        reply.respond(ResponseBody::Unavailable(Unavailable::NoLeader));
     }
 
-    fn call(&self, _: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         let answer = match call {
-            Call::Status => Answer::Status(Box::new(self.0.get())),
-            _ => Answer::Unavailable(Unavailable::NoLeader),
+            RequestBody::Status => ResponseBody::Status(Box::new(self.0.get())),
+            _ => ResponseBody::Unavailable(Unavailable::NoLeader),
         };
         Box::pin(ready(answer))
     }
 }
 
 /// The initial status of a node in state sync, with the role `joining`.
-pub(super) fn joining_status(prepared: &Prepared, place: &Place, store: &Store) -> SharedStatus {
+pub(super) fn joining_status(prepared: &PreparedNode, place: &NodeIdentity, store: &Store) -> SharedStatus {
     let executed = store.view().ok().and_then(|view| view.executed()).unwrap_or_default();
     let node = NodeStatus {
         network: prepared.genesis.network_id(),
@@ -63,26 +63,26 @@ pub(super) fn joining_status(prepared: &Prepared, place: &Place, store: &Store) 
 /// Starts the status-only listener. Peers may connect, but their messages are discarded, so the node looks slow to
 /// them.
 pub(super) fn serve_status(
-    prepared: &Prepared,
-    place: &Place,
-    known: &Standing,
+    prepared: &PreparedNode,
+    place: &NodeIdentity,
+    known: &MembershipAt,
     status: Arc<SharedStatus>,
 ) -> Result<Network, NetworkError> {
-    let Place {
+    let NodeIdentity {
         node,
         keys,
         peer_membership: told,
     } = place;
-    let own = Own {
+    let own = LocalNodeKeys {
         slot: node.slot,
         key: keys.in_use().public(),
         next_key: None,
         next_key_file: PathBuf::new(),
     };
-    let roll = Roll::new(own, known.clone(), told.clone());
+    let roll = MembershipPublisher::new(own, known.clone(), told.clone());
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
     let (events, mut unheard) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while unheard.recv().await.is_some() {} });
-    let newcomer = Arc::new(Newcomer(status));
+    let newcomer = Arc::new(StatusOnlyHandler(status));
     Network::start(settings, keys.in_use(), roll.directory(), events, newcomer)
 }

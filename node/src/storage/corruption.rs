@@ -17,9 +17,9 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::block::{Block, Header};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::Ancestors;
-use quipu_ledger::store::{BlockDamage, Store, StoreError};
+use quipu_ledger::store::{BlockCorruption, Store, StoreError};
 
-use crate::inbox::RunEvent;
+use crate::inbox::LoopEvent;
 use crate::replica::Event;
 
 /// How often a waiting reader checks whether the block has been repaired.
@@ -31,7 +31,7 @@ const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counters of corrupt and repaired blocks since startup, and the scrubber's progress.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct CorruptionStats {
     /// The number of times a corrupt block was reported.
     pub damaged: AtomicU64,
     /// The number of blocks that were repaired.
@@ -42,7 +42,7 @@ pub struct Tally {
     pub passed: AtomicU64,
 }
 
-impl Tally {
+impl CorruptionStats {
     /// Returns when the scrubber's last complete pass ended, if there was one.
     #[must_use]
     pub fn last_scrub_time(&self) -> Option<TimeMs> {
@@ -53,16 +53,16 @@ impl Tally {
 
 /// Reports corrupt blocks to the replica for repair. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Damages {
+pub struct CorruptionReporter {
     store: Store,
-    events: Sender<RunEvent>,
-    stats: Arc<Tally>,
+    events: Sender<LoopEvent>,
+    stats: Arc<CorruptionStats>,
 }
 
-impl Damages {
+impl CorruptionReporter {
     /// Creates a reporter for `store` that sends its reports to the event loop through `events`.
     #[must_use]
-    pub fn new(store: Store, events: Sender<RunEvent>) -> Self {
+    pub fn new(store: Store, events: Sender<LoopEvent>) -> Self {
         let tally = Arc::default();
         Self {
             store,
@@ -73,7 +73,7 @@ impl Damages {
 
     /// Returns the corruption and repair counters.
     #[must_use]
-    pub fn stats(&self) -> &Tally {
+    pub fn stats(&self) -> &CorruptionStats {
         &self.stats
     }
 
@@ -115,7 +115,7 @@ impl Damages {
     }
 
     fn send_repair_request(&self, height: Height, hash: Hash) -> bool {
-        let event = RunEvent::Replica(Event::Damaged { height, hash });
+        let event = LoopEvent::Replica(Event::Damaged { height, hash });
         self.events.send(event).is_ok()
     }
 
@@ -138,7 +138,7 @@ impl Damages {
                 Ok(Some(block)) => return Ok(block),
                 Ok(None) => StoreError::DamagedBlock {
                     height,
-                    damage: BlockDamage::NoHeader,
+                    damage: BlockCorruption::NoHeader,
                 },
                 Err(error) => error,
             };
@@ -159,7 +159,7 @@ impl Damages {
 
 /// Gives access to the stored chain, to verify certificates of earlier blocks. A corrupt block is reported, and reads
 /// as `None` until it is repaired.
-impl Ancestors for Damages {
+impl Ancestors for CorruptionReporter {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let header = self.read_or_report(|store| store.header(height))?;
         Some((header.hash(), header))

@@ -16,7 +16,7 @@ use std::{fs, io, thread};
 use crossbeam_channel::Sender;
 use quipu_ledger::store::Store;
 
-use crate::inbox::RunEvent;
+use crate::inbox::LoopEvent;
 use crate::replica::Event;
 use crate::telemetry::status::SharedStatus;
 
@@ -29,12 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the monitor until the event loop is gone or the store fails.
-pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &SharedStatus) {
-    let mut watch = Watch { floor, enough: true };
-    let mut held = Held::default();
+pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &SharedStatus) {
+    let mut watch = FreeSpaceThreshold { floor, enough: true };
+    let mut held = WriteStallDetector::default();
     loop {
         if let Some(why) = held.check(store) {
-            return drop(events.send(RunEvent::Broken(why)));
+            return drop(events.send(LoopEvent::Broken(why)));
         }
         let crossed = match store.free_space() {
             Ok(free) => {
@@ -42,7 +42,7 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
                 watch.update(free).map(|enough| (enough, free))
             }
             Err(error) => {
-                let gone = events.send(RunEvent::Broken(format!(
+                let gone = events.send(LoopEvent::Broken(format!(
                     "cannot read the free space of the store's disk: {error}"
                 )));
                 return drop(gone);
@@ -56,7 +56,7 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
                 tracing::error!(free, floor, dir = %store.dir().display(),
                     "the disk is nearly full; this node will not accept blocks or lead until space is freed");
             }
-            if events.send(RunEvent::Replica(Event::Space { enough })).is_err() {
+            if events.send(LoopEvent::Replica(Event::Space { enough })).is_err() {
                 return;
             }
         }
@@ -66,13 +66,13 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
 
 /// Detects that the store has stalled writes because of a background error.
 #[derive(Default)]
-struct Held {
+struct WriteStallDetector {
     /// The number of background errors when writes were last unblocked. Those errors do not explain a later stall.
     failed: u64,
     since: Option<Instant>,
 }
 
-impl Held {
+impl WriteStallDetector {
     /// Returns the reason to halt, if such a stall has lasted too long or the store cannot be queried.
     fn check(&mut self, store: &Store) -> Option<String> {
         match store.stopped_and_failed() {
@@ -102,7 +102,7 @@ impl Held {
 
 /// The free and the required space on a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The available space, in bytes.
     pub free: u64,
     /// The required space, in bytes.
@@ -115,7 +115,7 @@ pub struct Room {
 ///
 /// # Errors
 /// Fails if the file system cannot be queried.
-pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<Room> {
+pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<DiskSpace> {
     let answer = rustix::fs::statvfs(dir)?;
     let free = answer.f_bavail.saturating_mul(answer.f_frsize);
     let mut needed = in_memory;
@@ -125,16 +125,16 @@ pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<R
             needed = needed.saturating_add(entry?.metadata().map_or(0, |file| file.len()));
         }
     }
-    Ok(Room { free, needed })
+    Ok(DiskSpace { free, needed })
 }
 
 /// The free-space threshold, with hysteresis.
-struct Watch {
+struct FreeSpaceThreshold {
     floor: u64,
     enough: bool,
 }
 
-impl Watch {
+impl FreeSpaceThreshold {
     /// Returns whether there is enough free space, or `None` if that has not changed.
     fn update(&mut self, free: u64) -> Option<bool> {
         let wanted = if self.enough {
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn each_crossing_is_told_once_and_a_little_more_than_the_floor_ends_it() {
-        let mut watch = Watch {
+        let mut watch = FreeSpaceThreshold {
             floor: 800,
             enough: true,
         };
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn writers_are_held_for_ever_only_by_a_write_that_has_just_failed() {
-        let (mut held, begun) = (Held::default(), Instant::now());
+        let (mut held, begun) = (WriteStallDetector::default(), Instant::now());
         let mut lasts =
             |stopped, failed, seconds| held.has_timed_out(stopped, failed, begun + Duration::from_secs(seconds));
         assert!(!lasts(false, 0, 0));
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_floor_of_nothing_is_never_crossed() {
-        let mut watch = Watch { floor: 0, enough: true };
+        let mut watch = FreeSpaceThreshold { floor: 0, enough: true };
         assert_eq!(watch.update(0), None);
     }
 }

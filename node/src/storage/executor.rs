@@ -15,16 +15,16 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;
 use quipu_ledger::store::{Executor, Store, StoreError};
 
-use crate::inbox::RunEvent;
+use crate::inbox::LoopEvent;
 use crate::protocol::block::ChainBlock;
 use crate::replica::{Event, ExecutedBlock};
-use crate::storage::corruption::Damages;
-use crate::telemetry::latency::Stages;
+use crate::storage::corruption::CorruptionReporter;
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 
 /// A request to execute a block.
 #[derive(Debug)]
-pub struct Execution {
+pub struct ExecuteRequest {
     /// The height of the block.
     pub height: Height,
     /// The block, or `None` if it must be read from the store.
@@ -36,13 +36,13 @@ pub struct Execution {
 /// Runs the executor thread until the queue is closed or execution fails.
 pub fn run(
     mut executor: Executor,
-    damages: &Damages,
-    queue: &Receiver<Execution>,
-    events: &Sender<RunEvent>,
+    damages: &CorruptionReporter,
+    queue: &Receiver<ExecuteRequest>,
+    events: &Sender<LoopEvent>,
     status: &SharedStatus,
-    stages: &Stages,
+    stages: &PipelineLatencies,
 ) {
-    for Execution { height, block, since } in queue {
+    for ExecuteRequest { height, block, since } in queue {
         let begun = Instant::now();
         let event = match execute(&mut executor, (damages, status), height, block) {
             Ok(block) => {
@@ -52,14 +52,14 @@ pub fn run(
                 let waited = begun.saturating_duration_since(since);
                 stages.execution.queue.record(waited, count);
                 stages.execution.record_batch(begun, count);
-                RunEvent::Executed {
+                LoopEvent::Executed {
                     block,
                     since: Instant::now(),
                 }
             }
-            Err(error) => RunEvent::Broken(format!("block {height} could not be executed: {error}")),
+            Err(error) => LoopEvent::Broken(format!("block {height} could not be executed: {error}")),
         };
-        let broken = matches!(event, RunEvent::Broken(_));
+        let broken = matches!(event, LoopEvent::Broken(_));
         if events.send(event).is_err() || broken {
             return;
         }
@@ -68,7 +68,7 @@ pub fn run(
 
 fn execute(
     executor: &mut Executor,
-    (damages, status): (&Damages, &SharedStatus),
+    (damages, status): (&CorruptionReporter, &SharedStatus),
     height: Height,
     block: Option<Block>,
 ) -> Result<ExecutedBlock, StoreError> {
@@ -88,7 +88,7 @@ fn execute(
 
 /// A request to read blocks for a lagging peer.
 #[derive(Debug)]
-pub struct Fetch {
+pub struct FetchRequest {
     /// The id of the engine's request.
     pub fetch: FetchId,
     /// The first height to read.
@@ -100,8 +100,13 @@ pub struct Fetch {
 }
 
 /// Runs the fetcher thread until the queue is closed or the event loop is gone.
-pub fn run_fetcher(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: &Sender<RunEvent>) {
-    for Fetch {
+pub fn run_fetcher(
+    store: &Store,
+    damages: &CorruptionReporter,
+    queue: &Receiver<FetchRequest>,
+    events: &Sender<LoopEvent>,
+) {
+    for FetchRequest {
         fetch,
         first,
         last,
@@ -112,7 +117,7 @@ pub fn run_fetcher(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, ev
         let (previous, blocks) = read_valid_blocks(store, damages, first, last, max_bytes);
         let blocks = blocks.into_iter().map(ChainBlock::stored).collect();
         if events
-            .send(RunEvent::Replica(Event::Loaded {
+            .send(LoopEvent::Replica(Event::Loaded {
                 fetch,
                 previous,
                 blocks,
@@ -128,7 +133,7 @@ pub fn run_fetcher(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, ev
 /// `first`.
 fn read_valid_blocks(
     store: &Store,
-    damages: &Damages,
+    damages: &CorruptionReporter,
     first: Height,
     last: Height,
     max_bytes: usize,

@@ -13,28 +13,28 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use quipu_consensus::input::PersistSeq;
-use quipu_consensus::message::Promise;
+use quipu_consensus::message::Watermark;
 use quipu_consensus::output::LogOperation;
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{LogChange, Store};
 
-use crate::inbox::RunEvent;
+use crate::inbox::LoopEvent;
 use crate::limits::WATERMARK_SYNC_MS;
 use crate::protocol::block::ChainBlock;
 use crate::replica::Event;
-use crate::storage::corruption::Damages;
+use crate::storage::corruption::CorruptionReporter;
 use crate::storage::watermark::WatermarkFile;
-use crate::telemetry::latency::Stages;
+use crate::telemetry::latency::PipelineLatencies;
 
 /// The maximum number of queued tasks that join the first one in a batch.
 const MAX_BATCH_TASKS: usize = 256;
 
 /// A task for the log writer.
 #[derive(Debug)]
-pub enum Task {
+pub enum LogTask {
     /// A write requested by the engine.
-    Write(Write),
+    Write(LogWriteRequest),
     /// The newest certificate, whose block was queued earlier. Its completion is not reported, and a lost certificate
     /// is created again.
     Certify(Certificate),
@@ -42,7 +42,7 @@ pub enum Task {
 
 /// A log write requested by the engine.
 #[derive(Debug)]
-pub struct Write {
+pub struct LogWriteRequest {
     /// The sequence number under which its completion is reported.
     pub seq: PersistSeq,
     /// The changes to the log.
@@ -63,23 +63,23 @@ pub struct LogWriter {
     /// The watermark file, which is kept outside the store.
     pub watermark: WatermarkFile,
     /// Holds the counter of repaired blocks.
-    pub damages: Damages,
+    pub damages: CorruptionReporter,
     /// The latency histograms in which write times are recorded.
-    pub stages: Arc<Stages>,
+    pub stages: Arc<PipelineLatencies>,
 }
 
 /// The tasks from one drain of the queue, merged into a single write.
-struct Batch {
+struct GroupCommit {
     log: Vec<LogChange>,
     /// Set if any of the writes requires an fsync.
     sync: bool,
     /// The last watermark in the batch. `None` if the batch is not fsynced, because the watermark may describe only
     /// durable data.
-    watermark: Option<Promise>,
+    watermark: Option<Watermark>,
 }
 
-impl Batch {
-    fn from_tasks(drained: Vec<Write>, certificates: Vec<Certificate>) -> Self {
+impl GroupCommit {
+    fn from_tasks(drained: Vec<LogWriteRequest>, certificates: Vec<Certificate>) -> Self {
         let sync = drained.iter().any(|write| write.sync);
         let mut batch = Self {
             log: Vec::new(),
@@ -99,7 +99,7 @@ impl Batch {
 
 impl LogWriter {
     /// Runs the thread until the queue is closed or a write fails.
-    pub fn run(mut self, queue: &Receiver<Task>, events: &Sender<RunEvent>) {
+    pub fn run(mut self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
         let mut synced = Instant::now();
         while let Ok(first) = queue.recv() {
             let mut drained = Vec::new();
@@ -108,14 +108,14 @@ impl LogWriter {
             let mut certificates = Vec::new();
             for task in iter::once(first).chain(queue.try_iter().take(MAX_BATCH_TASKS)) {
                 match task {
-                    Task::Write(write) => drained.push(write),
-                    Task::Certify(newest) => certificates.push(newest),
+                    LogTask::Write(write) => drained.push(write),
+                    LogTask::Certify(newest) => certificates.push(newest),
                 }
             }
             let begun = Instant::now();
             let count = self.record_queue_times(&drained, begun);
             let seqs: Vec<PersistSeq> = drained.iter().map(|write| write.seq).collect();
-            let written = self.write(Batch::from_tasks(drained, certificates), &mut synced);
+            let written = self.write(GroupCommit::from_tasks(drained, certificates), &mut synced);
             self.stages.log.record_batch(begun, count);
             if let Err(error) = &written {
                 tracing::error!(%error, "log write failed; stopping the node");
@@ -125,7 +125,7 @@ impl LogWriter {
                     Ok(()) => Event::Persisted { seq },
                     Err(_) => Event::PersistFailed { seq },
                 };
-                if events.send(RunEvent::Replica(event)).is_err() {
+                if events.send(LoopEvent::Replica(event)).is_err() {
                     return;
                 }
             }
@@ -136,7 +136,7 @@ impl LogWriter {
     }
 
     /// Records how long each write was queued, and returns the total number of transactions that they append.
-    fn record_queue_times(&self, drained: &[Write], now: Instant) -> u64 {
+    fn record_queue_times(&self, drained: &[LogWriteRequest], now: Instant) -> u64 {
         drained.iter().fold(0, |count, write| {
             let waited = now.saturating_duration_since(write.since);
             self.stages.log.queue.record(waited, write.transactions);
@@ -145,8 +145,8 @@ impl LogWriter {
     }
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
-    fn write(&mut self, batch: Batch, synced: &mut Instant) -> Result<(), String> {
-        let Batch {
+    fn write(&mut self, batch: GroupCommit, synced: &mut Instant) -> Result<(), String> {
+        let GroupCommit {
             log,
             sync,
             watermark: promise,
@@ -197,7 +197,7 @@ pub fn to_log_changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
         LogOperation::CommitHint(height) => vec![LogChange::CommitHint(height)],
         LogOperation::Remember { peer, promise } => vec![LogChange::Remember {
             peer,
-            promise: PromiseRecord {
+            promise: PeerWatermarkRecord {
                 start: promise.start,
                 vote: promise.vote,
                 accepted: promise.accepted,
@@ -220,9 +220,9 @@ mod tests {
     use super::*;
     use crate::sync::peer_set::tests::chain::Chain;
 
-    fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> Write {
+    fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> LogWriteRequest {
         let seq = PersistSeq(seq);
-        Write {
+        LogWriteRequest {
             seq,
             operations,
             sync,
@@ -240,14 +240,14 @@ mod tests {
         let writer = LogWriter {
             store: store.clone(),
             watermark: WatermarkFile::open(dir.path(), store.incarnation()).unwrap().0,
-            damages: Damages::new(store.clone(), events.clone()),
+            damages: CorruptionReporter::new(store.clone(), events.clone()),
             stages: Arc::default(),
         };
         let (tasks, queue) = std::sync::mpsc::channel();
         let heights = || (1..=9).map(Height);
         for height in heights() {
             let certificate = chain.store.certificate(height).unwrap().unwrap();
-            tasks.send(Task::Certify(certificate)).unwrap();
+            tasks.send(LogTask::Certify(certificate)).unwrap();
         }
         drop(tasks);
         writer.run(&queue, &events);
@@ -260,20 +260,20 @@ mod tests {
     #[test]
     fn one_write_that_must_be_durable_makes_the_whole_drain_so_and_only_then_is_a_promise_noted() {
         let noted = |term| {
-            LogOperation::Watermark(Promise {
+            LogOperation::Watermark(Watermark {
                 vote: Term(term),
-                ..Promise::default()
+                ..Watermark::default()
             })
         };
         let hint = || LogOperation::CommitHint(Height(1));
         let drained = vec![write(1, vec![hint(), noted(3)], false), write(2, vec![hint()], false)];
-        let lazy = Batch::from_tasks(drained, Vec::new());
+        let lazy = GroupCommit::from_tasks(drained, Vec::new());
         assert!(!lazy.sync && lazy.watermark.is_none() && lazy.log.len() == 2);
         for place in 0..3 {
             let drained = (0..3)
                 .map(|number| write(number, vec![hint(), noted(number)], number == place))
                 .collect();
-            let batch = Batch::from_tasks(drained, Vec::new());
+            let batch = GroupCommit::from_tasks(drained, Vec::new());
             assert!(batch.sync, "the write at {place}");
             assert_eq!(
                 batch.watermark.map(|promise| promise.vote),

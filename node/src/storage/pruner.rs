@@ -10,7 +10,7 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::clock;
-use crate::config::History;
+use crate::config::HistoryConfig;
 
 /// How often to check for blocks to prune.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 const HOUR_MS: u64 = 3_600_000;
 
 /// Prunes periodically, until the node stops or pruning fails.
-pub fn run(store: &Store, keep: History) {
+pub fn run(store: &Store, keep: HistoryConfig) {
     crate::priority::lower_thread_priority();
     loop {
         thread::sleep(PRUNE_INTERVAL);
@@ -35,7 +35,7 @@ pub fn run(store: &Store, keep: History) {
 
 /// Prunes if the number of prunable blocks exceeds a tenth of the number to keep. Returns the first height that still
 /// has its transactions, or `None` if nothing was pruned.
-fn prune(store: &Store, keep: History) -> Result<Option<Height>, StoreError> {
+fn prune(store: &Store, keep: HistoryConfig) -> Result<Option<Height>, StoreError> {
     let tip = store.tip().height;
     let by_blocks = tip.since(Height(keep.keep_blocks));
     let time = store.header(tip)?.map_or(TimeMs::ZERO, |header| header.time);

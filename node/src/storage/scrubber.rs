@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::store::{BlockDamage, OnDisk, Store, StoreError, Tables};
+use quipu_ledger::store::{BlockCorruption, OnDisk, Store, StoreError, UncachedReader};
 
 use crate::clock;
-use crate::config::Pace;
+use crate::config::ScrubRate;
 use crate::priority::lower_thread_priority;
-use crate::storage::corruption::Damages;
+use crate::storage::corruption::CorruptionReporter;
 use crate::telemetry::process;
 
 /// How often to check whether a block has been repaired.
@@ -37,10 +37,10 @@ const MAX_CPU_BACKOFF: Duration = Duration::from_millis(250);
 const MIN_SLEEP: Duration = Duration::from_millis(5);
 
 /// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
-pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
+pub fn run(store: &Store, pace: ScrubRate, damages: &CorruptionReporter, scratch: &Path) {
     lower_thread_priority();
     loop {
-        let mut pass = Pass {
+        let mut pass = ScrubPass {
             store,
             damages,
             tables: open_uncached(store, scratch),
@@ -56,19 +56,19 @@ pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
         }
         drop(pass);
         match ended {
-            Passed::Complete => {
+            ScrubOutcome::Complete => {
                 damages.stats().passed.store(clock::wall().get(), Ordering::Relaxed);
                 tracing::debug!("the scrubber completed a pass over all stored blocks");
             }
-            Passed::Abandoned => {}
-            Passed::Shutdown => return,
+            ScrubOutcome::Abandoned => {}
+            ScrubOutcome::Shutdown => return,
         }
         thread::sleep(pace.rest);
     }
 }
 
 /// Opens the tables for uncached reads. If that fails, the scrubber falls back to ordinary cached reads.
-fn open_uncached(store: &Store, scratch: &Path) -> Option<Tables> {
+fn open_uncached(store: &Store, scratch: &Path) -> Option<UncachedReader> {
     let opened = std::fs::create_dir_all(scratch).map_err(|error| error.to_string());
     let tables = opened.and_then(|()| store.tables(scratch).map_err(|error| error.to_string()));
     tables
@@ -78,7 +78,7 @@ fn open_uncached(store: &Store, scratch: &Path) -> Option<Tables> {
 
 /// How a pass ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Passed {
+enum ScrubOutcome {
     /// The pass reached block 0.
     Complete,
     /// The pass stopped at a header that was not repaired in time, or at a block that the operating system did not let
@@ -89,36 +89,36 @@ enum Passed {
 }
 
 /// One pass down the chain.
-struct Pass<'a> {
+struct ScrubPass<'a> {
     store: &'a Store,
-    damages: &'a Damages,
-    tables: Option<Tables>,
+    damages: &'a CorruptionReporter,
+    tables: Option<UncachedReader>,
     /// Whether a block was repaired during this pass.
     has_repaired: bool,
 }
 
-impl Pass<'_> {
-    fn run(&mut self, pace: Pace) -> Passed {
+impl ScrubPass<'_> {
+    fn run(&mut self, pace: ScrubRate) -> ScrubOutcome {
         let Some((mut height, mut hash)) = last_executed_block(self.store) else {
-            return Passed::Abandoned;
+            return ScrubOutcome::Abandoned;
         };
-        let mut budget = Budget::new(pace.bytes_per_second);
+        let mut budget = ScrubThrottle::new(pace.bytes_per_second);
         loop {
             match self.check_block(height, hash) {
                 Ok(bytes) => budget.spend(bytes),
                 Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
                     tracing::warn!(%height, %error, "the scrubber cannot read the store; it will try again later");
-                    return Passed::Abandoned;
+                    return ScrubOutcome::Abandoned;
                 }
                 Err(error) if self.repair(height, hash, &error) => {}
-                Err(_) => return Passed::Shutdown,
+                Err(_) => return ScrubOutcome::Shutdown,
             }
             self.damages.stats().scrubbed.fetch_add(1, Ordering::Relaxed);
             let Some(next) = height.previous() else {
-                return Passed::Complete;
+                return ScrubOutcome::Complete;
             };
             let Some(below) = parent_hash(self.store, height, hash) else {
-                return Passed::Abandoned;
+                return ScrubOutcome::Abandoned;
             };
             (height, hash) = (next, below);
         }
@@ -137,7 +137,7 @@ impl Pass<'_> {
             Err(StoreError::NotHere { .. }) => Ok(0),
             Ok(_) => Err(StoreError::DamagedBlock {
                 height,
-                damage: BlockDamage::Chain,
+                damage: BlockCorruption::Chain,
             }),
             Err(error) => Err(error),
         }
@@ -180,7 +180,7 @@ fn parent_hash(store: &Store, height: Height, hash: Hash) -> Option<Hash> {
 }
 
 /// Limits the scrubber's read rate, and slows it further when the CPUs are busy.
-struct Budget {
+struct ScrubThrottle {
     bytes_per_second: u64,
     /// The time at which the bytes read so far are within the rate limit.
     paid: Instant,
@@ -188,7 +188,7 @@ struct Budget {
     waited: Duration,
 }
 
-impl Budget {
+impl ScrubThrottle {
     fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second,
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn it_keeps_its_pace_and_does_not_make_up_for_an_hour_in_which_it_read_nothing() {
-        let mut budget = Budget::new(1000);
+        let mut budget = ScrubThrottle::new(1000);
         let begin = budget.paid;
         assert_eq!(budget.sleep_time(1000, begin, budget.waited), SECOND);
         assert_eq!(budget.sleep_time(500, begin + SECOND, budget.waited), SECOND / 2);
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn it_gives_way_in_proportion_but_gets_on_on_the_busiest_machine() {
-        let mut budget = Budget::new(u64::MAX);
+        let mut budget = ScrubThrottle::new(u64::MAX);
         let (begin, before) = (budget.paid, budget.waited);
         assert_eq!(budget.sleep_time(1, begin, before), Duration::ZERO);
         assert_eq!(

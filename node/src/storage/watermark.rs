@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use quipu_consensus::message::Promise;
+use quipu_consensus::message::Watermark;
 use quipu_crypto::hash::{Context, HASH_LENGTH, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Term};
 
@@ -83,7 +83,7 @@ impl WatermarkFile {
     ///
     /// # Errors
     /// Fails on an I/O error, or if the file is corrupt or belongs to another node.
-    pub fn open(dir: &Path, incarnation: Incarnation) -> Result<(Self, Option<Promise>), WatermarkError> {
+    pub fn open(dir: &Path, incarnation: Incarnation) -> Result<(Self, Option<Watermark>), WatermarkError> {
         let path = dir.join(WATERMARK_FILE);
         let failed = |source| WatermarkError::File {
             path: path.clone(),
@@ -130,9 +130,9 @@ impl WatermarkFile {
     ///
     /// # Errors
     /// Fails on an I/O error. The previous watermark remains intact.
-    pub fn write(&mut self, promise: &Promise) -> io::Result<()> {
+    pub fn write(&mut self, promise: &Watermark) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
-        let slot = Slot {
+        let slot = WatermarkSlot {
             number,
             incarnation: self.incarnation,
             promise: *promise,
@@ -153,10 +153,10 @@ impl WatermarkFile {
 
 /// Creates the file atomically and at its full size, so that later writes need no additional disk space.
 fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File> {
-    let first = Slot {
+    let first = WatermarkSlot {
         number: 0,
         incarnation,
-        promise: Promise::default(),
+        promise: Watermark::default(),
     };
     let mut bytes = first.encode().to_vec();
     bytes.resize(FILE_BYTES, 0);
@@ -186,10 +186,10 @@ const fn offset(number: u64) -> u64 {
 }
 
 /// Reads the slot that the write with sequence number `number` uses. Returns `None` if the slot is not intact.
-fn read_slot(file: &File, number: u64) -> io::Result<Option<Slot>> {
+fn read_slot(file: &File, number: u64) -> io::Result<Option<WatermarkSlot>> {
     let mut bytes = [0; SLOT_BYTES];
     match file.read_exact_at(&mut bytes, offset(number)) {
-        Ok(()) => Ok(Slot::decode(&bytes).filter(|slot| offset(slot.number) == offset(number))),
+        Ok(()) => Ok(WatermarkSlot::decode(&bytes).filter(|slot| offset(slot.number) == offset(number))),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(error),
     }
@@ -197,15 +197,15 @@ fn read_slot(file: &File, number: u64) -> io::Result<Option<Slot>> {
 
 /// The contents of one of the file's two slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Slot {
+struct WatermarkSlot {
     number: u64,
     incarnation: Incarnation,
-    promise: Promise,
+    promise: Watermark,
 }
 
-impl Slot {
+impl WatermarkSlot {
     fn encode(&self) -> [u8; SLOT_BYTES] {
-        let Promise {
+        let Watermark {
             start,
             vote,
             accepted,
@@ -252,7 +252,7 @@ impl Slot {
         Some(Self {
             number: sequence,
             incarnation,
-            promise: Promise {
+            promise: Watermark {
                 start,
                 vote,
                 accepted: BlockId { height, term, hash },
@@ -276,8 +276,8 @@ mod tests {
 
     const HERE: Incarnation = Incarnation([7; 16]);
 
-    fn watermark(height: u64) -> Promise {
-        Promise {
+    fn watermark(height: u64) -> Watermark {
+        Watermark {
             start: 3,
             vote: Term(5),
             accepted: BlockId {
@@ -289,12 +289,12 @@ mod tests {
         }
     }
 
-    fn slots() -> impl Strategy<Value = Slot> {
+    fn slots() -> impl Strategy<Value = WatermarkSlot> {
         let numbers = any::<(u64, u64, u64, u64, u64, u64)>();
-        (numbers, any::<[u8; 16]>(), any::<[u8; 32]>()).prop_map(|(numbers, incarnation, hash)| Slot {
+        (numbers, any::<[u8; 16]>(), any::<[u8; 32]>()).prop_map(|(numbers, incarnation, hash)| WatermarkSlot {
             number: numbers.0,
             incarnation: Incarnation(incarnation),
-            promise: Promise {
+            promise: Watermark {
                 start: numbers.1,
                 vote: Term(numbers.2),
                 accepted: BlockId {
@@ -313,15 +313,15 @@ mod tests {
             slot in slots(), at in 0..SLOT_BYTES, change in 1..=255_u8, length in 0..SLOT_BYTES
         ) {
             let mut bytes = slot.encode();
-            prop_assert_eq!(Slot::decode(&bytes), Some(slot));
-            prop_assert_eq!(Slot::decode(&bytes[..length]), None);
+            prop_assert_eq!(WatermarkSlot::decode(&bytes), Some(slot));
+            prop_assert_eq!(WatermarkSlot::decode(&bytes[..length]), None);
             bytes[at] ^= change;
-            prop_assert_eq!(Slot::decode(&bytes), None);
+            prop_assert_eq!(WatermarkSlot::decode(&bytes), None);
         }
 
         #[test]
         fn what_nobody_wrote_is_not_read(bytes in proptest::collection::vec(any::<u8>(), 0..2 * SLOT_BYTES)) {
-            prop_assert_eq!(Slot::decode(&bytes), None);
+            prop_assert_eq!(WatermarkSlot::decode(&bytes), None);
         }
 
         #[test]

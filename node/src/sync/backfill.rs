@@ -8,25 +8,25 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{ArrivalStep, Arriving};
+use quipu_client::protocol::{SyncPhase, SyncProgress};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::snapshot::{ArrivalError, Past};
+use quipu_ledger::snapshot::{Backfill, StateSyncError};
 use quipu_ledger::store::{Store, StoreError};
 
-use crate::membership::Members;
-use crate::sync::peer_set::Suppliers;
+use crate::membership::CurrentMembership;
+use crate::sync::peer_set::SyncPeers;
 use crate::telemetry::status::SharedStatus;
 
 /// Pause before the peers are tried again, after none of them could supply blocks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Downloads the blocks that state sync skipped.
-pub struct Historian {
+pub struct Backfiller {
     /// The store to backfill.
     pub store: Store,
     /// The current membership, which lists the peers to download from.
-    pub members: Members,
+    pub members: CurrentMembership,
     /// This node's slot.
     pub slot: Slot,
     /// The key with which this node authenticates to peers.
@@ -35,7 +35,7 @@ pub struct Historian {
     pub status: Arc<SharedStatus>,
 }
 
-impl Historian {
+impl Backfiller {
     /// Downloads blocks until none is missing or the store fails.
     pub fn run(&self) {
         crate::priority::lower_thread_priority();
@@ -46,7 +46,7 @@ impl Historian {
         while self.store.gap().is_some() {
             // The membership may have changed since the last round.
             let membership = self.members.now();
-            let suppliers = Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
+            let suppliers = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
             if let Ok(suppliers) = suppliers
                 && let Err(error) = self.fetch_round(suppliers, total.get())
             {
@@ -60,8 +60,8 @@ impl Historian {
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
-    fn fetch_round(&self, mut suppliers: Suppliers, total: u64) -> Result<(), StoreError> {
-        let mut past = Past::new(self.store.clone());
+    fn fetch_round(&self, mut suppliers: SyncPeers, total: u64) -> Result<(), StoreError> {
+        let mut past = Backfill::new(self.store.clone());
         let (mut in_vain, mut giver) = (0, None);
         while in_vain < suppliers.usable_count()
             && let Some(next) = suppliers.current_key()
@@ -70,9 +70,9 @@ impl Historian {
                 past.forget();
             }
             let Some((first, last)) = past.wanted() else { break };
-            let (step, done) = (ArrivalStep::History, total.saturating_sub(last.get()));
+            let (step, done) = (SyncPhase::History, total.saturating_sub(last.get()));
             self.status
-                .set(|node| node.arriving = Some(Arriving { step, done, total }));
+                .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
             let begun = Instant::now();
             let Some(blocks) = suppliers.blocks(first, last) else {
                 in_vain = in_vain.saturating_add(1);
@@ -80,8 +80,8 @@ impl Historian {
             };
             match past.add(blocks) {
                 Ok(()) => in_vain = 0,
-                Err(ArrivalError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
-                Err(ArrivalError::Store(error)) => return Err(error),
+                Err(StateSyncError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
+                Err(StateSyncError::Store(error)) => return Err(error),
                 Err(error) => tracing::error!(%error, "cannot add a batch of backfilled blocks"),
             }
             thread::sleep(begun.elapsed());

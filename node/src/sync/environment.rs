@@ -5,11 +5,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call};
-use quipu_client::{Client, ClientError, ClientSettings, Contact, Endpoint};
+use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::snapshot::Arrival;
+use quipu_ledger::snapshot::SnapshotDownload;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
 
@@ -23,10 +23,10 @@ const LEAST_PROGRESS_BYTES: u64 = 64 * 1024;
 const MAX_PERIODS: u32 = 64;
 
 /// The I/O that state sync and backfill perform.
-pub trait Outside {
+pub trait SyncEnvironment {
     /// Sends `call` to all `nodes` concurrently. Returns their responses in the same order, with `None` for a node that
     /// fails or makes no progress for the duration `within`.
-    fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>>;
+    fn ask(&self, nodes: &[Slot], call: &RequestBody, within: Duration) -> Vec<Option<ResponseBody>>;
 
     /// The current monotonic time.
     fn now(&self) -> Instant {
@@ -42,7 +42,7 @@ pub trait Outside {
     ///
     /// # Errors
     /// If the file system cannot be queried.
-    fn free_space(&self, arrival: &Arrival) -> Result<u64, StoreError> {
+    fn free_space(&self, arrival: &SnapshotDownload) -> Result<u64, StoreError> {
         arrival.free_space()
     }
 
@@ -52,14 +52,14 @@ pub trait Outside {
 
 /// The production environment. It has its own Tokio runtime, so that it neither blocks the node's runtime nor depends
 /// on its lifetime.
-pub struct Lines {
+pub struct NetworkEnvironment {
     client: Client,
     runtime: Runtime,
 }
 
-impl Lines {
+impl NetworkEnvironment {
     /// Creates a client for `peers` that authenticates with `key`.
-    pub(crate) fn new(peers: Vec<Endpoint>, contacts: &[Contact], key: &SecretKey) -> Result<Self, ClientError> {
+    pub(crate) fn new(peers: Vec<Endpoint>, contacts: &[SeedNode], key: &SecretKey) -> Result<Self, ClientError> {
         let settings = ClientSettings {
             request_timeout: CLIENT_REQUEST_TIMEOUT,
             ..ClientSettings::default()
@@ -73,8 +73,8 @@ impl Lines {
     }
 }
 
-impl Outside for Lines {
-    fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>> {
+impl SyncEnvironment for NetworkEnvironment {
+    fn ask(&self, nodes: &[Slot], call: &RequestBody, within: Duration) -> Vec<Option<ResponseBody>> {
         let asked = nodes.iter().map(|node| {
             let (client, node, call) = (self.client.clone(), *node, call.clone());
             self.runtime.spawn(call_while_arriving(client, node, call, within))
@@ -101,9 +101,9 @@ impl Outside for Lines {
 async fn call_while_arriving(
     client: Client,
     node: Slot,
-    call: Call,
+    call: RequestBody,
     within: Duration,
-) -> Option<Result<Answer, ClientError>> {
+) -> Option<Result<ResponseBody, ClientError>> {
     let mut answer = std::pin::pin!(client.call_node(node, call, within.saturating_mul(MAX_PERIODS)));
     loop {
         let before = client.received_bytes(node);

@@ -14,9 +14,9 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::store::Store;
 
-use crate::inbox::{Ended, RunEvent};
-use crate::membership::Members;
-use crate::sync::peer_set::{Outside, Suppliers};
+use crate::inbox::{ExitReason, LoopEvent};
+use crate::membership::CurrentMembership;
+use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
 
 /// Delay before the first check, and the minimum interval between checks.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,11 +26,11 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 const MAX_LAG_PROOF_BLOCKS: u64 = 16_384;
 
 /// Detects that the node needs a state snapshot to catch up.
-pub struct Watch {
+pub struct LagMonitor {
     /// The local store, whose tip is monitored.
     pub store: Store,
     /// The current membership, which lists the peers to query.
-    pub members: Members,
+    pub members: CurrentMembership,
     /// This node's slot.
     pub slot: Slot,
     /// The key with which this node authenticates to peers.
@@ -40,10 +40,10 @@ pub struct Watch {
     /// The state-sync directory. If it exists, the next start attempts state sync.
     pub mark: PathBuf,
     /// The event loop's queue, for the restart request.
-    pub events: Sender<RunEvent>,
+    pub events: Sender<LoopEvent>,
 }
 
-impl Watch {
+impl LagMonitor {
     /// Monitors the tip until the process exits or a restart has been requested.
     pub fn run(&self) {
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
@@ -62,7 +62,7 @@ impl Watch {
             pause = pause.saturating_mul(2).min(MAX_CHECK_INTERVAL);
             let membership = self.members.now();
             let Ok(mut suppliers) =
-                Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
+                SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
             else {
                 continue;
             };
@@ -71,7 +71,7 @@ impl Watch {
             suppliers.close();
             if begins_again && std::fs::create_dir_all(&self.mark).is_ok() {
                 tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
-                let _ended = self.events.send(RunEvent::Stop(Ended::BeginsAgain));
+                let _ended = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
                 return;
             }
         }
@@ -80,7 +80,7 @@ impl Watch {
 
 /// Whether the certified chain is at least `far` blocks ahead (ignored if state sync was already `tried`), or is ahead
 /// and the leader has pruned the next block.
-fn needs_snapshot<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tried: bool) -> bool {
+fn needs_snapshot<O: SyncEnvironment>(store: &Store, suppliers: &mut SyncPeers<O>, far: u64, tried: bool) -> bool {
     let tip = store.tip().height;
     let Some(newest) = suppliers.highest_reported_height().filter(|newest| *newest > tip) else {
         return false;
@@ -96,7 +96,7 @@ fn needs_snapshot<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: 
 
 #[cfg(test)]
 mod tests {
-    use quipu_client::protocol::{Answer, Supply, SupplyCall};
+    use quipu_client::protocol::{ResponseBody, SyncRequest, SyncResponse};
 
     use super::*;
     use crate::sync::peer_set::tests::chain::Chain;
@@ -109,7 +109,10 @@ mod tests {
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let lost = |leaders: &[u32]| {
             let claims: Manner<'_> = Box::new(|wanted, answer| match wanted {
-                SupplyCall::Blocks { .. } => (Some(Answer::Supply(Supply::Blocks(next.clone()))), Duration::ZERO),
+                SyncRequest::Blocks { .. } => (
+                    Some(ResponseBody::Supply(SyncResponse::Blocks(next.clone()))),
+                    Duration::ZERO,
+                ),
                 _ => (Some(answer), Duration::ZERO),
             });
             let mut world = World::new(&chain.store, dir.path(), vec![claims, honest()]);

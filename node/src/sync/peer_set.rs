@@ -11,16 +11,16 @@ pub(crate) mod tests;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, NodeStatus, Supply, SupplyCall, Unavailable};
-use quipu_client::{ClientError, Contact, Endpoint};
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable};
+use quipu_client::{ClientError, Endpoint, SeedNode};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::Membership;
-use quipu_ledger::snapshot::{ArrivalError, Deceit, Outlook};
+use quipu_ledger::snapshot::{CertifiedTip, InvalidSyncData, StateSyncError};
 use quipu_ledger::store::Store;
-use quipu_ledger::sync::PastBlock;
+use quipu_ledger::sync::BackfillBlock;
 
-pub use crate::sync::environment::{Lines, Outside};
+pub use crate::sync::environment::{NetworkEnvironment, SyncEnvironment};
 
 /// Timeout of a sync request. It is extended while the response keeps arriving.
 const SYNC_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,7 +36,7 @@ const MIN_BYTES_PER_WINDOW: usize = 1024 * 1024;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The peers to sync from, of which one is current.
-pub struct Suppliers<O = Lines> {
+pub struct SyncPeers<O = NetworkEnvironment> {
     environment: O,
     peers: Vec<Endpoint>,
     /// The index in `peers` from which the current peer is the first that is not banned.
@@ -49,7 +49,7 @@ pub struct Suppliers<O = Lines> {
     banned: BTreeSet<PublicKey>,
 }
 
-impl Suppliers {
+impl SyncPeers {
     /// Creates the set of all nodes in `membership` except `own`. Connections are authenticated with `key`.
     ///
     /// # Errors
@@ -61,17 +61,20 @@ impl Suppliers {
     /// Like [`Self::new`], but also dials the peers' addresses in `contacts`.
     pub(crate) fn with_contacts(
         membership: &Membership,
-        contacts: &[Contact],
+        contacts: &[SeedNode],
         own: Slot,
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
         let nodes = membership.nodes.iter().filter(|node| node.slot != own);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
-        Ok(Self::with_environment(peers.clone(), Lines::new(peers, contacts, key)?))
+        Ok(Self::with_environment(
+            peers.clone(),
+            NetworkEnvironment::new(peers, contacts, key)?,
+        ))
     }
 }
 
-impl<O: Outside> Suppliers<O> {
+impl<O: SyncEnvironment> SyncPeers<O> {
     pub(crate) const fn with_environment(peers: Vec<Endpoint>, outside: O) -> Self {
         Self {
             environment: outside,
@@ -98,12 +101,12 @@ impl<O: Outside> Suppliers<O> {
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {
         let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
-        let answers = self.environment.ask(&slots, &Call::Status, STATUS_TIMEOUT);
+        let answers = self.environment.ask(&slots, &RequestBody::Status, STATUS_TIMEOUT);
         let told = slots
             .into_iter()
             .zip(answers)
             .filter_map(|(slot, answer)| match answer {
-                Some(Answer::Status(status)) => Some((slot, status)),
+                Some(ResponseBody::Status(status)) => Some((slot, status)),
                 _ => None,
             });
         told.collect()
@@ -114,17 +117,17 @@ impl<O: Outside> Suppliers<O> {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn verified_height(&mut self, store: &Store, enough: Height) -> Result<Height, ArrivalError> {
-        let mut outlook = Outlook::new(store)?;
+    pub fn verified_height(&mut self, store: &Store, enough: Height) -> Result<Height, StateSyncError> {
+        let mut outlook = CertifiedTip::new(store)?;
         let mut in_vain = 0;
         while outlook.height() < enough && in_vain < self.usable_count() {
             let first = outlook.height().next();
             in_vain = in_vain.saturating_add(1);
-            match self.ask(SupplyCall::Headers { first }) {
-                Some(Supply::Headers(Some(run))) => match outlook.add(*run) {
+            match self.ask(SyncRequest::Headers { first }) {
+                Some(SyncResponse::Headers(Some(run))) => match outlook.add(*run) {
                     Ok(()) => in_vain = 0,
                     // Do not ban the peer: a forced recovery may have left this node on an abandoned branch.
-                    Err(ArrivalError::Deceit(deceit)) => {
+                    Err(StateSyncError::Deceit(deceit)) => {
                         tracing::debug!(%deceit, "peer's headers do not extend the local chain");
                         self.next_peer();
                     }
@@ -147,32 +150,32 @@ impl<O: Outside> Suppliers<O> {
             .map(|(slot, _)| slot)
             .collect();
         let (first, last) = (height, height);
-        let call = Call::Supply(SupplyCall::Blocks { first, last });
+        let call = RequestBody::Supply(SyncRequest::Blocks { first, last });
         let answers = self.environment.ask(&leaders, &call, SYNC_REQUEST_TIMEOUT);
-        let lacks = |answer| matches!(answer, Answer::Unavailable(Unavailable::NotKnownHere { .. }));
+        let lacks = |answer| matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
         answers.into_iter().flatten().any(lacks)
     }
 
     /// Sends a request to the current peer. If the peer fails, is slow or stays unready, later requests go to the next
     /// one.
-    pub fn ask(&mut self, call: SupplyCall) -> Option<Supply> {
+    pub fn ask(&mut self, call: SyncRequest) -> Option<SyncResponse> {
         let peer = self.current()?.clone();
         let begun = self.environment.now();
         let answer = self
             .environment
-            .ask(&[peer.slot], &Call::Supply(call), SYNC_REQUEST_TIMEOUT)
+            .ask(&[peer.slot], &RequestBody::Supply(call), SYNC_REQUEST_TIMEOUT)
             .pop()
             .flatten();
         let now = self.environment.now();
         match answer {
-            Some(Answer::Supply(Supply::Later)) => {
+            Some(ResponseBody::Supply(SyncResponse::Later)) => {
                 let since = *self.not_ready_since.get_or_insert(begun);
                 if now.saturating_duration_since(since) >= NOT_READY_TIMEOUT {
                     self.next_peer();
                 }
-                Some(Supply::Later)
+                Some(SyncResponse::Later)
             }
-            Some(Answer::Supply(supply)) => {
+            Some(ResponseBody::Supply(supply)) => {
                 self.not_ready_since = None;
                 self.record_response(now.saturating_duration_since(begun), supply.length());
                 Some(supply)
@@ -200,9 +203,9 @@ impl<O: Outside> Suppliers<O> {
 
     /// Requests the blocks from `last` down to `first`, with their results. The current peer may return only some. If
     /// it returns none, later requests go to the next peer.
-    pub fn blocks(&mut self, first: Height, last: Height) -> Option<Vec<PastBlock>> {
-        match self.ask(SupplyCall::Blocks { first, last })? {
-            Supply::Blocks(blocks) if !blocks.is_empty() => Some(blocks),
+    pub fn blocks(&mut self, first: Height, last: Height) -> Option<Vec<BackfillBlock>> {
+        match self.ask(SyncRequest::Blocks { first, last })? {
+            SyncResponse::Blocks(blocks) if !blocks.is_empty() => Some(blocks),
             _ => {
                 self.next_peer();
                 None
@@ -240,7 +243,7 @@ impl<O: Outside> Suppliers<O> {
     }
 
     /// Bans the peer with the key `liar`, which has sent or signed invalid data.
-    pub fn ban_for_invalid_data(&mut self, deceit: &Deceit, liar: PublicKey) {
+    pub fn ban_for_invalid_data(&mut self, deceit: &InvalidSyncData, liar: PublicKey) {
         let node = self.name(&liar);
         tracing::error!(node, key = %liar, %deceit, "peer sent invalid sync data; banned, trying the next peer");
         self.banned.insert(liar);

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
-use quipu_client::protocol::{Answer, Supply, Unavailable};
+use quipu_client::protocol::{ResponseBody, SyncResponse, Unavailable};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::snapshot::Image;
+use quipu_ledger::snapshot::StateSnapshot;
 use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
@@ -26,22 +26,22 @@ const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// Serves state snapshots. Cheap to clone.
 #[derive(Clone)]
-pub struct Images(Arc<Inner>);
+pub struct SnapshotServer(Arc<Inner>);
 
 struct Inner {
     store: Store,
     key: SecretKey,
     /// The request queue of the snapshot thread, if one has been started. The thread may have exited since.
-    requests: Mutex<Option<Sender<Ask>>>,
+    requests: Mutex<Option<Sender<SnapshotRequest>>>,
 }
 
 /// A request for the chunk with the given hash, or for the manifest if `chunk` is `None`.
-struct Ask {
+struct SnapshotRequest {
     chunk: Option<Hash>,
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<ResponseBody>,
 }
 
-impl Images {
+impl SnapshotServer {
     /// Creates a server for the state in `store`. It signs manifests with the node's `key`.
     #[must_use]
     pub fn new(store: Store, key: SecretKey) -> Self {
@@ -55,20 +55,20 @@ impl Images {
 
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
     /// [`SyncResponse::Later`] if the snapshot is not ready in time.
-    pub async fn answer(&self, chunk: Option<Hash>) -> Answer {
+    pub async fn answer(&self, chunk: Option<Hash>) -> ResponseBody {
         let (answer, answered) = oneshot::channel();
-        if !self.enqueue(Ask { chunk, answer }) {
-            return Answer::Unavailable(Unavailable::Busy);
+        if !self.enqueue(SnapshotRequest { chunk, answer }) {
+            return ResponseBody::Unavailable(Unavailable::Busy);
         }
         match tokio::time::timeout(LONG_POLL_TIMEOUT, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => Answer::Supply(Supply::Later),
+            Ok(Err(_)) | Err(_) => ResponseBody::Supply(SyncResponse::Later),
         }
     }
 
     /// Queues a request for the snapshot thread, and spawns the thread if it is not running. Returns false if the queue
     /// is full or the thread cannot be spawned.
-    fn enqueue(&self, ask: Ask) -> bool {
+    fn enqueue(&self, ask: SnapshotRequest) -> bool {
         let mut asks = self.0.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = match asks.as_ref() {
             None => ask,
@@ -95,9 +95,9 @@ impl Images {
 
 impl Inner {
     /// Creates a snapshot and serves requests until it is idle.
-    fn serve(&self, asks: &Receiver<Ask>) {
+    fn serve(&self, asks: &Receiver<SnapshotRequest>) {
         crate::priority::lower_thread_priority();
-        let image = match Image::take(&self.store) {
+        let image = match StateSnapshot::take(&self.store) {
             Ok(Some(image)) => image,
             Ok(None) => return fail_queued_requests(asks, "the state exceeds the maximum size of a snapshot"),
             Err(error) => return fail_queued_requests(asks, &error.to_string()),
@@ -105,10 +105,10 @@ impl Inner {
         let signed = image.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
-        while let Ok(Ask { chunk, answer }) = asks.recv_timeout(IDLE_TIMEOUT) {
+        while let Ok(SnapshotRequest { chunk, answer }) = asks.recv_timeout(IDLE_TIMEOUT) {
             let found = build_response(&image, &signed, chunk).unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot read the state snapshot");
-                Answer::Unavailable(Unavailable::Store(error.to_string()))
+                ResponseBody::Unavailable(Unavailable::Store(error.to_string()))
             });
             let _gone = answer.send(found);
         }
@@ -116,17 +116,21 @@ impl Inner {
     }
 }
 
-fn build_response(image: &Image<'_>, signed: &SignedManifest, chunk: Option<Hash>) -> Result<Answer, StoreError> {
+fn build_response(
+    image: &StateSnapshot<'_>,
+    signed: &SignedManifest,
+    chunk: Option<Hash>,
+) -> Result<ResponseBody, StoreError> {
     let supply = match chunk {
-        None => Supply::Image(Box::new(signed.clone())),
-        Some(hash) => Supply::Chunk(image.chunk(hash)?.map(serde_bytes::ByteBuf::from)),
+        None => SyncResponse::Image(Box::new(signed.clone())),
+        Some(hash) => SyncResponse::Chunk(image.chunk(hash)?.map(serde_bytes::ByteBuf::from)),
     };
-    Ok(Answer::Supply(supply))
+    Ok(ResponseBody::Supply(supply))
 }
 
-fn fail_queued_requests(asks: &Receiver<Ask>, reason: &str) {
+fn fail_queued_requests(asks: &Receiver<SnapshotRequest>, reason: &str) {
     tracing::error!(reason, "cannot create a state snapshot");
-    for Ask { answer, .. } in asks.try_iter() {
-        let _gone = answer.send(Answer::Unavailable(Unavailable::Store(reason.to_owned())));
+    for SnapshotRequest { answer, .. } in asks.try_iter() {
+        let _gone = answer.send(ResponseBody::Unavailable(Unavailable::Store(reason.to_owned())));
     }
 }

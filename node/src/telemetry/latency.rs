@@ -8,17 +8,19 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead, bucket_index};
+use quipu_client::protocol::metrics::{
+    BUCKETS, BoundedVec, LatencyHistogramSample, MAX_STAGES, StageLatencySample, bucket_index,
+};
 
 /// A lock-free histogram of durations.
 #[derive(Debug)]
-pub struct Times {
+pub struct LatencyHistogram {
     count: AtomicU64,
     nanos: AtomicU64,
     buckets: [AtomicU64; BUCKETS],
 }
 
-impl Default for Times {
+impl Default for LatencyHistogram {
     fn default() -> Self {
         Self {
             count: AtomicU64::new(0),
@@ -28,7 +30,7 @@ impl Default for Times {
     }
 }
 
-impl Times {
+impl LatencyHistogram {
     /// Records `count` observations of the duration `time`.
     pub fn record(&self, time: Duration, count: u64) {
         if count == 0 {
@@ -42,7 +44,7 @@ impl Times {
         }
     }
 
-    fn read(&self) -> TimesRead {
+    fn read(&self) -> LatencyHistogramSample {
         let mut buckets: Vec<u64> = self
             .buckets
             .iter()
@@ -51,26 +53,26 @@ impl Times {
         while buckets.last() == Some(&0) {
             buckets.pop();
         }
-        TimesRead {
+        LatencyHistogramSample {
             count: self.count.load(Ordering::Relaxed),
             nanos: self.nanos.load(Ordering::Relaxed),
-            buckets: Capped::of(buckets),
+            buckets: BoundedVec::of(buckets),
         }
     }
 }
 
 /// The latency histograms of one pipeline stage.
 #[derive(Debug, Default)]
-pub struct StageTimes {
+pub struct StageLatency {
     /// The time spent waiting for the stage.
-    pub queue: Times,
+    pub queue: LatencyHistogram,
     /// The time spent in the stage.
-    pub service: Times,
+    pub service: LatencyHistogram,
     batches: AtomicU64,
     busy: AtomicU64,
 }
 
-impl StageTimes {
+impl StageLatency {
     /// Records that the stage processed a batch of `count` transactions, from `begun` until now.
     pub fn record_batch(&self, begun: Instant, count: u64) {
         let took = begun.elapsed();
@@ -82,39 +84,39 @@ impl StageTimes {
 
 /// The latency histograms of all stages, in the order in which a transaction passes them.
 #[derive(Debug, Default)]
-pub struct Stages {
+pub struct PipelineLatencies {
     /// Queue: waiting in the ingress queue. Service: checking one batch, including its signatures.
-    pub admission: StageTimes,
+    pub admission: StageLatency,
     /// Queue: from admission to the event loop. Service: one iteration of the event loop, counted for each input in it.
-    pub replica: StageTimes,
+    pub replica: StageLatency,
     /// Queue: waiting in the leader's mempool until included in a block. Only a sample of the transactions is measured.
-    pub pool: StageTimes,
+    pub pool: StageLatency,
     /// On a follower. Queue: an append waits for the message validator. Service: checking the rules and signatures of
     /// its blocks.
-    pub inspection: StageTimes,
+    pub inspection: StageLatency,
     /// On a follower. Queue: from validation until the engine accepts the block, including any wait for local execution
     /// to catch up.
-    pub gate: StageTimes,
+    pub gate: StageLatency,
     /// Queue: a block waits for the log writer. Service: writing and fsyncing one batch.
-    pub log: StageTimes,
+    pub log: StageLatency,
     /// Queue: from appending a block until it is known to be locally durable. Service: from then until it is committed
     /// and dispatched for execution.
-    pub order: StageTimes,
+    pub order: StageLatency,
     /// Queue: a committed block waits for the executor. Service: executing it.
-    pub execution: StageTimes,
+    pub execution: StageLatency,
     /// Queue: from the end of execution until the event loop responds.
-    pub answer: StageTimes,
+    pub answer: StageLatency,
     /// Service: from receiving a client's transaction until its response is ready. This includes all of the stages
     /// above.
-    pub node: StageTimes,
+    pub node: StageLatency,
     /// Queue: confirming a linearizable read. Service: serving a read from the store.
-    pub read: StageTimes,
+    pub read: StageLatency,
 }
 
-impl Stages {
+impl PipelineLatencies {
     /// Returns a sample of every stage's cumulative histograms.
     #[must_use]
-    pub fn read(&self) -> Capped<StageRead, MAX_STAGES> {
+    pub fn read(&self) -> BoundedVec<StageLatencySample, MAX_STAGES> {
         let all = [
             ("admission", &self.admission),
             ("replica", &self.replica),
@@ -128,14 +130,14 @@ impl Stages {
             ("node", &self.node),
             ("read", &self.read),
         ];
-        let read = all.map(|(name, stage)| StageRead {
+        let read = all.map(|(name, stage)| StageLatencySample {
             name: name.to_owned(),
             queue: stage.queue.read(),
             service: stage.service.read(),
             batches: stage.batches.load(Ordering::Relaxed),
             busy_nanos: stage.busy.load(Ordering::Relaxed),
         });
-        Capped::of(read.into())
+        BoundedVec::of(read.into())
     }
 }
 
@@ -171,7 +173,7 @@ mod tests {
             added in prop::collection::vec(0..10_000_000_u64, 1..200),
             share in 0.01..1.0_f64,
         ) {
-            let times = Times::default();
+            let times = LatencyHistogram::default();
             before.iter().for_each(|micros| times.record(Duration::from_micros(*micros), 3));
             let earlier = times.read();
             added.iter().for_each(|micros| times.record(Duration::from_micros(*micros), 1));
@@ -190,7 +192,7 @@ mod tests {
     fn a_list_with_more_than_its_cap_is_refused() {
         for (length, good) in [(0, true), (4, true), (5, false), (6, false), (1_000, false)] {
             let bytes = quipu_ledger::codec::encode(&vec![7_u64; length]);
-            let read = quipu_ledger::codec::decode::<Capped<u64, 4>>(&bytes, 10_000);
+            let read = quipu_ledger::codec::decode::<BoundedVec<u64, 4>>(&bytes, 10_000);
             assert_eq!(read.is_ok(), good, "{length}");
         }
     }

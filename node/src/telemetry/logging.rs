@@ -38,7 +38,7 @@ pub enum LogError {
 }
 
 /// Replaces the subscriber's active filter.
-type Reload = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+type ReloadFn = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
 /// A handle to the process's log filter. Cheap to clone; all clones control the same filter.
 #[derive(Clone)]
@@ -46,7 +46,7 @@ pub struct LogFilter(Arc<Inner>);
 
 struct Inner {
     current: Mutex<String>,
-    reload: Reload,
+    reload: ReloadFn,
 }
 
 impl fmt::Debug for LogFilter {
@@ -104,7 +104,7 @@ impl LogFilter {
         Ok(Self::new(text, reload))
     }
 
-    fn new(text: &str, reload: Reload) -> Self {
+    fn new(text: &str, reload: ReloadFn) -> Self {
         let now = Mutex::new(text.to_owned());
         Self(Arc::new(Inner { current: now, reload }))
     }
@@ -133,7 +133,7 @@ impl LogFilter {
     }
 }
 
-fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> Reload {
+fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> ReloadFn {
     Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
 }
 
@@ -159,7 +159,7 @@ mod tests {
     fn a_filter_that_is_none_changes_nothing() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = Arc::clone(&seen);
-        let reload: Reload = Box::new(move |filter: EnvFilter| {
+        let reload: ReloadFn = Box::new(move |filter: EnvFilter| {
             told.lock().unwrap().push(filter.to_string());
             Ok(())
         });

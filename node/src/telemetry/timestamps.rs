@@ -16,7 +16,7 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::protocol::block::ChainBlock;
-use crate::telemetry::latency::Stages;
+use crate::telemetry::latency::PipelineLatencies;
 
 /// Mempool latency is measured for one in this many transactions, selected by id.
 pub const MEMPOOL_SAMPLE_RATE: u64 = 8;
@@ -27,7 +27,7 @@ const MAX_BLOCKS: usize = 1_024;
 
 /// A block that is appended but not yet dispatched for execution.
 #[derive(Debug)]
-struct Under {
+struct InFlightBlock {
     height: Height,
     seq: PersistSeq,
     transactions: u64,
@@ -37,17 +37,17 @@ struct Under {
 
 /// The timestamps of the blocks and sampled transactions in flight.
 #[derive(Debug)]
-pub struct Passage {
-    stages: Arc<Stages>,
+pub struct InFlightTimestamps {
+    stages: Arc<PipelineLatencies>,
     pooled: HashMap<TransactionId, Instant>,
     heard: VecDeque<(Height, Instant)>,
-    in_flight: VecDeque<Under>,
+    in_flight: VecDeque<InFlightBlock>,
 }
 
-impl Passage {
+impl InFlightTimestamps {
     /// Creates an empty tracker that records latencies in `stages`.
     #[must_use]
-    pub fn new(stages: Arc<Stages>) -> Self {
+    pub fn new(stages: Arc<PipelineLatencies>) -> Self {
         Self {
             stages,
             pooled: HashMap::new(),
@@ -98,7 +98,7 @@ impl Passage {
             self.record_deferral(height, transactions, now);
             // Blocks previously appended at this height or above were truncated.
             self.in_flight.retain(|under| under.height < height);
-            self.in_flight.push_back(Under {
+            self.in_flight.push_back(InFlightBlock {
                 height,
                 seq,
                 transactions,

@@ -18,20 +18,20 @@ use quipu_ledger::membership::{Membership, NodeRole};
 use quipu_ledger::rules::{Ancestors, ChainTip};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
-use super::{Finding, Inspector};
+use super::{MessageValidator, ValidationError};
 use crate::membership::keyring::voter_keys;
 use crate::protocol::block::ChainBlock;
 
 /// A voter's verified signature for a commit certificate.
 #[derive(Clone, Debug)]
-pub struct Signed {
+pub struct CommitSignature {
     /// The chain tip that ends with the signed block.
     pub tip: Arc<ChainTip>,
     /// The signature, in the form in which a certificate lists it.
     pub entry: SignatureEntry,
 }
 
-impl Signed {
+impl CommitSignature {
     /// Returns the statement that a voter signs for the block at `tip`: that it accepted the block in the block's own
     /// term.
     #[must_use]
@@ -48,7 +48,7 @@ impl Signed {
     }
 }
 
-impl Inspector {
+impl MessageValidator {
     /// Verifies that `from` signed `block`. Returns `None` if the block is unknown or no longer cached, in which case
     /// the signature is still checked for equivocation.
     ///
@@ -60,7 +60,7 @@ impl Inspector {
         block: BlockId,
         outgoing: bool,
         signature: Signature,
-    ) -> Result<Option<Signed>, Finding> {
+    ) -> Result<Option<CommitSignature>, ValidationError> {
         let Some(tip) = self.find_tip(&block.hash).filter(|tip| tip.id() == block) else {
             self.observe_signature_for_unknown_block(from, block, signature);
             return Ok(None);
@@ -71,9 +71,9 @@ impl Inspector {
         } else {
             membership.node(from).filter(|node| node.role == NodeRole::Voter)
         };
-        let statement = Signed::statement(&tip);
+        let statement = CommitSignature::statement(&tip);
         if !node.is_some_and(|node| signature::verify(&node.key, &statement.digest(), &signature)) {
-            return Err(Finding::Signature { height: block.height });
+            return Err(ValidationError::Signature { height: block.height });
         }
         self.equivocations.stored(from, (statement, signature));
         let entry = SignatureEntry {
@@ -81,7 +81,7 @@ impl Inspector {
             outgoing,
             signature,
         };
-        Ok(Some(Signed { tip, entry }))
+        Ok(Some(CommitSignature { tip, entry }))
     }
 
     /// Checks a signature for an unknown block for equivocation. The signature is late, early, or for another branch.
@@ -110,7 +110,7 @@ impl Inspector {
         stored: &dyn Ancestors,
         certificate: &Certificate,
         shown: Option<SignedHeader>,
-    ) -> Result<bool, Finding> {
+    ) -> Result<bool, ValidationError> {
         if let Some(shown) = shown.filter(|shown| shown.header.hash() == certificate.hash) {
             self.observe_header(stored, &shown, certificate.hash);
         }
@@ -129,7 +129,7 @@ impl Inspector {
         };
         // Every peer sends the same certificate repeatedly, so verify it only once.
         if self.last_certificate.as_ref() != Some(certificate) {
-            certificate::verify(certificate, &header, &membership).map_err(Finding::Certificate)?;
+            certificate::verify(certificate, &header, &membership).map_err(ValidationError::Certificate)?;
             self.equivocations.record_certificate(&header, certificate);
             self.last_certificate = Some(certificate.clone());
         }
@@ -139,8 +139,8 @@ impl Inspector {
 
 /// The ancestors of a block under validation. They are looked up in the same append, then in the cache, then in the
 /// store.
-pub(super) struct Earlier<'a> {
-    pub(super) validator: &'a Inspector,
+pub(super) struct AncestorLookup<'a> {
+    pub(super) validator: &'a MessageValidator,
     pub(super) stored: &'a dyn Ancestors,
     /// The parent of the block under validation.
     pub(super) parent: &'a ChainTip,
@@ -151,7 +151,7 @@ pub(super) struct Earlier<'a> {
     pub(super) missed: Cell<bool>,
 }
 
-impl Earlier<'_> {
+impl AncestorLookup<'_> {
     /// Follows parent hashes down to `height`. Once the walk reaches a block that the store also has, the store
     /// answers, because the two chains are identical below it.
     fn find<T>(
@@ -192,7 +192,7 @@ impl Earlier<'_> {
     }
 }
 
-impl Ancestors for Earlier<'_> {
+impl Ancestors for AncestorLookup<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let seen = |tip: &ChainTip| (tip.id().hash, tip.header().clone());
         self.record_if_missing(height, self.find(height, seen, |stored| stored.header(height)))

@@ -14,27 +14,27 @@ use quipu_crypto::signature::{Signature, SignedHash};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
 use crate::limits::CACHED_TRANSACTIONS;
-use crate::validation::signature_pool::Checkers;
+use crate::validation::signature_pool::SignaturePool;
 
 #[derive(Debug, Default)]
-struct Generations {
+struct CacheGenerations {
     young: HashMap<TransactionId, Signature>,
     old: HashMap<TransactionId, Signature>,
 }
 
 /// Verifies transaction signatures and caches the valid ones. Shared by admission and the message validator.
 #[derive(Debug, Default)]
-pub struct VerifiedMemory {
-    pool: Checkers,
-    generations: Mutex<Generations>,
+pub struct SignatureCache {
+    pool: SignaturePool,
+    generations: Mutex<CacheGenerations>,
     signatures: AtomicU64,
     nanos: AtomicU64,
 }
 
-impl VerifiedMemory {
+impl SignatureCache {
     /// Creates an empty cache that verifies signatures on the given pool.
     #[must_use]
-    pub fn with(checkers: Checkers) -> Self {
+    pub fn with(checkers: SignaturePool) -> Self {
         Self {
             pool: checkers,
             ..Self::default()
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_verdict_holds_for_one_signature_and_a_bad_one_is_never_remembered() {
-        let (memory, good) = (VerifiedMemory::default(), signed(0));
+        let (memory, good) = (SignatureCache::default(), signed(0));
         let bad = forged(&good);
         assert_eq!(good.id(), bad.id());
         assert!(memory.verify_all(vec![bad.clone()])[0].is_err());
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_verdict_outlives_one_generation_and_not_two() {
-        let (memory, first) = (VerifiedMemory::default(), signed(0));
+        let (memory, first) = (SignatureCache::default(), signed(0));
         let others: Vec<_> = (1..=CACHED_TRANSACTIONS).map(signed).collect();
         drop(memory.verify_all(vec![first.clone()]));
         for is_known in [true, false] {

@@ -14,9 +14,9 @@ const MIN_CHUNK_SIGNATURES: usize = 128;
 
 /// A pool of threads that verify signatures. The default has no threads and verifies on the calling thread.
 #[derive(Debug, Default)]
-pub struct Checkers(Option<ThreadPool>);
+pub struct SignaturePool(Option<ThreadPool>);
 
-impl Checkers {
+impl SignaturePool {
     /// Creates one thread for every two cores, leaving the rest for execution, the log and the network. With one or two
     /// cores there is no pool, because admission and validation already have a thread each.
     #[must_use]
@@ -120,7 +120,7 @@ pub(crate) mod tests {
     #[test]
     fn many_threads_find_the_one_bad_signature_wherever_it_is() {
         let good: Vec<SignedTransaction> = (0..700).map(signed).collect();
-        for checkers in [Checkers::default(), Checkers::new(3)] {
+        for checkers in [SignaturePool::default(), SignaturePool::new(3)] {
             for count in [0, 1, 255, 256, 257, 700] {
                 let claims: Vec<_> = good.iter().take(count).map(SignedTransaction::signed_hash).collect();
                 assert!(checkers.are_valid(&claims), "{count}");

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call, CloseCode, Unavailable};
-use quipu_consensus::output::Class;
+use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody, Unavailable};
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;
@@ -18,9 +18,9 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, SignedHeader};
 use quipu_ledger::vote::EngineId;
 use quipu_node::config::KEY_FILE;
-use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent};
+use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, PeerAddress, PeerEvent, RequestHandler};
 use quipu_node::protocol::peer::{PeerFrame, encode_frame};
-use quipu_node::protocol::responder::Reply;
+use quipu_node::protocol::responder::Responder;
 use tokio::sync::{mpsc, watch};
 
 use crate::processes::{Processes, put};
@@ -30,25 +30,28 @@ const WAIT: Duration = Duration::from_secs(10);
 /// The adversary serves no clients.
 struct Silent;
 
-impl CallHandler for Silent {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.respond(Answer::Unavailable(Unavailable::Busy));
+impl RequestHandler for Silent {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
+        reply.respond(ResponseBody::Unavailable(Unavailable::Busy));
     }
 
-    fn call(&self, _: PublicKey, _: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        Box::pin(ready(Answer::Unavailable(Unavailable::Busy)))
+    fn call(&self, _: PublicKey, _: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        Box::pin(ready(ResponseBody::Unavailable(Unavailable::Busy)))
     }
 }
 
 /// A block that `proposer` made, as any member can read it.
 async fn block_by(client: &Client, proposer: Slot) -> Block {
-    let Ok(Answer::Block { block: Some(bytes), .. }) = client.call(Call::Block { height: None }, WAIT).await else {
+    let Ok(ResponseBody::Block { block: Some(bytes), .. }) =
+        client.call(RequestBody::Block { height: None }, WAIT).await
+    else {
         panic!("no block")
     };
     let mut block = Block::decode(&bytes).unwrap();
     while block.header().proposer != proposer {
         let height = block.header().height.previous();
-        let Ok(Answer::Block { block: Some(bytes), .. }) = client.call(Call::Block { height }, WAIT).await else {
+        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = client.call(RequestBody::Block { height }, WAIT).await
+        else {
             panic!("no block {height:?}")
         };
         block = Block::decode(&bytes).unwrap();
@@ -82,7 +85,7 @@ async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: imp
     let own = &membership.nodes[node];
     let key = key_file::read(&network.dir(node).join(KEY_FILE), None).unwrap();
     let peers = membership.nodes.iter().filter(|peer| peer.slot != own.slot);
-    let directory = Directory {
+    let directory = ConnectionDirectory {
         peers: peers
             .map(|peer| PeerAddress {
                 slot: peer.slot,
@@ -101,7 +104,7 @@ async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: imp
     let speaks = async {
         while let Some(event) = heard.recv().await {
             if let PeerEvent::Up { slot, session } = event {
-                assert!(peers.send(slot, session, Class::Control, frame.clone()));
+                assert!(peers.send(slot, session, StreamClass::Control, frame.clone()));
             }
         }
     };
@@ -145,7 +148,7 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
     speak_as(&network, liar, &another(&own, &key), named).await;
     let second = put(&network.client_key, id, "key", "the only history");
     let answer = client.submit(&second, WAIT).await.unwrap();
-    assert!(matches!(answer, Answer::Executed(_)), "{answer:?}");
+    assert!(matches!(answer, ResponseBody::Executed(_)), "{answer:?}");
 
     // A node that starts again knows still what it can prove.
     network.stop(others[0]);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use history::forks::fork;
 use history::{Act, Copy, Fate, Recorded, checker};
 use quipu_client::Client;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;
 use quipu_testkit::{by_tier, first_seed, number};
@@ -43,7 +43,7 @@ fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
     let nodes = number("QUIPU_CHAOS_NODES", 5) as usize;
     println!("QUIPU_CHAOS_SECONDS={seconds} QUIPU_CHAOS_NODES={nodes}");
     let seed = seed();
-    let mut random = Random::new(seed);
+    let mut random = SimRng::new(seed);
     let mut lab = Lab::start(nodes, seed);
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
@@ -95,7 +95,7 @@ fn end(lab: &mut Lab, load: Load, looker: &Client, before: Result<(), Panic>) {
 fn writes_resume_soon_after_the_leader_was_killed() {
     let rounds = number("QUIPU_FAILOVER_ROUNDS", by_tier(2, 6));
     let seed = seed();
-    let mut random = Random::new(seed);
+    let mut random = SimRng::new(seed);
     let mut lab = Lab::start(3, seed);
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
@@ -180,7 +180,7 @@ fn quantiles(what: &str, mut times: Vec<Duration>) -> Duration {
 #[test]
 fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
     let seed = seed();
-    let mut random = Random::new(seed);
+    let mut random = SimRng::new(seed);
     let mut lab = Lab::start(5, seed);
     if lab.clocks.is_none() {
         return;

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call, Rejection};
+use quipu_client::protocol::{Rejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -33,13 +33,16 @@ fn with_network(test: impl AsyncFnOnce(&Processes, &Client)) {
     });
 }
 
-async fn submit_bytes(client: &Client, transaction: Vec<u8>) -> Answer {
-    client.call(Call::Submit { transaction }, DEADLINE).await.unwrap()
+async fn submit_bytes(client: &Client, transaction: Vec<u8>) -> ResponseBody {
+    client
+        .call(RequestBody::Submit { transaction }, DEADLINE)
+        .await
+        .unwrap()
 }
 
 async fn rejection(client: &Client, transaction: &SignedTransaction) -> Rejection {
     match submit_bytes(client, transaction.bytes().to_vec()).await {
-        Answer::Rejected(rejection) => rejection,
+        ResponseBody::Rejected(rejection) => rejection,
         other => panic!("not rejected: {other:?}"),
     }
 }
@@ -95,18 +98,18 @@ fn every_refusal_at_the_door_has_its_type() {
         forged[length - 64..].copy_from_slice(Signature::from_bytes([1; 64]).as_bytes());
         assert_eq!(
             submit_bytes(client, forged).await,
-            Answer::Rejected(Rejection::BadSignature)
+            ResponseBody::Rejected(Rejection::BadSignature)
         );
 
         let answer = submit_bytes(client, vec![0; MAX_TRANSACTION_BYTES + 1]).await;
         assert!(
-            matches!(answer, Answer::Rejected(Rejection::TooLarge { .. })),
+            matches!(answer, ResponseBody::Rejected(Rejection::TooLarge { .. })),
             "{answer:?}"
         );
 
         let answer = submit_bytes(client, vec![0; 100]).await;
         assert!(
-            matches!(answer, Answer::Rejected(Rejection::Malformed(_))),
+            matches!(answer, ResponseBody::Rejected(Rejection::Malformed(_))),
             "{answer:?}"
         );
     });
@@ -117,18 +120,18 @@ fn a_replay_is_answered_with_the_first_result_and_changes_nothing() {
     with_network(async |network, client| {
         let transaction = put(&network.client_key, network.genesis.network_id(), "key", "value");
         let first = client.submit(&transaction, DEADLINE).await.unwrap();
-        assert!(matches!(first, Answer::Executed(_)), "{first:?}");
+        assert!(matches!(first, ResponseBody::Executed(_)), "{first:?}");
         let height = |answer| match answer {
-            Answer::Status(status) => status.tip.height,
+            ResponseBody::Status(status) => status.tip.height,
             other => panic!("{other:?}"),
         };
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let before = height(client.call(Call::Status, DEADLINE).await.unwrap());
+        let before = height(client.call(RequestBody::Status, DEADLINE).await.unwrap());
         let again = client.submit(&transaction, DEADLINE).await.unwrap();
         assert_eq!(first, again);
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert_eq!(
-            height(client.call(Call::Status, DEADLINE).await.unwrap()),
+            height(client.call(RequestBody::Status, DEADLINE).await.unwrap()),
             before,
             "no block for a replay"
         );
@@ -148,24 +151,24 @@ fn a_transaction_that_was_never_sent_is_known_to_be_impossible_after_its_expiry_
         let mut soon = body(&network.client_key, network.genesis.network_id(), "key", "value");
         soon.expires_at = TimeMs(clock::wall().get() + 1_500);
         let transaction = SignedTransaction::sign(soon, &network.client_key).unwrap();
-        let lookup = || Call::Lookup {
+        let lookup = || RequestBody::Lookup {
             id: transaction.id(),
             expires_at: Some(transaction.body().expires_at),
         };
         let answer = client.call(lookup(), DEADLINE).await.unwrap();
-        assert!(matches!(answer, Answer::Possible { .. }), "{answer:?}");
+        assert!(matches!(answer, ResponseBody::Possible { .. }), "{answer:?}");
         let begin = Instant::now();
         loop {
             match client.call(lookup(), DEADLINE).await.unwrap() {
-                Answer::Never { .. } => break,
-                Answer::Possible { .. } => assert!(begin.elapsed() < Duration::from_secs(20), "never answered"),
+                ResponseBody::Never { .. } => break,
+                ResponseBody::Possible { .. } => assert!(begin.elapsed() < Duration::from_secs(20), "never answered"),
                 other => panic!("{other:?}"),
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let answer = submit_bytes(client, transaction.bytes().to_vec()).await;
         assert!(
-            matches!(answer, Answer::Rejected(Rejection::Expired { .. })),
+            matches!(answer, ResponseBody::Rejected(Rejection::Expired { .. })),
             "{answer:?}"
         );
     });
@@ -200,7 +203,7 @@ fn what_was_executed_is_never_called_possible_by_a_node_that_has_yet_to_execute_
     let again = runtime.block_on(async {
         let client = network.client();
         let expires_at = Some(transaction.body().expires_at);
-        let lookup = Call::Lookup {
+        let lookup = RequestBody::Lookup {
             id: transaction.id(),
             expires_at,
         };

@@ -11,12 +11,12 @@ use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::clock;
 use quipu_node::limits::INGRESS_CAPACITY;
-use quipu_node::membership::Members;
+use quipu_node::membership::CurrentMembership;
 use quipu_node::mempool::admission::Admitter;
-use quipu_node::mempool::ingress::Door;
-use quipu_node::telemetry::latency::Stages;
+use quipu_node::mempool::ingress::IngressSender;
+use quipu_node::telemetry::latency::PipelineLatencies;
 use quipu_node::telemetry::status::SharedStatus;
-use quipu_node::validation::signature_cache::VerifiedMemory;
+use quipu_node::validation::signature_cache::SignatureCache;
 
 use crate::founding::{BEGIN_MS, Founding, slot_of};
 
@@ -63,7 +63,7 @@ fn a_peer_that_forwards_what_its_sender_has_not_signed_speaks_for_nobody_any_mor
     let founding = Founding::new(1);
     let dir = tempfile::tempdir().unwrap();
     let membership = Arc::new(founding.genesis.membership().clone());
-    let members = Members::fixed(Arc::clone(&membership));
+    let members = CurrentMembership::fixed(Arc::clone(&membership));
     let (id, block) = (founding.genesis.network_id(), founding.genesis.block());
     let store = Store::create(&dir.path().join("data"), id, &block, membership.nodes[0].incarnation).unwrap();
     let (admitted, let_in) = crossbeam_channel::bounded(2);
@@ -71,11 +71,11 @@ fn a_peer_that_forwards_what_its_sender_has_not_signed_speaks_for_nobody_any_mor
         store,
         members: members.clone(),
         status: Arc::new(SharedStatus::new(status(&founding), TimeMs(BEGIN_MS))),
-        verified: Arc::new(VerifiedMemory::default()),
+        verified: Arc::new(SignatureCache::default()),
         admitted,
-        stages: Arc::new(Stages::default()),
+        stages: Arc::new(PipelineLatencies::default()),
     };
-    let (door, inside) = Door::new(members);
+    let (door, inside) = IngressSender::new(members);
     let (liar, honest) = (Slot(2), Slot(3));
     let forward = |peer, transaction: &[u8], count| {
         let transactions = vec![transaction.to_vec().into(); count];

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use quipu_client::protocol::Rejection;
-use quipu_consensus::message::{Append, Message, VoteAnswer, VoteSignature};
+use quipu_consensus::message::{Append, Message, VoteResponse, VoteSignature};
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
-use quipu_ledger::block::{Body, Executed, Items};
+use quipu_ledger::block::{Body, ExecutionCommitment, Items};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::{self, ChainTip, NoAncestors};
 use quipu_node::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
 use quipu_node::protocol::block::{ChainBlock, to_wire};
-use quipu_node::validation::signature_cache::VerifiedMemory;
-use quipu_node::validation::{ChainNews, Inspector, Known};
+use quipu_node::validation::signature_cache::SignatureCache;
+use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
 use crate::cluster::{Cluster, Doors};
 use crate::founding::{BEGIN_MS, Founding, slot_of};
@@ -285,10 +285,10 @@ fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_
 fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_against_its_voter() {
     let founding = Founding::new(3);
     let genesis = Arc::new(ChainTip::genesis(&founding.genesis.block()).unwrap());
-    let verified = Arc::new(VerifiedMemory::default());
-    let mut inspector = Inspector::new(Slot(1), verified, Arc::clone(&genesis), std::iter::empty());
+    let verified = Arc::new(SignatureCache::default());
+    let mut inspector = MessageValidator::new(Slot(1), verified, Arc::clone(&genesis), std::iter::empty());
     let mut vote = |last| {
-        let answer = VoteAnswer {
+        let answer = VoteResponse {
             term: Term(1),
             round: 1,
             granted: true,
@@ -324,14 +324,14 @@ fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_sho
         let tip = tips.last().unwrap();
         let slot = slot_of(&founding.genesis, &founding.keys[0]);
         let time = TimeMs(BEGIN_MS + term);
-        let header = tip.next(Term(term), time, slot, Executed::genesis(), &body);
+        let header = tip.next(Term(term), time, slot, ExecutionCommitment::genesis(), &body);
         let block = rules::seal(header, body, &founding.keys[0]).unwrap();
         tips.push(Arc::new(tip.extend(&block).unwrap()));
         blocks.push(ChainBlock::new(block, Arc::clone(tips.last().unwrap())));
     }
-    let verified = Arc::new(VerifiedMemory::default());
-    let mut inspector = Inspector::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
-    inspector.on_tip_update(ChainNews::Ends(Known::of(&blocks[2]).unwrap()));
+    let verified = Arc::new(SignatureCache::default());
+    let mut inspector = MessageValidator::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
+    inspector.on_tip_update(TipUpdate::Ends(ValidatedBlock::of(&blocks[2]).unwrap()));
     let append = Message::Append(Append {
         term: Term(3),
         previous: tips[1].id(),

@@ -24,19 +24,19 @@ use clap::{Args, ValueEnum};
 use keys::{KeySpace, Keys};
 use load::Load;
 use presign::{MEMORY_MIB, Plan, Supply};
-use quipu_client::protocol::{Call, Consistency};
+use quipu_client::protocol::{Consistency, RequestBody};
 use quipu_crypto::id::Slot;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::Value;
 
-use crate::args::{Global, Identity};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
-use crate::rpc::membership::InForce;
-use crate::rpc::signer::Signer;
+use crate::rpc::membership::FetchedMembership;
+use crate::rpc::signer::TransactionSigner;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
 /// Steps that one client takes in a second at most: what is made ready for a run by time.
@@ -169,7 +169,7 @@ pub(crate) struct Bench {
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 fn read_exponent(text: &str) -> Result<f64, String> {
@@ -180,7 +180,7 @@ fn read_exponent(text: &str) -> Result<f64, String> {
 }
 
 impl Bench {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if let Some(saved) = &self.render {
             return self.write_page(&read_saved(saved)?, output);
         }
@@ -210,7 +210,7 @@ impl Bench {
         let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
             // Connects, and lets the client learn who leads.
-            session.call(Call::Status, READ_TIMEOUT).await?;
+            session.call(RequestBody::Status, READ_TIMEOUT).await?;
             output.note(format_args!(
                 "sending for {} with {} clients",
                 self.length(&plan),
@@ -236,14 +236,14 @@ impl Bench {
         measured.tally.verdict()
     }
 
-    fn write_page(&self, report: &Value, output: Output) -> Result<(), Failure> {
+    fn write_page(&self, report: &Value, output: Output) -> Result<(), CliError> {
         let Some(path) = &self.html else { return Ok(()) };
-        std::fs::write(path, html::page(report)).map_err(|error| Failure::file(path, "write", &error))?;
+        std::fs::write(path, html::page(report)).map_err(|error| CliError::file(path, "write", &error))?;
         output.note(format_args!("the page is {}", path.display()));
         Ok(())
     }
 
-    fn load(&self, session: &Session, plan: &Arc<Plan>, supply: Supply, wait: Duration) -> Result<Load, Failure> {
+    fn load(&self, session: &Session, plan: &Arc<Plan>, supply: Supply, wait: Duration) -> Result<Load, CliError> {
         let by_time = self.transactions.is_none();
         let own = |_| session.new_client(self.through.as_deref());
         let connections = match (self.connections, &self.through) {
@@ -273,19 +273,19 @@ impl Bench {
         })
     }
 
-    fn check_options(&self) -> Result<(), Failure> {
+    fn check_options(&self) -> Result<(), CliError> {
         if self.keys() == Keys::Fresh && self.workload != Workload::Put {
             let text = format!("--workload {} needs keys that are there before", self.workload.name());
-            return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
+            return Err(CliError::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
         if self.key_space.is_some() && self.workload == Workload::Transfer {
             let text = "--workload transfer adds up all of its accounts, so it shares its keys with no other run";
-            return Err(Failure::usage(text).hint("leave out --key-space"));
+            return Err(CliError::usage(text).hint("leave out --key-space"));
         }
         Ok(())
     }
 
-    fn plan(&self, session: &Session, membership: &Membership) -> Result<Plan, Failure> {
+    fn plan(&self, session: &Session, membership: &Membership) -> Result<Plan, CliError> {
         let keys = self.keys();
         let most = membership.parameters.max_lifetime_ms;
         let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
@@ -301,7 +301,7 @@ impl Bench {
             value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),
             reads: self.reads,
             seed: self.seed,
-            signer: Signer::new(session, Some(lifetime)),
+            signer: TransactionSigner::new(session, Some(lifetime)),
             count: self.wanted(),
             memory: self.memory.saturating_mul(1024 * 1024),
         })
@@ -325,7 +325,7 @@ impl Bench {
     }
 
     /// Transactions like those of the run, to check signatures of; never sent.
-    fn sample(&self, plan: &Plan) -> Result<Vec<SignedTransaction>, Failure> {
+    fn sample(&self, plan: &Plan) -> Result<Vec<SignedTransaction>, CliError> {
         let put = |number: u64| Operation::Put {
             namespace: self.namespace.clone(),
             key: plan.space.fresh(number),
@@ -336,17 +336,17 @@ impl Bench {
     }
 }
 
-fn read_saved(path: &Path) -> Result<Value, Failure> {
-    let bytes = std::fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;
+fn read_saved(path: &Path) -> Result<Value, CliError> {
+    let bytes = std::fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
     serde_json::from_slice(&bytes)
-        .map_err(|error| Failure::usage(format!("{}: not a saved report: {error}", path.display())))
+        .map_err(|error| CliError::usage(format!("{}: not a saved report: {error}", path.display())))
 }
 
 /// Reads the membership with a client of its own, because the session's connections belong to the run.
-fn current_membership(session: &Session) -> Result<Membership, Failure> {
+fn current_membership(session: &Session) -> Result<Membership, CliError> {
     let client = session.new_client(None)?;
     block_on(async {
-        let in_force = InForce::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
+        let in_force = FetchedMembership::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
         client.close().await;
         Ok(in_force?.membership)
     })

@@ -14,10 +14,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use paths::{Member, Place};
+use paths::{Devnet, DevnetNode};
 
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 
 /// How long a node may take to stop before `down` kills it or `stop` reports an error.
@@ -56,7 +56,7 @@ pub(crate) enum Network {
 
 /// Selects a development network.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Dir {
+pub(crate) struct DevnetArgs {
     /// The network's directory (default: --network or QUIPU_NETWORK).
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -65,9 +65,9 @@ pub(crate) struct Dir {
 #[derive(Args, Debug)]
 pub(crate) struct Status {
     #[command(flatten)]
-    dir: Dir,
+    dir: DevnetArgs,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct Stop {
     #[arg(long)]
     kill: bool,
     #[command(flatten)]
-    dir: Dir,
+    dir: DevnetArgs,
 }
 
 #[derive(Args, Debug)]
@@ -86,17 +86,17 @@ pub(crate) struct Start {
     /// The node's name, like node1.
     node: String,
     #[command(flatten)]
-    dir: Dir,
+    dir: DevnetArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Down {
     #[command(flatten)]
-    dir: Dir,
+    dir: DevnetArgs,
 }
 
 impl Network {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Up(up) => up.run(global, output),
             Self::Status(verb) => {
@@ -122,32 +122,32 @@ impl Network {
     }
 }
 
-impl Dir {
+impl DevnetArgs {
     /// Returns the global options with `--dir`, if given, as the network.
-    fn apply_to(&self, global: &Global) -> Global {
-        Global {
+    fn apply_to(&self, global: &GlobalArgs) -> GlobalArgs {
+        GlobalArgs {
             network: self.dir.clone().or_else(|| global.network.clone()),
             ..global.clone()
         }
     }
 
-    fn path(&self, global: &Global) -> Result<PathBuf, Failure> {
+    fn path(&self, global: &GlobalArgs) -> Result<PathBuf, CliError> {
         self.apply_to(global).network.ok_or_else(|| {
-            Failure::usage("no network directory was given").hint("give --dir, --network or QUIPU_NETWORK")
+            CliError::usage("no network directory was given").hint("give --dir, --network or QUIPU_NETWORK")
         })
     }
 
-    fn open_devnet(&self, global: &Global) -> Result<Place, Failure> {
-        Place::open(&self.path(global)?)
+    fn open_devnet(&self, global: &GlobalArgs) -> Result<Devnet, CliError> {
+        Devnet::open(&self.path(global)?)
     }
 }
 
 /// Stops one node and waits for its process to exit.
-fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
+fn stop(place: &Devnet, member: &DevnetNode, kill: bool) -> Result<(), CliError> {
     let _lock = place.lock()?;
     let Some(process) = member.process()? else {
         let text = format!("{} is not running", member.name);
-        return Err(Failure::general("not_running", text).hint("`quipu network status` shows which nodes are running"));
+        return Err(CliError::general("not_running", text).hint("`quipu network status` shows which nodes are running"));
     };
     process.signal(kill)?;
     if process.wait_for_exit(STOP_WAIT) {
@@ -158,17 +158,17 @@ fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
         member.name,
         process.pid()
     );
-    Err(Failure::new(Exit::Unavailable, "still_running", text)
+    Err(CliError::new(ExitKind::Unavailable, "still_running", text)
         .hint(format!("see {}, or add --kill", member.log_file().display())))
 }
 
 /// Starts one node and waits until it responds. If there is a leader, also waits until the node has executed everything
 /// that was committed when it first responded.
-fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure> {
+fn start(place: &Devnet, member: &DevnetNode, global: &GlobalArgs) -> Result<(), CliError> {
     let lock = place.lock()?;
     if let Some(process) = member.process()? {
         let text = format!("{} is already running as process {}", member.name, process.pid());
-        return Err(Failure::general("running", text).hint("`quipu network status` shows which nodes are running"));
+        return Err(CliError::general("running", text).hint("`quipu network status` shows which nodes are running"));
     }
     let program = process::find_node_program()?;
     let mut child = member.start(&program)?;
@@ -181,7 +181,7 @@ fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure>
 }
 
 /// Stops all nodes concurrently, and kills those that do not stop in time.
-fn down(place: &Place, output: Output) -> Result<(), Failure> {
+fn down(place: &Devnet, output: Output) -> Result<(), CliError> {
     let _lock = place.lock()?;
     let mut running = Vec::new();
     for member in &place.nodes {
@@ -205,7 +205,7 @@ fn down(place: &Place, output: Output) -> Result<(), Failure> {
                 member.name,
                 process.pid()
             );
-            return Err(Failure::general("still_running", text)
+            return Err(CliError::general("still_running", text)
                 .hint("check the state of the process with `ps`, and the kernel log"));
         }
     }

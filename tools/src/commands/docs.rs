@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap_complete::Shell;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 
 /// Print a shell completion script.
@@ -16,7 +16,7 @@ pub(crate) struct Completions {
 }
 
 impl Completions {
-    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), CliError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut root, "quipu", &mut script);
         output.bytes(&script)
@@ -34,7 +34,7 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), CliError> {
         root.build();
         if let Some(dir) = &self.dir {
             return write_all(&root, dir);
@@ -42,7 +42,7 @@ impl Man {
         let mut command = &root;
         for word in &self.verb {
             command = command.find_subcommand(word).ok_or_else(|| {
-                Failure::usage(format!("there is no subcommand '{}'", self.verb.join(" ")))
+                CliError::usage(format!("there is no subcommand '{}'", self.verb.join(" ")))
                     .hint("`quipu help` lists the subcommands")
             })?;
         }
@@ -50,17 +50,17 @@ impl Man {
     }
 }
 
-fn render_page(command: &clap::Command) -> Result<Vec<u8>, Failure> {
+fn render_page(command: &clap::Command) -> Result<Vec<u8>, CliError> {
     let mut page = Vec::new();
     clap_mangen::Man::new(command.clone()).render(&mut page)?;
     Ok(page)
 }
 
-fn write_all(command: &clap::Command, dir: &Path) -> Result<(), Failure> {
+fn write_all(command: &clap::Command, dir: &Path) -> Result<(), CliError> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
-    std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
-    std::fs::write(&path, render_page(command)?).map_err(|error| Failure::file(&path, "write", &error))?;
+    std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
+    std::fs::write(&path, render_page(command)?).map_err(|error| CliError::file(&path, "write", &error))?;
     let mut verbs = command.get_subcommands().filter(|verb| verb.get_name() != "help");
     verbs.try_for_each(|verb| write_all(verb, dir))
 }

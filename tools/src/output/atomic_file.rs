@@ -13,27 +13,27 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// A temporary file that gets its final name on [`Self::commit`], and is removed if dropped before that.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct AtomicFile {
     path: PathBuf,
     temp_path: PathBuf,
     /// Holds the lock.
     create: File,
 }
 
-impl Draft {
+impl AtomicFile {
     /// Creates the temporary file for `path` and returns a handle for writing to it. Fails if `path` exists.
-    pub(crate) fn create(path: &Path) -> Result<(Self, File), Failure> {
+    pub(crate) fn create(path: &Path) -> Result<(Self, File), CliError> {
         let Some(name) = path.file_name() else {
             let text = format!("'{}' is not a valid name for a new file", path.display());
-            return Err(Failure::usage(text));
+            return Err(CliError::usage(text));
         };
         if path.symlink_metadata().is_ok() {
             let text = format!("{} already exists; nothing was changed", path.display());
-            return Err(Failure::general("exists", text).hint("choose another name, or remove it"));
+            return Err(CliError::general("exists", text).hint("choose another name, or remove it"));
         }
         let mut hidden = OsString::from(".");
         hidden.push(name);
@@ -42,9 +42,9 @@ impl Draft {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 let text = format!("another process is writing {}", path.display());
-                Failure::general("exists", text).hint("wait for it to finish, or choose another name")
+                CliError::general("exists", text).hint("wait for it to finish, or choose another name")
             }
-            _ => Failure::file(path, "create", &error),
+            _ => CliError::file(path, "create", &error),
         };
         let file = create_locked(&draft).map_err(failed)?;
         let writer = file.try_clone();
@@ -54,7 +54,7 @@ impl Draft {
             temp_path: draft,
             create: file,
         };
-        Ok((begun, writer.map_err(Failure::from)?))
+        Ok((begun, writer.map_err(CliError::from)?))
     }
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
@@ -74,7 +74,7 @@ impl Draft {
 }
 
 /// Removes an uncommitted file. If that fails, the next run removes it.
-impl Drop for Draft {
+impl Drop for AtomicFile {
     fn drop(&mut self) {
         if is_at(&self.create, &self.temp_path) {
             let _left = fs::remove_file(&self.temp_path);
@@ -125,22 +125,22 @@ mod tests {
     fn what_has_its_name_is_whole_and_nothing_is_replaced() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("new");
-        let (draft, mut file) = Draft::create(&path).unwrap();
+        let (draft, mut file) = AtomicFile::create(&path).unwrap();
         file.write_all(b"one").unwrap();
         assert_eq!(names(home.path()), [".new.unfinished"]);
         assert_eq!(
-            Draft::create(&path).unwrap_err().code,
+            AtomicFile::create(&path).unwrap_err().code,
             "exists",
             "another one is at work"
         );
         assert_eq!(names(home.path()), [".new.unfinished"], "whose draft stays");
         draft.commit().unwrap();
         assert_eq!(names(home.path()), ["new"]);
-        assert_eq!(Draft::create(&path).unwrap_err().code, "exists");
+        assert_eq!(AtomicFile::create(&path).unwrap_err().code, "exists");
 
         // The name was taken while it was made.
         let path = home.path().join("late");
-        let (draft, mut file) = Draft::create(&path).unwrap();
+        let (draft, mut file) = AtomicFile::create(&path).unwrap();
         file.write_all(b"two").unwrap();
         fs::write(&path, "first").unwrap();
         assert_eq!(draft.commit().unwrap_err().kind(), io::ErrorKind::AlreadyExists);

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use quipu_client::Contact;
+use quipu_client::SeedNode;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::key_file;
@@ -12,7 +12,7 @@ use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::{Namespace, Version};
 use serde_json::{Value, json};
 
-use crate::error::Failure;
+use crate::error::CliError;
 pub(crate) use crate::error::time_text;
 use crate::output::describe::quoted;
 
@@ -38,10 +38,10 @@ pub(crate) fn version_json(version: Version) -> Value {
 }
 
 /// Parses bytes given on the command line, as hex if `hex` is set and as text otherwise.
-pub(crate) fn read_bytes(text: &str, hex: bool) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read_bytes(text: &str, hex: bool) -> Result<Vec<u8>, CliError> {
     if hex {
         return hex::decode(text).map_err(|error| {
-            Failure::usage(format!("{} is not hex: {error}", quoted(text.as_bytes())))
+            CliError::usage(format!("{} is not hex: {error}", quoted(text.as_bytes())))
                 .hint("omit --hex to pass it as text")
         });
     }
@@ -55,7 +55,7 @@ pub(crate) fn read_namespace(text: &str) -> Result<Namespace, DecodeError> {
 
 /// The seed nodes in one `--contact` value.
 #[derive(Clone, Debug)]
-pub(crate) struct Contacts(pub(crate) Vec<Contact>);
+pub(crate) struct Contacts(pub(crate) Vec<SeedNode>);
 
 /// Parses a comma-separated list of `KEY@HOST:PORT`. An empty value, such as an empty environment variable, gives an
 /// empty list.
@@ -66,13 +66,13 @@ pub(crate) fn read_contacts(text: &str) -> Result<Contacts, String> {
 }
 
 /// Reads `KEY@HOST:PORT`. `KEY` is 64 hex digits, or the path of a public key file.
-pub(crate) fn read_contact(text: &str) -> Result<Contact, String> {
-    Contact::try_from(text.to_owned()).or_else(|error| {
+pub(crate) fn read_contact(text: &str) -> Result<SeedNode, String> {
+    SeedNode::try_from(text.to_owned()).or_else(|error| {
         let parts = text.rsplit_once('@').filter(|(file, _)| Path::new(file).is_file());
         let (file, address) = parts.ok_or(error)?;
         let key = key_file::read_public(Path::new(file)).map_err(|error| error.to_string())?;
         let key = key.ok_or_else(|| format!("{file} is a private key; give the node's public key"))?;
-        Contact::try_from(format!("{key}@{address}"))
+        SeedNode::try_from(format!("{key}@{address}"))
     })
 }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use csv::StringRecord;
 
 use super::lines::{Line, Lines, is_padding, too_long};
-use super::{MAX_COLUMNS, MAX_RECORD_BYTES, Problem};
+use super::{InputError, MAX_COLUMNS, MAX_RECORD_BYTES};
 
 const QUOTE_ADVICE: &str = "close each quoted field just before the delimiter and double the quotes inside it, or \
                             pass --no-quotes if the file does not quote fields";
@@ -62,12 +62,12 @@ pub(super) fn is_blank(cell: &str) -> bool {
 /// Why a row cannot be read.
 pub(super) enum RowError {
     /// The row is malformed in this dialect. Reading can continue with the next line.
-    Syntax(u64, Problem),
+    Syntax(u64, InputError),
     /// The text itself cannot be read.
-    Text(Problem),
+    Text(InputError),
 }
 
-impl From<RowError> for Problem {
+impl From<RowError> for InputError {
     fn from((RowError::Syntax(_, problem) | RowError::Text(problem)): RowError) -> Self {
         problem
     }
@@ -109,7 +109,7 @@ impl CellReader {
         let mut scanner = Scanner::new(self.dialect);
         let mut written = String::new();
         scanner.scan(line.content(), first).map_err(syntax)?;
-        while scanner.state == State::Quoted {
+        while scanner.state == ScanState::Quoted {
             written.extend([&line.text, line.end]);
             scanner.row.extend(line.end.bytes());
             let next = self.lines.next_line().map_err(RowError::Text)?;
@@ -124,7 +124,7 @@ impl CellReader {
         queue.push_back(b'\n');
         let mut cells = StringRecord::new();
         let split = self.splitter.read_record(&mut cells);
-        split.map_err(|error| syntax(Problem::at(first, format!("is not CSV: {error}"))))?;
+        split.map_err(|error| syntax(InputError::at(first, format!("is not CSV: {error}"))))?;
         Ok(Some(Cells {
             line: first,
             cells,
@@ -135,7 +135,7 @@ impl CellReader {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ScanState {
     FieldStart,
     Unquoted,
     Quoted,
@@ -148,7 +148,7 @@ enum State {
 /// Checks the quoting of one row, and copies the row without padding.
 struct Scanner {
     dialect: Dialect,
-    state: State,
+    state: ScanState,
     row: Vec<u8>,
     /// The line where the current quoted field was opened.
     opened: u64,
@@ -164,7 +164,7 @@ impl Scanner {
     const fn new(dialect: Dialect) -> Self {
         Self {
             dialect,
-            state: State::FieldStart,
+            state: ScanState::FieldStart,
             row: Vec::new(),
             opened: 0,
             previous: b'\n',
@@ -174,7 +174,7 @@ impl Scanner {
         }
     }
 
-    fn scan(&mut self, text: &str, line: u64) -> Result<(), Problem> {
+    fn scan(&mut self, text: &str, line: u64) -> Result<(), InputError> {
         let Dialect {
             delimiter,
             quotes,
@@ -182,28 +182,28 @@ impl Scanner {
         } = self.dialect;
         for byte in text.bytes() {
             let previous = std::mem::replace(&mut self.previous, byte);
-            if self.state == State::FieldStart && previous == delimiter && byte != b' ' && byte != delimiter {
+            if self.state == ScanState::FieldStart && previous == delimiter && byte != b' ' && byte != delimiter {
                 self.tight_after = self.tight_after.saturating_add(1);
             }
             self.state = match (self.state, byte) {
-                (State::Quoted, b'"') => State::Quote,
-                (State::Quoted, _) | (State::Quote, b'"') => State::Quoted,
+                (ScanState::Quoted, b'"') => ScanState::Quote,
+                (ScanState::Quoted, _) | (ScanState::Quote, b'"') => ScanState::Quoted,
                 _ if byte == delimiter => {
                     self.end_field();
                     self.count_delimiter(previous, line)?;
-                    State::FieldStart
+                    ScanState::FieldStart
                 }
-                (State::FieldStart, b' ') if padding != Padding::None => continue,
-                (State::Quote | State::Closed, b' ') if padding != Padding::None => {
-                    self.state = State::Closed;
+                (ScanState::FieldStart, b' ') if padding != Padding::None => continue,
+                (ScanState::Quote | ScanState::Closed, b' ') if padding != Padding::None => {
+                    self.state = ScanState::Closed;
                     continue;
                 }
-                (State::FieldStart, b'"') if quotes => {
+                (ScanState::FieldStart, b'"') if quotes => {
                     self.opened = line;
-                    State::Quoted
+                    ScanState::Quoted
                 }
-                (State::FieldStart | State::Unquoted, _) => State::Unquoted,
-                (State::Quote | State::Closed, _) => return Err(self.text_after_quote(line)),
+                (ScanState::FieldStart | ScanState::Unquoted, _) => ScanState::Unquoted,
+                (ScanState::Quote | ScanState::Closed, _) => return Err(self.text_after_quote(line)),
             };
             self.row.push(byte);
         }
@@ -212,17 +212,17 @@ impl Scanner {
 
     fn end_field(&mut self) {
         let Dialect { delimiter, padding, .. } = self.dialect;
-        if self.state == State::Unquoted && padding == Padding::Around && delimiter != b' ' {
+        if self.state == ScanState::Unquoted && padding == Padding::Around && delimiter != b' ' {
             while self.row.pop_if(|last| *last == b' ').is_some() {}
         }
     }
 
-    fn count_delimiter(&mut self, previous: u8, line: u64) -> Result<(), Problem> {
+    fn count_delimiter(&mut self, previous: u8, line: u64) -> Result<(), InputError> {
         self.delimiters = self.delimiters.saturating_add(1);
         self.spaced_before = self.spaced_before.saturating_add(usize::from(previous == b' '));
         if self.delimiters >= MAX_COLUMNS {
             let text = format!("has more than {MAX_COLUMNS} fields, the limit for a row");
-            return Err(Problem::at(line, text));
+            return Err(InputError::at(line, text));
         }
         Ok(())
     }
@@ -241,16 +241,16 @@ impl Scanner {
     }
 
     /// Checks the line that continues an open quoted field after `length` bytes of the row.
-    fn check_continuation(&self, line: Option<Line>, length: usize) -> Result<Line, Problem> {
+    fn check_continuation(&self, line: Option<Line>, length: usize) -> Result<Line, InputError> {
         let problem = match line {
             Some(line) if length.saturating_add(line.text.len()) <= MAX_RECORD_BYTES => return Ok(line),
             Some(_) => too_long(self.opened, "opens a quoted field that is not closed within"),
-            None => Problem::at(self.opened, "opens a quoted field that is never closed"),
+            None => InputError::at(self.opened, "opens a quoted field that is never closed"),
         };
         Err(problem.with_hint(QUOTE_ADVICE))
     }
 
-    fn text_after_quote(&self, line: u64) -> Problem {
+    fn text_after_quote(&self, line: u64) -> InputError {
         let text = if line == self.opened {
             format!(
                 "has text after a closing quote in field {}",
@@ -259,6 +259,6 @@ impl Scanner {
         } else {
             format!("opens a quoted field that is not closed: the next quote, in line {line}, has text after it")
         };
-        Problem::at(self.opened, text).with_hint(QUOTE_ADVICE)
+        InputError::at(self.opened, text).with_hint(QUOTE_ADVICE)
     }
 }

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 
-use super::Problem;
+use super::InputError;
 use super::unpack::Unpacked;
 
 /// Bytes that are decoded at once; a multiple of four, for UTF-32.
@@ -80,7 +80,7 @@ impl Encoding {
 }
 
 /// The text of an input, in chunks. A byte order mark stays in it as U+FEFF.
-pub(super) struct Text {
+pub(super) struct TextDecoder {
     pub(super) encoding: Encoding,
     pub(super) bom: bool,
     /// The user named a legacy encoding, but the start of the input is UTF-8 with non-ASCII letters.
@@ -92,8 +92,8 @@ pub(super) struct Text {
     invalid: bool,
 }
 
-impl Text {
-    pub(super) fn new(unpacked: Unpacked, given: Option<Encoding>) -> Result<Self, Problem> {
+impl TextDecoder {
+    pub(super) fn new(unpacked: Unpacked, given: Option<Encoding>) -> Result<Self, InputError> {
         let head = unpacked.head.get_ref();
         let marked = Encoding::from_bom(head);
         if let (Some(marked), Some(given)) = (marked, given)
@@ -104,7 +104,7 @@ impl Text {
                 marked.name(),
                 given.name()
             );
-            return Err(Problem::whole(text).with_hint("omit --encoding"));
+            return Err(InputError::whole(text).with_hint("omit --encoding"));
         }
         let encoding = marked.or(given).unwrap_or_else(|| Encoding::guess(head));
         let is_utf8 = str::from_utf8(head).map_or_else(|error| error.error_len().is_none(), |_| true);
@@ -124,7 +124,7 @@ impl Text {
 
     /// The next chunk, or `None` at the end. All text before invalid bytes is returned first, so `line`, the caller's
     /// position, is the line of the error.
-    pub(super) fn next(&mut self, line: u64) -> Result<Option<String>, Problem> {
+    pub(super) fn next(&mut self, line: u64) -> Result<Option<String>, InputError> {
         if self.invalid {
             let text = format!("is not {}", self.encoding.name());
             let advice = if self.encoding == Encoding::Standard(UTF_8) && !self.bom {
@@ -132,7 +132,7 @@ impl Text {
             } else {
                 "the file is truncated, or it is in another encoding; see --encoding"
             };
-            return Err(Problem::at(line, text).with_hint(advice));
+            return Err(InputError::at(line, text).with_hint(advice));
         }
         if self.ended {
             return Ok(None);

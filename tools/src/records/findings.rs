@@ -12,7 +12,7 @@ const QUOTED_CHARS: usize = 60;
 
 /// Why an input is rejected. `RecordInput::to_cli_error` adds the file's name.
 #[derive(Debug)]
-pub(crate) enum Problem {
+pub(crate) enum InputError {
     /// The operating system could not read it.
     Io(io::Error),
     /// Its content is wrong or ambiguous.
@@ -24,7 +24,7 @@ pub(crate) enum Problem {
     },
 }
 
-impl Problem {
+impl InputError {
     /// An error in one line. `text` continues the sentence "line N ...".
     pub(crate) fn at(line: u64, text: impl Display) -> Self {
         Self::whole(text).in_line(line)
@@ -56,19 +56,19 @@ impl Problem {
 }
 
 /// An `InputError` passes through `Read` implementations inside an `io::Error`.
-impl From<Problem> for io::Error {
-    fn from(problem: Problem) -> Self {
+impl From<InputError> for io::Error {
+    fn from(problem: InputError) -> Self {
         Self::other(problem)
     }
 }
 
-impl From<io::Error> for Problem {
+impl From<io::Error> for InputError {
     fn from(error: io::Error) -> Self {
         error.downcast().unwrap_or_else(Self::Io)
     }
 }
 
-impl Display for Problem {
+impl Display for InputError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Io(error) => error.fmt(formatter),
@@ -80,7 +80,7 @@ impl Display for Problem {
     }
 }
 
-impl std::error::Error for Problem {}
+impl std::error::Error for InputError {}
 
 /// The user's text for a message: in quotes, shortened, and with control characters escaped.
 pub(crate) fn quoted(text: &str) -> String {
@@ -101,20 +101,20 @@ pub(super) fn listed(names: impl Iterator<Item = impl AsRef<str>>) -> String {
 /// Notes on how the input was read, and warnings about likely mistakes. A warning that repeats on many lines is
 /// reported once, with a count.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct InputDiagnostics {
     notes: Vec<String>,
     warnings: Vec<String>,
-    repeated: Vec<Repeated>,
+    repeated: Vec<RepeatedWarning>,
 }
 
 #[derive(Clone, Debug)]
-struct Repeated {
+struct RepeatedWarning {
     text: &'static str,
     first_line: u64,
     more: u64,
 }
 
-impl Findings {
+impl InputDiagnostics {
     pub(crate) fn note(&mut self, text: impl Display) {
         self.notes.push(text.to_string());
     }
@@ -127,7 +127,7 @@ impl Findings {
     pub(crate) fn warn_at(&mut self, line: u64, text: &'static str) {
         match self.repeated.iter_mut().find(|known| known.text == text) {
             Some(known) => known.more = known.more.saturating_add(1),
-            None => self.repeated.push(Repeated {
+            None => self.repeated.push(RepeatedWarning {
                 text,
                 first_line: line,
                 more: 0,
@@ -143,7 +143,7 @@ impl Findings {
         let repeated = self
             .repeated
             .iter()
-            .map(|Repeated { text, first_line, more }| match more {
+            .map(|RepeatedWarning { text, first_line, more }| match more {
                 0 => format!("line {first_line} {text}"),
                 more => format!("line {first_line} (and {more} more) {text}"),
             });

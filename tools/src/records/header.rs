@@ -8,33 +8,33 @@ use super::findings::listed;
 use super::lines::Lines;
 use super::options::parse_delimiter;
 use super::row::same_name;
-use super::{Findings, Problem, ReadOptions, SAMPLE_BYTES, SAMPLE_ROWS, quoted};
+use super::{InputDiagnostics, InputError, RecordFileArgs, SAMPLE_BYTES, SAMPLE_ROWS, quoted};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// Opens the input at its start.
-pub(super) type Open<'a> = &'a dyn Fn() -> Result<Lines, Problem>;
+pub(super) type OpenLines<'a> = &'a dyn Fn() -> Result<Lines, InputError>;
 
-pub(super) struct Header {
+pub(super) struct CsvHeader {
     pub(super) dialect: Dialect,
     pub(super) row: Cells,
 }
 
 /// The first rows, read with one delimiter.
-struct Sample {
+struct CsvSample {
     dialect: Dialect,
     rows: Vec<Cells>,
     /// The first row that could not be read, and its line.
-    error: Option<(u64, Problem)>,
+    error: Option<(u64, InputError)>,
 }
 
 /// Finds the header. Returns `None` if the input has only blank lines.
 pub(super) fn find(
-    open: Open<'_>,
-    options: &ReadOptions,
+    open: OpenLines<'_>,
+    options: &RecordFileArgs,
     key: &str,
-    findings: &mut Findings,
-) -> Result<Option<Header>, Problem> {
+    findings: &mut InputDiagnostics,
+) -> Result<Option<CsvHeader>, InputError> {
     let declared = declared_delimiter(open()?)?;
     let start = options.header_line.unwrap_or(if declared.is_some() { 2 } else { 1 });
     let delimiters = options
@@ -43,9 +43,9 @@ pub(super) fn find(
         .map_or(DELIMITERS.into(), |one| vec![one]);
     let mut samples = Vec::new();
     for delimiter in delimiters {
-        samples.push(Sample::read(open()?.starting_at(start), delimiter, options));
+        samples.push(CsvSample::read(open()?.starting_at(start), delimiter, options));
     }
-    let mut candidates: Vec<(&Sample, &Cells)> = samples
+    let mut candidates: Vec<(&CsvSample, &Cells)> = samples
         .iter()
         .flat_map(|sample| sample.rows.iter().map(move |row| (sample, row)))
         .filter(|(_, row)| options.header_line.is_none_or(|line| row.line == line))
@@ -71,7 +71,7 @@ pub(super) fn find(
     } else {
         row.padding
     };
-    Ok(Some(Header {
+    Ok(Some(CsvHeader {
         dialect: Dialect {
             padding,
             ..sample.dialect
@@ -85,7 +85,7 @@ fn delimiter_name(delimiter: u8) -> String {
 }
 
 /// The delimiter of a first line such as `sep=;`, which Excel understands.
-fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, Problem> {
+fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, InputError> {
     let Some(line) = lines.next_line()?.filter(|line| line.number == 1) else {
         return Ok(None);
     };
@@ -100,7 +100,12 @@ fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, Problem> {
 }
 
 /// Refuses the file if another row or delimiter also gives a plausible header.
-fn check_ambiguity(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], key: &str) -> Result<(), Problem> {
+fn check_ambiguity(
+    sample: &CsvSample,
+    row: &Cells,
+    others: &[(&CsvSample, &Cells)],
+    key: &str,
+) -> Result<(), InputError> {
     let key = quoted(key);
     for (other_sample, other) in others {
         let (first, second) = (
@@ -109,7 +114,7 @@ fn check_ambiguity(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], k
         );
         if other.line == row.line && other.cells != row.cells {
             let text = format!("has the field {key} with either {first} or {second} as the delimiter");
-            return Err(Problem::at(row.line, text).with_hint("choose one with --delimiter"));
+            return Err(InputError::at(row.line, text).with_hint("choose one with --delimiter"));
         }
         let is_comparable = first == second || row.cells.len() == 1;
         if is_comparable && other.filled_count() > row.span() {
@@ -117,15 +122,15 @@ fn check_ambiguity(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], k
                 "and line {} both have the field {key}; either could be the header",
                 other.line
             );
-            return Err(Problem::at(row.line, text).with_hint("choose one with --header-line"));
+            return Err(InputError::at(row.line, text).with_hint("choose one with --header-line"));
         }
     }
     Ok(())
 }
 
 /// Says why no row names the key, from the row that looks most like a header.
-fn missing_header_error(samples: Vec<Sample>, key: &str) -> Option<Problem> {
-    let tables = samples.iter().filter_map(Sample::first_table_row);
+fn missing_header_error(samples: Vec<CsvSample>, key: &str) -> Option<InputError> {
+    let tables = samples.iter().filter_map(CsvSample::first_table_row);
     let table = tables.min_by_key(|row| (row.line, std::cmp::Reverse(row.filled_count())));
     let first = samples
         .iter()
@@ -133,14 +138,14 @@ fn missing_header_error(samples: Vec<Sample>, key: &str) -> Option<Problem> {
     let table_line = table.map_or(u64::MAX, |row| row.line);
     let missing = table.or(first).map(|row| {
         if row.cells.as_slice().contains('\0') {
-            return Problem::at(
+            return InputError::at(
                 row.line,
                 "contains NUL bytes, so it is binary data or in an unknown encoding",
             )
             .with_hint("give a CSV or JSON file, or name its encoding with --encoding");
         }
         let text = format!("has no field {}; it has {}", quoted(key), listed(row.cells.iter()));
-        Problem::at(row.line, text).with_hint(
+        InputError::at(row.line, text).with_hint(
             "the file needs a header row that names this field; see also --delimiter, --header-line, --format",
         )
     });
@@ -151,8 +156,8 @@ fn missing_header_error(samples: Vec<Sample>, key: &str) -> Option<Problem> {
     error.map(|(_, problem)| problem).or(missing)
 }
 
-impl Sample {
-    fn read(lines: Lines, delimiter: u8, options: &ReadOptions) -> Self {
+impl CsvSample {
+    fn read(lines: Lines, delimiter: u8, options: &RecordFileArgs) -> Self {
         let dialect = Dialect {
             delimiter,
             quotes: !options.no_quotes,
@@ -206,7 +211,7 @@ impl Sample {
 
     /// Checks that the rows above the header are titles. A row with as many values as the header may be data, unless
     /// it is a `#` comment, or a label with a value that an empty row sets apart.
-    fn check_rows_above(&self, header: &Cells, key: &str, findings: &mut Findings) -> Result<(), Problem> {
+    fn check_rows_above(&self, header: &Cells, key: &str, findings: &mut InputDiagnostics) -> Result<(), InputError> {
         let above: Vec<&Cells> = self.rows.iter().take_while(|row| row.line < header.line).collect();
         let last = above.iter().rfind(|row| row.filled_count() > 0);
         let set_apart = last.is_some_and(|row| row.line.saturating_add(1) < header.line);
@@ -227,7 +232,7 @@ impl Sample {
             let (key, names) = (quoted(key), listed(row.cells.iter()));
             let text = format!("has no field {key}; it has {names}. Line {line} has it, but may be data");
             let advice = format!("if line {line} is the header, pass --header-line {line}");
-            return Err(Problem::at(row.line, text).with_hint(advice));
+            return Err(InputError::at(row.line, text).with_hint(advice));
         }
         let malformed_above = self.error.as_ref().is_some_and(|(at, _)| (1..line).contains(at));
         if last.is_some() || malformed_above {

@@ -9,21 +9,21 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::{MAX_PIPE_BYTES, Problem};
-use crate::error::Failure;
+use super::{InputError, MAX_PIPE_BYTES};
+use crate::error::CliError;
 
 /// An opened input. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Input(Arc<Shared>);
+pub(crate) struct RecordInput(Arc<InputState>);
 
-struct Shared {
+struct InputState {
     name: PathBuf,
     /// The input itself, or the copy of a pipe.
     file: File,
-    origin: Origin,
+    origin: InputKind,
 }
 
-enum Origin {
+enum InputKind {
     /// A regular file, as it was when it was opened.
     File(Box<Metadata>),
     Pipe(Mutex<Pipe>),
@@ -36,35 +36,35 @@ struct Pipe {
     limit: u64,
 }
 
-impl Input {
+impl RecordInput {
     /// Opens `path`, or standard input if it is `-`.
-    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, CliError> {
         if path == Path::new("-") {
             return Self::from_pipe(Path::new("standard input"), Box::new(io::stdin()), MAX_PIPE_BYTES);
         }
-        let failed = |error| Failure::file(path, "read", &error);
+        let failed = |error| CliError::file(path, "read", &error);
         let file = File::open(path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
         if !metadata.is_file() {
             return Self::from_pipe(path, Box::new(file), MAX_PIPE_BYTES);
         }
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(InputState {
             name: path.to_owned(),
             file,
-            origin: Origin::File(Box::new(metadata)),
+            origin: InputKind::File(Box::new(metadata)),
         })))
     }
 
-    pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, Failure> {
+    pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, CliError> {
         let pipe = Pipe {
             source: Some(source),
             copied: 0,
             limit,
         };
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(InputState {
             name: name.to_owned(),
-            file: tempfile::tempfile().map_err(|error| Failure::file(name, "read", &copy_failed(&error)))?,
-            origin: Origin::Pipe(Mutex::new(pipe)),
+            file: tempfile::tempfile().map_err(|error| CliError::file(name, "read", &copy_failed(&error)))?,
+            origin: InputKind::Pipe(Mutex::new(pipe)),
         })))
     }
 
@@ -74,17 +74,17 @@ impl Input {
     }
 
     /// Converts an error in this input into a command-line error that names the file.
-    pub(crate) fn to_cli_error(&self, problem: Problem) -> Failure {
+    pub(crate) fn to_cli_error(&self, problem: InputError) -> CliError {
         match problem {
-            Problem::Io(error) => Failure::file(self.name(), "read", &error),
-            Problem::Content { ref advice, .. } => Failure::usage(format!("{}: {problem}", self.name().display()))
+            InputError::Io(error) => CliError::file(self.name(), "read", &error),
+            InputError::Content { ref advice, .. } => CliError::usage(format!("{}: {problem}", self.name().display()))
                 .hint(format_args!("nothing was sent; {advice}")),
         }
     }
 
     /// Fails if the file was written to since it was opened, for example by an export that is still running.
-    pub(crate) fn check_unchanged(&self) -> Result<(), Failure> {
-        let Origin::File(before) = &self.0.origin else {
+    pub(crate) fn check_unchanged(&self) -> Result<(), CliError> {
+        let InputKind::File(before) = &self.0.origin else {
             return Ok(());
         };
         let now = self
@@ -96,7 +96,7 @@ impl Input {
             return Ok(());
         }
         Err(self
-            .to_cli_error(Problem::whole("changed while it was checked").with_hint("try again when it is complete")))
+            .to_cli_error(InputError::whole("changed while it was checked").with_hint("try again when it is complete")))
     }
 
     pub(super) fn is_named_csv(&self) -> bool {
@@ -104,8 +104,8 @@ impl Input {
         extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv"))
     }
 
-    pub(super) fn reader(&self) -> Reader {
-        Reader {
+    pub(super) fn reader(&self) -> InputReader {
+        InputReader {
             input: self.clone(),
             position: 0,
         }
@@ -113,15 +113,15 @@ impl Input {
 }
 
 /// Reads an input from its start, independently of other readers.
-pub(super) struct Reader {
-    input: Input,
+pub(super) struct InputReader {
+    input: RecordInput,
     pub(super) position: u64,
 }
 
-impl Read for Reader {
+impl Read for InputReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Shared { file, origin, .. } = &*self.input.0;
-        if let Origin::Pipe(pipe) = origin {
+        let InputState { file, origin, .. } = &*self.input.0;
+        if let InputKind::Pipe(pipe) = origin {
             let mut pipe = pipe.lock().unwrap_or_else(PoisonError::into_inner);
             if self.position >= pipe.copied {
                 pipe.copy_more(file)?;
@@ -149,7 +149,7 @@ impl Pipe {
         }
         if self.copied > self.limit {
             let text = format!("is longer than {} MiB, the limit for a pipe", self.limit >> 20);
-            return Err(Problem::whole(text)
+            return Err(InputError::whole(text)
                 .with_hint("save it to a file and pass the file's path")
                 .into());
         }

@@ -8,8 +8,8 @@ use std::ops::Range;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::lines::{Lines, is_padding, too_long};
-use super::options::Format;
-use super::{MAX_RECORD_BYTES, Problem, Row, quoted};
+use super::options::RecordFormat;
+use super::{InputError, MAX_RECORD_BYTES, Row, quoted};
 
 /// Bytes at the start of an input that decide its format.
 const DETECTION_BYTES: usize = 8192;
@@ -18,7 +18,7 @@ type Members = Vec<(String, Range<usize>)>;
 
 /// Detects the format from the first characters. The file's name only decides for a CSV header that starts with a
 /// bracket, such as `[id],[name]`.
-pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Problem> {
+pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<RecordFormat, InputError> {
     let (mut sample, mut first_line) = (String::new(), 1);
     for _ in 0..MAX_RECORD_BYTES {
         match lines.next_char() {
@@ -35,33 +35,33 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Proble
     let mut rows = sample.split(['\r', '\n']).map(str::trim);
     let first = rows.next().unwrap_or_default();
     if first.starts_with("```") {
-        return Err(Problem::at(first_line, "is a Markdown code fence").with_hint("remove both fences"));
+        return Err(InputError::at(first_line, "is a Markdown code fence").with_hint("remove both fences"));
     }
     let second = sample.chars().skip(1).find(|letter| !letter.is_whitespace());
     let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= DETECTION_BYTES;
     let is_incomplete = |text| serde_json::from_str::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
     let is_record = |row: &str| row.starts_with("{\"") && members(row.trim_end_matches(',')).is_ok();
     Ok(match (sample.chars().next(), second) {
-        (Some('['), None | Some('{' | '[' | ']' | '"')) => Format::Json,
-        (Some('['), _) if serde_json::from_str::<IgnoredAny>(first).is_ok() => Format::Json,
-        (Some('{'), Some('"')) if is_incomplete(first) && !is_cut_off => Format::Json,
-        (Some('{'), _) if second == Some('"') || !named_csv => Format::Ndjson,
+        (Some('['), None | Some('{' | '[' | ']' | '"')) => RecordFormat::Json,
+        (Some('['), _) if serde_json::from_str::<IgnoredAny>(first).is_ok() => RecordFormat::Json,
+        (Some('{'), Some('"')) if is_incomplete(first) && !is_cut_off => RecordFormat::Json,
+        (Some('{'), _) if second == Some('"') || !named_csv => RecordFormat::Ndjson,
         // JSON below a comment or a log line must be refused as JSON, not read as CSV with a title.
-        _ if !named_csv && rows.any(is_record) => Format::Ndjson,
-        _ => Format::Csv,
+        _ if !named_csv && rows.any(is_record) => RecordFormat::Ndjson,
+        _ => RecordFormat::Csv,
     })
 }
 
-pub(super) struct Objects {
+pub(super) struct JsonRecords {
     lines: Lines,
     /// `None` for NDJSON.
-    position: Option<Place>,
+    position: Option<JsonPosition>,
 }
 
 /// The parser's position between the records of a JSON document: the last token read. The numbers are the line of the
 /// opening bracket.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum JsonPosition {
     /// Outside of any array.
     Top,
     /// The bracket that opens the array, in this line.
@@ -72,20 +72,20 @@ enum Place {
     Comma(u64),
 }
 
-impl Objects {
-    pub(super) fn new(lines: Lines, format: Format) -> Self {
-        let place = (format == Format::Json).then_some(Place::Top);
+impl JsonRecords {
+    pub(super) fn new(lines: Lines, format: RecordFormat) -> Self {
+        let place = (format == RecordFormat::Json).then_some(JsonPosition::Top);
         Self { lines, position: place }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Row>, Problem> {
+    pub(super) fn next(&mut self) -> Result<Option<Row>, InputError> {
         match self.position {
             Some(place) => self.next_in_document(place),
             None => self.next_line(),
         }
     }
 
-    fn next_line(&mut self) -> Result<Option<Row>, Problem> {
+    fn next_line(&mut self) -> Result<Option<Row>, InputError> {
         while let Some(line) = self.lines.next_line()? {
             if !line.is_blank() {
                 validate(line.content(), line.number)?;
@@ -95,38 +95,39 @@ impl Objects {
         Ok(None)
     }
 
-    fn next_in_document(&mut self, mut place: Place) -> Result<Option<Row>, Problem> {
+    fn next_in_document(&mut self, mut place: JsonPosition) -> Result<Option<Row>, InputError> {
         while let Some((line, letter)) = self.lines.next_char()? {
             place = match (place, letter) {
                 _ if is_padding(letter) => place,
-                (Place::Top, '[') => Place::Bracket(line),
-                (Place::Element(opened), ',') => Place::Comma(opened),
-                (Place::Bracket(_) | Place::Element(_), ']') => Place::Top,
-                (Place::Top, '{') => return self.read_object(line, Place::Top),
-                (Place::Bracket(opened) | Place::Comma(opened), '{') => {
-                    return self.read_object(line, Place::Element(opened));
+                (JsonPosition::Top, '[') => JsonPosition::Bracket(line),
+                (JsonPosition::Element(opened), ',') => JsonPosition::Comma(opened),
+                (JsonPosition::Bracket(_) | JsonPosition::Element(_), ']') => JsonPosition::Top,
+                (JsonPosition::Top, '{') => return self.read_object(line, JsonPosition::Top),
+                (JsonPosition::Bracket(opened) | JsonPosition::Comma(opened), '{') => {
+                    return self.read_object(line, JsonPosition::Element(opened));
                 }
                 _ => {
                     let expected = match (place, letter) {
-                        (Place::Element(_), _) => "where a comma or ']' is expected",
-                        (Place::Comma(_), ']') => "after a trailing comma",
+                        (JsonPosition::Element(_), _) => "where a comma or ']' is expected",
+                        (JsonPosition::Comma(_), ']') => "after a trailing comma",
                         _ => "where a JSON object is expected",
                     };
                     let text = format!("has {} {expected}", quoted(&letter.to_string()));
-                    return Err(Problem::at(line, text));
+                    return Err(InputError::at(line, text));
                 }
             };
         }
         match place {
-            Place::Top => Ok(None),
-            Place::Bracket(opened) | Place::Element(opened) | Place::Comma(opened) => {
-                Err(Problem::at(opened, "opens a JSON array that is never closed").with_hint("is the file truncated?"))
+            JsonPosition::Top => Ok(None),
+            JsonPosition::Bracket(opened) | JsonPosition::Element(opened) | JsonPosition::Comma(opened) => {
+                Err(InputError::at(opened, "opens a JSON array that is never closed")
+                    .with_hint("is the file truncated?"))
             }
         }
     }
 
     /// Reads the rest of an object whose opening brace is in `line`.
-    fn read_object(&mut self, line: u64, after: Place) -> Result<Option<Row>, Problem> {
+    fn read_object(&mut self, line: u64, after: JsonPosition) -> Result<Option<Row>, InputError> {
         let (mut text, mut depth, mut in_string, mut escaped) = ("{".to_owned(), 1_usize, false, false);
         while depth > 0
             && let Some((_, letter)) = self.lines.next_char()?
@@ -147,28 +148,30 @@ impl Objects {
         }
         self.position = Some(after);
         validate(&text, line)?;
-        row(compact(&text).map_err(|what| Problem::at(line, what))?, line).map(Some)
+        row(compact(&text).map_err(|what| InputError::at(line, what))?, line).map(Some)
     }
 }
 
 /// Reports a syntax error in the start of a record, which explains more than its length does.
-fn validate_start(text: &str, line: u64) -> Result<(), Problem> {
+fn validate_start(text: &str, line: u64) -> Result<(), InputError> {
     match serde_json::from_str::<IgnoredAny>(text) {
         Err(error) if !error.is_eof() => Err(syntax_error(text, line, &error)),
         _ => Ok(()),
     }
 }
 
-fn validate(text: &str, line: u64) -> Result<(), Problem> {
+fn validate(text: &str, line: u64) -> Result<(), InputError> {
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_error(text, line, &error))?;
     if !text.trim_start().starts_with('{') {
-        return Err(Problem::at(line, "is not a JSON object").with_hint("for an array of objects, pass --format json"));
+        return Err(
+            InputError::at(line, "is not a JSON object").with_hint("for an array of objects, pass --format json")
+        );
     }
     Ok(())
 }
 
 /// The problem of the record `text`, which starts in `line`.
-fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> Problem {
+fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> InputError {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
     let lines_in = if error.is_eof() {
@@ -195,14 +198,14 @@ fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> Problem {
         _ if at > line => format!("{cause}, in the record that starts in line {line}"),
         _ => format!("{cause}, at byte {} of the record", error.column()),
     };
-    Problem::at(at, format!("is not JSON: {cause}"))
+    InputError::at(at, format!("is not JSON: {cause}"))
 }
 
-fn row(text: String, line: u64) -> Result<Row, Problem> {
-    let members = members(&text).map_err(|what| Problem::at(line, what))?;
+fn row(text: String, line: u64) -> Result<Row, InputError> {
+    let members = members(&text).map_err(|what| InputError::at(line, what))?;
     let mut known = BTreeSet::new();
     if let Some((twice, _)) = members.iter().find(|(name, _)| !known.insert(name)) {
-        return Err(Problem::at(line, format!("has the field {} twice", quoted(twice))));
+        return Err(InputError::at(line, format!("has the field {} twice", quoted(twice))));
     }
     Ok(Row::from_object(line, text, members))
 }

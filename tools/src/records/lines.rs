@@ -4,15 +4,15 @@
 
 use std::ops::RangeInclusive;
 
-use super::decode::Text;
-use super::{Input, MAX_RECORD_BYTES, Problem, ReadOptions, unpack};
+use super::decode::TextDecoder;
+use super::{InputError, MAX_RECORD_BYTES, RecordFileArgs, RecordInput, unpack};
 
 /// The byte order mark. Concatenated files have one at the start of each part.
 pub(super) const BOM: char = '\u{feff}';
 
 pub(super) struct Lines {
     pub(super) gzip: bool,
-    text: Text,
+    text: TextDecoder,
     chunk: String,
     /// Offset in `chunk` of the next character.
     offset: usize,
@@ -47,17 +47,17 @@ pub(super) fn is_padding(letter: char) -> bool {
 }
 
 /// The error for a line or record that exceeds `MAX_RECORD_BYTES`.
-pub(super) fn too_long(line: u64, what: &str) -> Problem {
+pub(super) fn too_long(line: u64, what: &str) -> InputError {
     let limit = MAX_RECORD_BYTES >> 20;
-    Problem::at(line, format!("{what} {limit} MiB, the limit for a record"))
+    InputError::at(line, format!("{what} {limit} MiB, the limit for a record"))
 }
 
 impl Lines {
-    pub(super) fn open(input: &Input, options: &ReadOptions) -> Result<Self, Problem> {
+    pub(super) fn open(input: &RecordInput, options: &RecordFileArgs) -> Result<Self, InputError> {
         let unpacked = unpack::open(input, options.compression)?;
         Ok(Self {
             gzip: unpacked.gzip,
-            text: Text::new(unpacked, options.encoding)?,
+            text: TextDecoder::new(unpacked, options.encoding)?,
             chunk: String::new(),
             offset: 0,
             number: 1,
@@ -66,7 +66,7 @@ impl Lines {
         })
     }
 
-    pub(super) const fn text(&self) -> &Text {
+    pub(super) const fn text(&self) -> &TextDecoder {
         &self.text
     }
 
@@ -81,7 +81,7 @@ impl Lines {
     }
 
     /// The unread text of the current chunk; empty only at the end of the input.
-    fn rest(&mut self) -> Result<&str, Problem> {
+    fn rest(&mut self) -> Result<&str, InputError> {
         while self.offset >= self.chunk.len() {
             let Some(chunk) = self.text.next(self.number)? else {
                 break;
@@ -91,7 +91,7 @@ impl Lines {
         Ok(self.chunk.get(self.offset..).unwrap_or_default())
     }
 
-    fn take_char(&mut self) -> Result<Option<char>, Problem> {
+    fn take_char(&mut self) -> Result<Option<char>, InputError> {
         let Some(letter) = self.rest()?.chars().next() else {
             return Ok(None);
         };
@@ -104,7 +104,7 @@ impl Lines {
     }
 
     /// The next character and its line. Do not mix with `next_line`.
-    pub(super) fn next_char(&mut self) -> Result<Option<(u64, char)>, Problem> {
+    pub(super) fn next_char(&mut self) -> Result<Option<(u64, char)>, InputError> {
         loop {
             let line = self.number;
             match self.take_char()? {
@@ -114,7 +114,7 @@ impl Lines {
         }
     }
 
-    pub(super) fn next_line(&mut self) -> Result<Option<Line>, Problem> {
+    pub(super) fn next_line(&mut self) -> Result<Option<Line>, InputError> {
         loop {
             match self.take_line()? {
                 Some(line) if self.is_skipped(line.number) => {}
@@ -123,7 +123,7 @@ impl Lines {
         }
     }
 
-    fn take_line(&mut self) -> Result<Option<Line>, Problem> {
+    fn take_line(&mut self) -> Result<Option<Line>, InputError> {
         let (number, mut text) = (self.number, String::new());
         loop {
             let rest = self.rest()?;

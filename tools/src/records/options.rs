@@ -8,10 +8,10 @@ use super::decode::Encoding;
 
 /// How to read a file of records. The default detects everything from the content.
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct ReadOptions {
+pub(crate) struct RecordFileArgs {
     /// The file's format (default: detected from the content).
     #[arg(long, value_enum)]
-    pub(super) format: Option<Format>,
+    pub(super) format: Option<RecordFormat>,
     /// The file's compression (default: detected from the content).
     #[arg(long, value_enum)]
     pub(super) compression: Option<Compression>,
@@ -47,7 +47,7 @@ pub(crate) struct ReadOptions {
 
 /// Format of a file of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Format {
+pub(super) enum RecordFormat {
     /// One JSON object per line.
     Ndjson,
     /// Delimited text, with the field names in a header row.
@@ -56,7 +56,7 @@ pub(super) enum Format {
     Json,
 }
 
-impl Format {
+impl RecordFormat {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Ndjson => "ndjson",

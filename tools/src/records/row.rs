@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::findings::listed;
 use super::lines::is_padding;
-use super::{Problem, json, quoted};
+use super::{InputError, json, quoted};
 
 /// The columns of a CSV file that are read.
 #[derive(Debug)]
@@ -24,11 +24,11 @@ pub(super) struct Columns {
 pub(crate) struct Row {
     /// The line where it starts, from 1.
     pub(crate) line: u64,
-    content: Content,
+    content: RowContent,
 }
 
 #[derive(Debug)]
-enum Content {
+enum RowContent {
     Cells(Arc<Columns>, StringRecord),
     /// The text of a JSON object, and each member's name and the byte range of its value.
     Object(String, Vec<(String, Range<usize>)>),
@@ -36,22 +36,22 @@ enum Content {
 
 impl Row {
     pub(super) const fn from_cells(line: u64, columns: Arc<Columns>, cells: StringRecord) -> Self {
-        let content = Content::Cells(columns, cells);
+        let content = RowContent::Cells(columns, cells);
         Self { line, content }
     }
 
     pub(super) const fn from_object(line: u64, text: String, members: Vec<(String, Range<usize>)>) -> Self {
-        let content = Content::Object(text, members);
+        let content = RowContent::Object(text, members);
         Self { line, content }
     }
 
     /// Each field's name and its text as written.
     fn fields(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
         match &self.content {
-            Content::Cells(columns, cells) => Box::new(
+            RowContent::Cells(columns, cells) => Box::new(
                 (columns.names.iter()).map(|(index, name)| (name.as_str(), cells.get(*index).unwrap_or_default())),
             ),
-            Content::Object(text, members) => Box::new(
+            RowContent::Object(text, members) => Box::new(
                 (members.iter()).map(|(name, range)| (name.as_str(), text.get(range.clone()).unwrap_or_default())),
             ),
         }
@@ -65,60 +65,62 @@ impl Row {
     /// The line that names the fields.
     fn names_line(&self) -> u64 {
         match &self.content {
-            Content::Cells(columns, _) => columns.header_line,
-            Content::Object(..) => self.line,
+            RowContent::Cells(columns, _) => columns.header_line,
+            RowContent::Object(..) => self.line,
         }
     }
 
     /// How the file spells the field `name`: exactly so, or else in another letter case if only one field matches.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<&str>, Problem> {
+    pub(crate) fn find(&self, name: &str) -> Result<Option<&str>, InputError> {
         let index = position(&self.names().collect::<Vec<_>>(), name, self.names_line())?;
         Ok(index.and_then(|index| self.names().nth(index)))
     }
 
     /// The field with exactly this name; see [`Self::find`]. A CSV cell or a JSON string gives its text, and
     /// `{"hex": ...}` the bytes. Other JSON values are returned as written, except `null`, which is refused.
-    pub(crate) fn bytes(&self, name: &str) -> Result<Vec<u8>, Problem> {
+    pub(crate) fn bytes(&self, name: &str) -> Result<Vec<u8>, InputError> {
         let written = self.raw_field(name)?;
         match self.content {
-            Content::Cells(..) => Ok(written.into()),
-            Content::Object(..) => json::bytes(written)
-                .map_err(|what| Problem::at(self.line, format!("has a field {} that {what}", quoted(name)))),
+            RowContent::Cells(..) => Ok(written.into()),
+            RowContent::Object(..) => json::bytes(written)
+                .map_err(|what| InputError::at(self.line, format!("has a field {} that {what}", quoted(name)))),
         }
     }
 
     /// The field as a key, and whether white space was removed around it. That is done only in CSV.
-    pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), Problem> {
+    pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), InputError> {
         let written = self.raw_field(name)?;
         let refuse = |what| {
-            Err(Problem::at(
+            Err(InputError::at(
                 self.line,
                 format!("has a field {} that {what}", quoted(name)),
             ))
         };
         match &self.content {
-            Content::Cells(columns, _) if columns.keep_whitespace => Ok((written.into(), false)),
-            Content::Cells(..) if written.contains('\0') => refuse("contains a NUL byte; --keep-whitespace keeps it"),
-            Content::Cells(..) => {
+            RowContent::Cells(columns, _) if columns.keep_whitespace => Ok((written.into(), false)),
+            RowContent::Cells(..) if written.contains('\0') => {
+                refuse("contains a NUL byte; --keep-whitespace keeps it")
+            }
+            RowContent::Cells(..) => {
                 let key = written.trim_matches(is_padding);
                 Ok((key.into(), key.len() < written.len()))
             }
-            Content::Object(..) if json::is_key(written) => Ok((self.bytes(name)?, false)),
-            Content::Object(..) => refuse("is neither text nor a number"),
+            RowContent::Object(..) if json::is_key(written) => Ok((self.bytes(name)?, false)),
+            RowContent::Object(..) => refuse("is neither text nor a number"),
         }
     }
 
-    fn raw_field(&self, name: &str) -> Result<&str, Problem> {
+    fn raw_field(&self, name: &str) -> Result<&str, InputError> {
         let field = self.fields().find(|(known, _)| *known == name);
         field.map(|(_, written)| written).ok_or_else(|| {
             let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
-            Problem::at(self.names_line(), text)
+            InputError::at(self.names_line(), text)
         })
     }
 
     /// The whole record as a JSON object. The fields of a CSV row become strings, in the order of the file.
     pub(crate) fn into_json(self) -> String {
-        if let Content::Object(text, _) = self.content {
+        if let RowContent::Object(text, _) = self.content {
             return text;
         }
         let members = self.fields();
@@ -137,7 +139,7 @@ pub(super) fn same_name(one: &str, other: &str) -> bool {
 }
 
 /// The index of `wanted` in `names`, which are in `line`. An exact match wins over all others.
-pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option<usize>, Problem> {
+pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option<usize>, InputError> {
     let matches: Vec<(usize, &str)> = names
         .iter()
         .copied()
@@ -150,7 +152,7 @@ pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option
         (None, _) => {
             let names = listed(matches.iter().map(|(_, name)| *name));
             let text = format!("has several fields that match {}: {names}", quoted(wanted));
-            Err(Problem::at(line, text).with_hint("spell the name exactly as the file does"))
+            Err(InputError::at(line, text).with_hint("spell the name exactly as the file does"))
         }
     }
 }

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use super::cells::{Cells, is_blank};
-use super::header::Header;
+use super::header::CsvHeader;
 use super::row::normalise_name;
-use super::{Findings, Problem, ReadOptions, quoted};
+use super::{InputDiagnostics, InputError, RecordFileArgs, quoted};
 
 /// Labels of a row of totals, in lower case.
 const TOTALS: [&str; 12] = [
@@ -27,7 +27,7 @@ const TOTALS: [&str; 12] = [
     "合計",
 ];
 
-pub(super) struct Suspects {
+pub(super) struct RowHeuristics {
     /// The header's cells, trimmed and in lower case.
     names: Vec<String>,
     /// The header's cells as written, without delimiters.
@@ -45,8 +45,8 @@ pub(super) struct Suspects {
     sums: Vec<(u64, f64)>,
 }
 
-impl Suspects {
-    pub(super) fn new(header: &Header, key_column: usize, options: &ReadOptions) -> Self {
+impl RowHeuristics {
+    pub(super) fn new(header: &CsvHeader, key_column: usize, options: &RecordFileArgs) -> Self {
         Self {
             names: header
                 .row
@@ -68,7 +68,7 @@ impl Suspects {
     }
 
     /// Whether the row repeats the header. Refuses a header with other columns: the rows below it would be misread.
-    pub(super) fn is_repeated_header(&self, row: &Cells, findings: &mut Findings) -> Result<bool, Problem> {
+    pub(super) fn is_repeated_header(&self, row: &Cells, findings: &mut InputDiagnostics) -> Result<bool, InputError> {
         let key_name = self.names.get(self.key_column).map_or("", String::as_str);
         if self.keep_all_rows {
             return Ok(false);
@@ -91,7 +91,7 @@ impl Suspects {
         let key = normalise_name(row.cells.get(self.key_column).unwrap_or_default());
         let has_many_names = shared > 1 && shared > self.names.len() / 2;
         if has_many_names && (shared == self.names.len() || self.names.contains(&key)) {
-            return Err(Problem::at(
+            return Err(InputError::at(
                 row.line,
                 "looks like a second header, with other columns or another order",
             )
@@ -105,7 +105,7 @@ impl Suspects {
         Ok(false)
     }
 
-    pub(super) fn check(&mut self, row: &Cells, findings: &mut Findings) -> Result<(), Problem> {
+    pub(super) fn check(&mut self, row: &Cells, findings: &mut InputDiagnostics) -> Result<(), InputError> {
         if row.cells.as_slice().contains('\0') {
             findings.warn_at(row.line, "contains a NUL byte, which is kept");
         }
@@ -121,7 +121,7 @@ impl Suspects {
         Ok(())
     }
 
-    fn check_footer(&mut self, row: &Cells, findings: &mut Findings) -> Result<(), Problem> {
+    fn check_footer(&mut self, row: &Cells, findings: &mut InputDiagnostics) -> Result<(), InputError> {
         let (line, filled) = (row.line, row.filled_count());
         let label = row.cells.iter().find(|cell| !is_blank(cell)).unwrap_or_default();
         let key = row.cells.get(self.key_column).unwrap_or_default().trim();
@@ -137,7 +137,7 @@ impl Suspects {
         let underlines = |cell: &str| cell.is_empty() || cell.contains("--") || cell.contains("==");
         let refuse = |what| {
             let advice = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
-            Err(Problem::at(line, format!("{what}: {}", quoted(label))).with_hint(advice))
+            Err(InputError::at(line, format!("{what}: {}", quoted(label))).with_hint(advice))
         };
         if is_total && key.is_empty() {
             return refuse("looks like a row of totals");
@@ -181,7 +181,7 @@ impl Suspects {
     /// A stray opening quote and a stray closing quote in a later line form a valid field that swallows the rows
     /// between them. The sign is that each line, read without quoting, has the fields of a row, or more if a value
     /// contains the delimiter.
-    fn check_merged(&self, row: &Cells, findings: &mut Findings) -> Result<(), Problem> {
+    fn check_merged(&self, row: &Cells, findings: &mut InputDiagnostics) -> Result<(), InputError> {
         let Some(written) = &row.multiline else {
             return Ok(());
         };
@@ -204,7 +204,7 @@ impl Suspects {
         };
         if shapes.iter().any(is_strong) {
             let text = format!("opens a quoted field that joins {count} lines, each of which looks like a record");
-            return Err(Problem::at(row.line, text)
+            return Err(InputError::at(row.line, text)
                 .with_hint("correct the stray quotes, or pass --allow-multiline if the lines are one record"));
         }
         if is_exact || !shapes.is_empty() {

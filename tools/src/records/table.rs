@@ -6,29 +6,30 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::cells::{CellReader, Cells, Padding, is_blank};
-use super::header::{self, Header, Open};
+use super::header::{self, CsvHeader, OpenLines};
 use super::lines::is_padding;
 use super::row::{Columns, position};
-use super::suspects::Suspects;
-use super::{Findings, Problem, ReadOptions, Row, quoted};
+use super::suspects::RowHeuristics;
+use super::{InputDiagnostics, InputError, RecordFileArgs, Row, quoted};
 
-pub(super) struct Table {
+pub(super) struct CsvRecords {
     reader: CellReader,
     header: Cells,
     columns: Arc<Columns>,
     /// The number of fields that each row must have, and the line that set it. The first data row sets it.
     width: Option<(usize, u64)>,
-    suspects: Suspects,
+    suspects: RowHeuristics,
 }
 
-impl Table {
+impl CsvRecords {
     pub(super) fn open(
-        open: Open<'_>,
-        options: &ReadOptions,
+        open: OpenLines<'_>,
+        options: &RecordFileArgs,
         key: &str,
-        findings: &mut Findings,
-    ) -> Result<Self, Problem> {
-        let header = header::find(open, options, key, findings)?.ok_or_else(|| Problem::whole("holds no records"))?;
+        findings: &mut InputDiagnostics,
+    ) -> Result<Self, InputError> {
+        let header =
+            header::find(open, options, key, findings)?.ok_or_else(|| InputError::whole("holds no records"))?;
         let line = header.row.line;
         if header.dialect.padding != Padding::None {
             findings.note("spaces next to the delimiters are ignored, as in the header; --keep-whitespace keeps them");
@@ -57,15 +58,15 @@ impl Table {
                 "" => "has more than one column without a name".to_owned(),
                 _ => format!("names the field {} twice", quoted(twice)),
             };
-            return Err(Problem::at(line, text).with_hint("give each column a name of its own"));
+            return Err(InputError::at(line, text).with_hint("give each column a name of its own"));
         }
         let names: Vec<&str> = columns.iter().map(|(_, name)| name.as_str()).collect();
         let found = position(&names, key, line)?;
-        let missing = || Problem::at(line, format!("has no field {}", quoted(key)));
+        let missing = || InputError::at(line, format!("has no field {}", quoted(key)));
         let (key_column, _) = *found.and_then(|index| columns.get(index)).ok_or_else(missing)?;
         Ok(Self {
             reader: rows_below(open, &header)?,
-            suspects: Suspects::new(&header, key_column, options),
+            suspects: RowHeuristics::new(&header, key_column, options),
             columns: Arc::new(Columns {
                 header_line: line,
                 names: columns,
@@ -85,7 +86,7 @@ impl Table {
         ]
     }
 
-    pub(super) fn next(&mut self, findings: &mut Findings) -> Result<Option<Row>, Problem> {
+    pub(super) fn next(&mut self, findings: &mut InputDiagnostics) -> Result<Option<Row>, InputError> {
         while let Some(row) = self.reader.next()? {
             if row.filled_count() == 0 || self.suspects.is_repeated_header(&row, findings)? {
                 continue;
@@ -99,7 +100,7 @@ impl Table {
 
     /// Rows may differ from the header by empty fields at the end, but only if all rows do. In a single row, the
     /// difference may come from an unquoted delimiter that has shifted the values.
-    fn check_width(&mut self, row: &Cells) -> Result<(), Problem> {
+    fn check_width(&mut self, row: &Cells) -> Result<(), InputError> {
         let (width, named) = (row.cells.len(), self.header.cells.len());
         let needed = self
             .columns
@@ -117,26 +118,26 @@ impl Table {
     }
 }
 
-fn wrong_width(line: u64, width: usize, expected: usize, source: &str) -> Problem {
+fn wrong_width(line: u64, width: usize, expected: usize, source: &str) -> InputError {
     let plural = if width == 1 { "" } else { "s" };
     let cause = if width > expected {
         "put fields that contain the delimiter in double quotes"
     } else {
         "add the missing fields"
     };
-    Problem::at(line, format!("has {width} field{plural}, but {source} has {expected}"))
+    InputError::at(line, format!("has {width} field{plural}, but {source} has {expected}"))
         .with_hint(format!("{cause}; if the line is not data, pass --skip-lines {line}"))
 }
 
 /// Whether a column name has white space around it that the rows do not share. `header.row` has lost it already.
-fn has_padded_name(open: Open<'_>, header: &Header) -> Result<bool, Problem> {
+fn has_padded_name(open: OpenLines<'_>, header: &CsvHeader) -> Result<bool, InputError> {
     let row = CellReader::new(open()?.starting_at(header.row.line), header.dialect).next()?;
     let is_padded = |name: &str| name.trim_matches(is_padding) != name;
     Ok(row.is_some_and(|row| row.cells.iter().any(is_padded)))
 }
 
 /// A reader positioned after the header.
-fn rows_below(open: Open<'_>, header: &Header) -> Result<CellReader, Problem> {
+fn rows_below(open: OpenLines<'_>, header: &CsvHeader) -> Result<CellReader, InputError> {
     let mut reader = CellReader::new(open()?.starting_at(header.row.line), header.dialect);
     reader.next()?;
     Ok(reader)
@@ -145,10 +146,10 @@ fn rows_below(open: Open<'_>, header: &Header) -> Result<CellReader, Problem> {
 /// Removes the columns that have neither a name nor a value in any row. That takes a pass over the input.
 fn drop_empty_columns(
     columns: &mut Vec<(usize, String)>,
-    open: Open<'_>,
-    header: &Header,
-    findings: &mut Findings,
-) -> Result<(), Problem> {
+    open: OpenLines<'_>,
+    header: &CsvHeader,
+    findings: &mut InputDiagnostics,
+) -> Result<(), InputError> {
     let unnamed = columns.iter().filter(|(_, name)| name.is_empty());
     let mut empty: BTreeSet<usize> = unnamed.map(|(index, _)| *index).collect();
     let mut reader = rows_below(open, header)?;
@@ -166,7 +167,7 @@ fn drop_empty_columns(
             if has_unnamed_field || (index >= header.row.span() && !is_first_row) {
                 let advice = "give the column a name, or put fields that contain the delimiter in double quotes; see \
                               also --keep-empty-columns";
-                return Err(Problem::at(row.line, text).with_hint(advice));
+                return Err(InputError::at(row.line, text).with_hint(advice));
             }
             has_unnamed_field = true;
             findings.warn(format!("line {} {text}; the field's name is \"\"", row.line));

@@ -11,8 +11,8 @@ use proptest::prelude::*;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
 
 use super::*;
-use crate::commands::data::tx::import::entries::Entries;
-use crate::commands::data::tx::import::survey::Survey;
+use crate::commands::data::tx::import::entries::ImportEntries;
+use crate::commands::data::tx::import::survey::ImportReport;
 use crate::output::format::read_namespace;
 
 const CLEAN: &str = "id,city\nK1,Köln\nK2,Oslo\n";
@@ -21,7 +21,7 @@ const RECORDS: &str = r#"K1={"id":"K1","city":"Köln"} K2={"id":"K2","city":"Osl
 #[derive(Parser)]
 struct Arguments {
     #[command(flatten)]
-    read: ReadOptions,
+    read: RecordFileArgs,
     #[arg(long)]
     value: Option<String>,
 }
@@ -31,15 +31,15 @@ struct Outcome {
     findings: String,
 }
 
-fn pipe(source: impl Read + Send + 'static, limit: u64) -> Input {
-    Input::from_pipe(Path::new("in"), Box::new(source), limit).unwrap()
+fn pipe(source: impl Read + Send + 'static, limit: u64) -> RecordInput {
+    RecordInput::from_pipe(Path::new("in"), Box::new(source), limit).unwrap()
 }
 
 /// Reads `input` as an import with `--key id` does: once to check, once to send.
-fn read_input(input: &Input, options: &str) -> Result<Outcome, String> {
+fn read_input(input: &RecordInput, options: &str) -> Result<Outcome, String> {
     let arguments = Arguments::parse_from(["test"].into_iter().chain(options.split_whitespace()));
-    let open = || Entries::open(input, &arguments.read, "id", arguments.value.as_deref());
-    let survey = open().and_then(|entries| Survey::run(input, entries, &read_namespace("default").unwrap()));
+    let open = || ImportEntries::open(input, &arguments.read, "id", arguments.value.as_deref());
+    let survey = open().and_then(|entries| ImportReport::run(input, entries, &read_namespace("default").unwrap()));
     let findings = survey
         .map_err(|failure| format!("{}; {}", failure.message, failure.hint))?
         .findings;
@@ -421,7 +421,7 @@ fn malformed_json_is_refused_with_its_line() {
 fn a_file_that_changes_during_the_check_is_refused() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(CLEAN.as_bytes()).unwrap();
-    let input = Input::open(file.path()).unwrap();
+    let input = RecordInput::open(file.path()).unwrap();
     file.write_all(b"K3,Ro").unwrap();
     let message = read_input(&input, "").err().unwrap();
     assert!(message.contains("changed while it was checked"), "{message}");

@@ -4,9 +4,9 @@ use std::io::{self, Cursor, Read};
 
 use flate2::read::MultiGzDecoder;
 
-use super::input::{Input, Reader};
+use super::input::{InputReader, RecordInput};
 use super::options::Compression;
-use super::{GZIP_ALLOWANCE, MAX_GZIP_RATIO, Problem};
+use super::{GZIP_ALLOWANCE, InputError, MAX_GZIP_RATIO};
 
 /// Bytes at the start that are examined for a signature and for the encoding.
 const HEAD_BYTES: u64 = 64 << 10;
@@ -45,7 +45,7 @@ pub(super) struct Unpacked {
     pub(super) rest: Box<dyn Read + Send>,
 }
 
-pub(super) fn open(input: &Input, compression: Option<Compression>) -> Result<Unpacked, Problem> {
+pub(super) fn open(input: &RecordInput, compression: Option<Compression>) -> Result<Unpacked, InputError> {
     let mut magic = Vec::new();
     input.reader().take(2).read_to_end(&mut magic)?;
     let gzip = compression.map_or(magic == GZIP_MAGIC, |given| given == Compression::Gzip);
@@ -61,7 +61,7 @@ pub(super) fn open(input: &Input, compression: Option<Compression>) -> Result<Un
     rest.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     for (offset, signature, kind, advice) in SIGNATURES {
         if head.get(*offset..).is_some_and(|bytes| bytes.starts_with(signature)) {
-            return Err(Problem::whole(format!("is {kind}, not CSV or JSON")).with_hint(advice));
+            return Err(InputError::whole(format!("is {kind}, not CSV or JSON")).with_hint(advice));
         }
     }
     let head = Cursor::new(head);
@@ -69,7 +69,7 @@ pub(super) fn open(input: &Input, compression: Option<Compression>) -> Result<Un
 }
 
 struct Gunzip {
-    decoder: MultiGzDecoder<Reader>,
+    decoder: MultiGzDecoder<InputReader>,
     produced: u64,
 }
 
@@ -81,13 +81,13 @@ impl Read for Gunzip {
                 io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => format!("is a corrupt gzip file: {error}"),
                 _ => return error,
             };
-            Problem::whole(text).with_hint("copy or download it again").into()
+            InputError::whole(text).with_hint("copy or download it again").into()
         })?;
         self.produced = self.produced.saturating_add(count as u64);
         let consumed = self.decoder.get_ref().position;
         if self.produced > GZIP_ALLOWANCE.max(consumed.saturating_mul(MAX_GZIP_RATIO)) {
             let text = format!("expands to more than {MAX_GZIP_RATIO} times its size, the limit for gzip");
-            let problem = Problem::whole(text).with_hint("if you trust the file, unpack it first");
+            let problem = InputError::whole(text).with_hint("if you trust the file, unpack it first");
             return Err(problem.into());
         }
         Ok(count)

@@ -1,27 +1,27 @@
 //! An executed block as a node returns it, and its JSON and text forms.
 
-use quipu_client::protocol::{Answer, Receipt};
+use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
-use quipu_ledger::block::{self, Kind};
+use quipu_ledger::block::{self, BlockKind};
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
 use serde_json::{Value, json};
 
-use super::origin::Origin;
-use crate::error::Failure;
+use super::origin::TransactionOrigin;
+use crate::error::CliError;
 use crate::output::format::{time_text, with_fields};
 use crate::rpc::origin::short_list;
 use crate::session::unexpected_response;
 
 /// An executed block with the results of its transactions.
-pub(crate) struct Executed {
+pub(crate) struct BlockWithOutcomes {
     pub(crate) block: block::Block,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
 /// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
-pub(crate) fn decode_block_response(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
-    let Answer::Block {
+pub(crate) fn decode_block_response(answer: ResponseBody) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
+    let ResponseBody::Block {
         block,
         outcomes,
         height,
@@ -31,27 +31,30 @@ pub(crate) fn decode_block_response(answer: Answer) -> Result<(Option<Executed>,
     };
     let Some(bytes) = block else { return Ok((None, height)) };
     let block = block::Block::decode(&bytes).map_err(|error| {
-        Failure::general(
+        CliError::general(
             "protocol",
             format!("the node sent a block that cannot be decoded: {error}"),
         )
     })?;
-    Ok((Some(Executed { block, outcomes }), height))
+    Ok((Some(BlockWithOutcomes { block, outcomes }), height))
 }
 
-impl Executed {
+impl BlockWithOutcomes {
     /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
-    pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
+    pub(crate) fn detailed_json(&self, origins: &[TransactionOrigin]) -> Value {
         let details = self.statuses(origins);
-        let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
+        let details = details.map(|(receipt, origin)| TransactionOrigin::transaction_json(Some(origin), &receipt));
         with_fields(self.json(), [("transaction_details", details.collect())])
     }
 
-    fn statuses<'a>(&self, origins: &'a [Origin]) -> impl Iterator<Item = (Receipt, &'a Origin)> {
+    fn statuses<'a>(
+        &self,
+        origins: &'a [TransactionOrigin],
+    ) -> impl Iterator<Item = (TransactionStatus, &'a TransactionOrigin)> {
         let (height, block) = (self.block.header().height, self.block.hash());
         let transactions = (0..).zip(origins).zip(&self.outcomes);
         transactions.map(move |((position, origin), outcome)| {
-            let receipt = Receipt {
+            let receipt = TransactionStatus {
                 id: origin.transaction.id(),
                 version: Version { height, position },
                 outcome: *outcome,
@@ -86,7 +89,7 @@ impl Executed {
         })
     }
 
-    pub(crate) fn text(&self, origins: &[Origin]) -> String {
+    pub(crate) fn text(&self, origins: &[TransactionOrigin]) -> String {
         let header = self.block.header();
         let text = format!(
             "height       {}\nhash         {}\nprevious     {}\nterm         {}\ntime         {}\nkind         {}\n\
@@ -105,8 +108,8 @@ impl Executed {
     }
 
     /// An indented line for each transaction. Each starts with a line break.
-    pub(crate) fn transaction_lines(&self, origins: &[Origin]) -> String {
-        let line = |(receipt, origin): (Receipt, &Origin)| {
+    pub(crate) fn transaction_lines(&self, origins: &[TransactionOrigin]) -> String {
+        let line = |(receipt, origin): (TransactionStatus, &TransactionOrigin)| {
             let (position, outcome) = (receipt.version.position, outcome_text(receipt.outcome));
             let (sender, summary) = (origin.sender_text(), origin.summary(receipt.outcome));
             format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", receipt.id)
@@ -115,7 +118,7 @@ impl Executed {
     }
 
     /// One line, for `watch`. If the block has transactions, a fifth column describes the first few.
-    pub(crate) fn line(&self, origins: &[Origin]) -> String {
+    pub(crate) fn line(&self, origins: &[TransactionOrigin]) -> String {
         let header = self.block.header();
         let count = self.block.transactions().len();
         let failed = self
@@ -124,10 +127,10 @@ impl Executed {
             .filter(|outcome| **outcome != Outcome::Applied)
             .count();
         let what = match header.kind {
-            Kind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
-            Kind::Transactions => format!("{count} transactions"),
-            Kind::Opening => format!("node {} leads term {}", header.proposer, header.term),
-            Kind::Membership => "membership".to_owned(),
+            BlockKind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
+            BlockKind::Transactions => format!("{count} transactions"),
+            BlockKind::Opening => format!("node {} leads term {}", header.proposer, header.term),
+            BlockKind::Membership => "membership".to_owned(),
         };
         let (time, hash) = (time_text(header.time), self.block.hash());
         let line = format!("{}\t{time}\t{hash}\t{what}", header.height);
@@ -143,11 +146,11 @@ impl Executed {
 }
 
 /// The name of a block kind in output. Scripts depend on these names.
-pub(crate) const fn kind_text(kind: Kind) -> &'static str {
+pub(crate) const fn kind_text(kind: BlockKind) -> &'static str {
     match kind {
-        Kind::Opening => "opening",
-        Kind::Transactions => "transactions",
-        Kind::Membership => "membership",
+        BlockKind::Opening => "opening",
+        BlockKind::Transactions => "transactions",
+        BlockKind::Membership => "membership",
     }
 }
 

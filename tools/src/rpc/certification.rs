@@ -4,16 +4,16 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
-use quipu_ledger::proof::ProofFault;
-use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
+use quipu_ledger::proof::StateProofError;
+use quipu_ledger::receipt::{ReceiptError, Signer, VerifiedCertification, VerifyPolicy};
 use quipu_node::clock;
 use serde_json::{Value, json};
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_block_ref, read_duration, time_text, with_fields};
 use crate::rpc::recoveries;
 use crate::session::Session;
@@ -26,7 +26,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Requirements that a proof file must meet.
 #[derive(Args, Debug)]
-pub(crate) struct Demanded {
+pub(crate) struct VerifyPolicyArgs {
     /// A block that you know from a trusted source to be in the chain (default: trust only the genesis). Nodes that
     /// left the network before this block then cannot forge a proof.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
@@ -36,15 +36,15 @@ pub(crate) struct Demanded {
     max_age: Option<Duration>,
 }
 
-impl Demanded {
-    pub(crate) fn policy(&self) -> Demands {
+impl VerifyPolicyArgs {
+    pub(crate) fn policy(&self) -> VerifyPolicy {
         verify_policy(self.trust, self.max_age)
     }
 }
 
 /// Builds the verification policy from the values of `--trust` and `--max-age`.
-pub(crate) fn verify_policy(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> Demands {
-    Demands {
+pub(crate) fn verify_policy(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> VerifyPolicy {
+    VerifyPolicy {
         trust,
         not_before: max_age.map(ago),
     }
@@ -60,24 +60,24 @@ fn ago(age: Duration) -> TimeMs {
 /// subject in the error message.
 pub(crate) async fn request_certified(
     session: &Session,
-    call: Call,
+    call: RequestBody,
     wait: Duration,
     what: &str,
-) -> Result<Answer, Failure> {
+) -> Result<ResponseBody, CliError> {
     let begun = Instant::now();
     let mut is_first_attempt = true;
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         match session.call(call.clone(), left).await? {
-            Answer::NotCertified if left > POLL_INTERVAL => {
-                if std::mem::take(&mut is_first_attempt) && matches!(call, Call::ProveState { .. }) {
+            ResponseBody::NotCertified if left > POLL_INTERVAL => {
+                if std::mem::take(&mut is_first_attempt) && matches!(call, RequestBody::ProveState { .. }) {
                     extend_new_chain(session, left.div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            Answer::NotCertified => {
+            ResponseBody::NotCertified => {
                 let text = format!("{what} is committed, but a quorum has not certified its result yet");
-                return Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
+                return Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(
                     "try again, or increase --timeout; `quipu network status` shows each node's certified \
                          height",
                 ));
@@ -90,7 +90,7 @@ pub(crate) async fn request_certified(
 /// Requests an empty block if no header commits to a state after the genesis yet. A new network without transactions
 /// would otherwise never produce the block that a state proof needs.
 async fn extend_new_chain(session: &Session, wait: Duration) {
-    let newest = session.call(Call::Block { height: None }, wait).await;
+    let newest = session.call(RequestBody::Block { height: None }, wait).await;
     if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::decode_block_response)
         && newest.block.header().executed.height == Height::ZERO
     {
@@ -102,7 +102,7 @@ async fn extend_new_chain(session: &Session, wait: Duration) {
 async fn request_fresh_block(session: &Session, time: TimeMs, wait: Duration) {
     // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
     // executed.
-    let lookup = Call::Lookup {
+    let lookup = RequestBody::Lookup {
         id: TransactionId(Hash::ZERO),
         expires_at: Some(time),
     };
@@ -110,7 +110,7 @@ async fn request_fresh_block(session: &Session, time: TimeMs, wait: Duration) {
 }
 
 /// The result of verifying a receipt or a proof that a node has sent.
-pub(crate) type Verdict<T> = Result<T, ProofFault>;
+pub(crate) type ProofResult<T> = Result<T, StateProofError>;
 
 /// Calls `fetch` with the remaining time until its result meets `max_age`. Each time the result is too old, this asks
 /// the network for a fresh block. Returns the last result if no fresh block arrives within `wait`.
@@ -118,8 +118,8 @@ pub(crate) async fn fetch_fresh<T>(
     session: &Session,
     max_age: Option<Duration>,
     wait: Duration,
-    fetch: impl AsyncFn(Duration) -> Result<Verdict<T>, Failure>,
-) -> Result<Verdict<T>, Failure> {
+    fetch: impl AsyncFn(Duration) -> Result<ProofResult<T>, CliError>,
+) -> Result<ProofResult<T>, CliError> {
     let begun = Instant::now();
     let left = || wait.saturating_sub(begun.elapsed());
     // No block can be zero seconds old by the time it is verified.
@@ -127,7 +127,7 @@ pub(crate) async fn fetch_fresh<T>(
     // A sole voter timestamps the block with the requested time, so request a recent one.
     let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
     let mut verdict = fetch(wait).await?;
-    while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
+    while let Err(StateProofError::Certification(ReceiptError::TooOld { not_before, .. })) = verdict
         && can_refresh
         && left() > POLL_INTERVAL
     {
@@ -142,7 +142,7 @@ pub(crate) async fn fetch_fresh<T>(
 }
 
 /// The error for a failed verification. `what` is `receipt` or `proof`, and `from` names the file or node it came from.
-pub(crate) fn verification_error(from: &str, what: &str, fault: &ProofFault) -> Failure {
+pub(crate) fn verification_error(from: &str, what: &str, fault: &StateProofError) -> CliError {
     let (code, message) = if fault.is_invalid() {
         (
             format!("false_{what}"),
@@ -153,28 +153,28 @@ pub(crate) fn verification_error(from: &str, what: &str, fault: &ProofFault) -> 
         ("not_proven".to_owned(), message)
     };
     let hint = match fault {
-        ProofFault::Certification(ReceiptFault::NotShown { certified, .. }) => format!(
+        StateProofError::Certification(ReceiptError::NotShown { certified, .. }) => format!(
             "get it again with the same --trust, or compare its block {certified} with `quipu block show \
                  {certified}` on a node that you trust"
         ),
-        ProofFault::Certification(ReceiptFault::TooOld { .. }) => format!(
+        StateProofError::Certification(ReceiptError::TooOld { .. }) => format!(
             "get the {what} with --max-age, which asks an idle network for a fresh block; if that fails, \
                  allow a greater age, and check this machine's clock and `quipu network status`"
         ),
-        ProofFault::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
-        ProofFault::Certification(ReceiptFault::NeedsTrust(_)) => format!(
+        StateProofError::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
+        StateProofError::Certification(ReceiptError::NeedsTrust(_)) => format!(
             "if you know that block from a trusted source, pass it with --trust; otherwise get the {what} \
                  again without --trust"
         ),
         _ => "do not rely on it; ask the nodes of another organisation".to_owned(),
     };
-    Failure::new(Exit::Verification, code, message).hint(hint)
+    CliError::new(ExitKind::Verification, code, message).hint(hint)
 }
 
 /// Formats the error, with timestamps as dates.
-fn describe_error(fault: &ProofFault) -> String {
+fn describe_error(fault: &StateProofError) -> String {
     match fault {
-        ProofFault::Certification(ReceiptFault::TooOld { time, not_before }) => format!(
+        StateProofError::Certification(ReceiptError::TooOld { time, not_before }) => format!(
             "its certified block is dated {}, which is before {}",
             time_text(*time),
             time_text(*not_before)
@@ -184,7 +184,7 @@ fn describe_error(fault: &ProofFault) -> String {
 }
 
 /// The certification fields in the JSON output of a verified receipt or proof.
-pub(crate) fn json_fields(certified: &Certified) -> [(&'static str, Value); 5] {
+pub(crate) fn json_fields(certified: &VerifiedCertification) -> [(&'static str, Value); 5] {
     let signer = |signer: &Signer| json!({"node": signer.node, "organisation": signer.organisation});
     let block = with_fields(
         block_json(certified.block),
@@ -204,8 +204,8 @@ fn block_json(block: BlockId) -> Value {
 }
 
 /// The certification lines in the text output of a verified receipt or proof. Each starts with a line break.
-pub(crate) fn text_lines(certified: &Certified) -> String {
-    let Certified {
+pub(crate) fn text_lines(certified: &VerifiedCertification) -> String {
+    let VerifiedCertification {
         block, in_force, time, ..
     } = certified;
     let text = format!(

@@ -3,28 +3,28 @@
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::{Membership, MembershipRecord};
 
-use crate::args::{Global, Identity};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
 use crate::session::{READ_TIMEOUT, Session};
 
 /// The active membership, as executed by a node.
 #[derive(Clone, Debug)]
-pub(crate) struct InForce {
+pub(crate) struct FetchedMembership {
     /// The block that contains the membership.
     pub(crate) block: Block,
     pub(crate) membership: Membership,
 }
 
-impl InForce {
+impl FetchedMembership {
     /// Extracts the membership from `block`. Fails if it is not a membership block.
-    pub(crate) fn from_block(block: Block) -> Result<Self, Failure> {
+    pub(crate) fn from_block(block: Block) -> Result<Self, CliError> {
         let Some(membership) = block.membership().cloned() else {
-            return Err(Failure::general(
+            return Err(CliError::general(
                 "protocol",
                 "the node responded to a membership request with a block that contains no membership",
             ));
@@ -33,25 +33,25 @@ impl InForce {
     }
 
     /// Reads the active membership from any node.
-    pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, Failure> {
-        let answer = match client.call(Call::Membership, wait).await? {
-            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+    pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, CliError> {
+        let answer = match client.call(RequestBody::Membership, wait).await? {
+            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
             answer => answer,
         };
         let (found, _) = crate::rpc::block::decode_block_response(answer)?;
-        let found = found.ok_or_else(|| Failure::general("protocol", "the node has no membership"))?;
+        let found = found.ok_or_else(|| CliError::general("protocol", "the node has no membership"))?;
         Self::from_block(found.block)
     }
 
     /// Connects to the network given on the command line and reads its membership.
-    pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
+    pub(crate) fn fetch(global: &GlobalArgs, identity: &IdentityArgs) -> Result<Self, CliError> {
         let session = Session::open(global, identity)?;
         session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
     }
 
     /// Returns the active membership and a client for its nodes. If no node responds within `wait`, returns the genesis
     /// membership and the session's client, which knows about rotated keys.
-    pub(crate) async fn read_or_genesis(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
+    pub(crate) async fn read_or_genesis(session: &Session, wait: Duration) -> Result<(Membership, Client), CliError> {
         session.client.resolve_names().await;
         let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
             return Ok((session.genesis.membership().clone(), session.client.clone()));

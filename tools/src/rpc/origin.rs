@@ -2,7 +2,7 @@
 
 pub(crate) mod fetch;
 
-use quipu_client::protocol::Receipt;
+use quipu_client::protocol::TransactionStatus;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
@@ -21,14 +21,14 @@ use crate::output::format::{bytes_json, time_text, with_fields};
 const MAX_LISTED: usize = 3;
 
 /// An executed transaction with the time of its block, and its sender in the membership of that height.
-pub(crate) struct Origin {
+pub(crate) struct TransactionOrigin {
     time: TimeMs,
     pub(crate) transaction: SignedTransaction,
     /// `None` if the sender was not a member.
     member: Option<Member>,
 }
 
-impl Origin {
+impl TransactionOrigin {
     /// `membership` must be the active membership at `block`.
     pub(crate) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
         Self {
@@ -98,7 +98,7 @@ impl Origin {
 
     /// An executed transaction as `tx show`, `block show` and `watch` write it. Without an origin, the fields that come
     /// from the block are null.
-    pub(crate) fn transaction_json(origin: Option<&Self>, receipt: &Receipt) -> Value {
+    pub(crate) fn transaction_json(origin: Option<&Self>, receipt: &TransactionStatus) -> Value {
         let operations = origin.map(|origin| operations_json(origin.operations()));
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
         let json = with_fields(status_json(receipt), Self::fields(origin));
@@ -145,25 +145,25 @@ mod tests {
     use quipu_ledger::operation::Namespace;
 
     use super::*;
-    use crate::rpc::signer::Signer;
+    use crate::rpc::signer::TransactionSigner;
 
     #[test]
     fn a_sender_that_was_not_a_member_has_a_key_and_no_names() {
         let key = SecretKey::from_seed([9; 32]);
         let sender = key.public().to_string();
-        let signer = Signer::with(NetworkId::default(), key, std::time::Duration::ZERO);
+        let signer = TransactionSigner::with(NetworkId::default(), key, std::time::Duration::ZERO);
         let delete = Operation::Delete {
             namespace: Namespace::new("default").unwrap(),
             key: b"a".to_vec(),
         };
-        let origin = Origin {
+        let origin = TransactionOrigin {
             time: TimeMs(7),
             transaction: signer.sign(vec![delete], Vec::new()).unwrap(),
             member: None,
         };
         assert_eq!(origin.sender_text(), format!("{sender} (not a member)"));
         assert_eq!(
-            with_fields(json!({}), Origin::fields(Some(&origin))),
+            with_fields(json!({}), TransactionOrigin::fields(Some(&origin))),
             json!({"time": "7", "sender": sender, "member": null, "organisation": null})
         );
     }

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::Call;
+use quipu_client::protocol::RequestBody;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
-use quipu_ledger::recovery::Recovered;
+use quipu_ledger::recovery::RecoverySummary;
 use serde_json::{Value, json};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::format::time_text;
 
 /// Returns the recoveries up to the membership block at `height`, oldest first, by following the membership blocks
@@ -21,18 +21,18 @@ pub(crate) async fn fetch_recoveries(
     client: &Client,
     height: Height,
     wait: Duration,
-) -> Result<Vec<Recovered>, Failure> {
+) -> Result<Vec<RecoverySummary>, CliError> {
     let mut found = Vec::new();
     let mut next = Some(height);
     while let Some(height) = next {
-        let answer = client.call(Call::Block { height: Some(height) }, wait).await?;
+        let answer = client.call(RequestBody::Block { height: Some(height) }, wait).await?;
         let Some(block) = crate::rpc::block::decode_block_response(answer)?
             .0
             .map(|executed| executed.block)
         else {
             break;
         };
-        found.extend(Recovered::of(&block));
+        found.extend(RecoverySummary::of(&block));
         // Heights must decrease, so that a faulty node cannot cause an endless loop.
         next = previous_membership_height(&block).filter(|before| *before < height);
     }
@@ -47,8 +47,8 @@ fn previous_membership_height(block: &Block) -> Option<Height> {
     }
 }
 
-pub(crate) fn to_json(recoveries: &[Recovered]) -> Value {
-    let recovery = |one: &Recovered| {
+pub(crate) fn to_json(recoveries: &[RecoverySummary]) -> Value {
+    let recovery = |one: &RecoverySummary| {
         json!({
             "height": one.height.to_string(),
             "time": time_text(one.time),
@@ -61,8 +61,8 @@ pub(crate) fn to_json(recoveries: &[Recovered]) -> Value {
 }
 
 /// One line per recovery, each starting with a line break.
-pub(crate) fn lines(recoveries: &[Recovered]) -> String {
-    let line = |one: &Recovered| {
+pub(crate) fn lines(recoveries: &[RecoverySummary]) -> String {
+    let line = |one: &RecoverySummary| {
         let last = one.height.previous().unwrap_or_default();
         format!(
             "\nrecovered     in block {}, {}: the quorum was lost, and {} continued alone from block \

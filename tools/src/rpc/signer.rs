@@ -13,14 +13,14 @@ use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::chain_time;
 use crate::session::Session;
 
 /// Signs transactions for one sender and network.
 #[derive(Clone)]
-pub(crate) struct Signer {
+pub(crate) struct TransactionSigner {
     network: NetworkId,
     key: SecretKey,
     lifetime: Duration,
@@ -30,7 +30,7 @@ pub(crate) struct Signer {
     chain_time: TimeMs,
 }
 
-impl Signer {
+impl TransactionSigner {
     /// Creates a signer with the session's key. Transactions expire after `lifetime`, by default half of the network's
     /// maximum.
     ///
@@ -82,7 +82,7 @@ impl Signer {
     }
 
     /// Builds a transaction body with a new nonce and an expiry that counts from now.
-    pub(crate) fn body(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<TransactionBody, Failure> {
+    pub(crate) fn body(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<TransactionBody, CliError> {
         Ok(TransactionBody {
             version: TRANSACTION_VERSION,
             network: self.network,
@@ -95,9 +95,9 @@ impl Signer {
     }
 
     /// Builds and signs a transaction. Fails if it exceeds a size limit.
-    pub(crate) fn sign(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<SignedTransaction, Failure> {
+    pub(crate) fn sign(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<SignedTransaction, CliError> {
         SignedTransaction::sign(self.body(operations, memo)?, &self.key).map_err(|error| match error {
-            DecodeError::TooLong { .. } => Failure::usage(format!("the transaction has {error}"))
+            DecodeError::TooLong { .. } => CliError::usage(format!("the transaction has {error}"))
                 .hint("split it, or keep large values elsewhere and store their hash with `tx put --hash-file`"),
             error => error.into(),
         })

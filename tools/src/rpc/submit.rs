@@ -6,12 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, Receipt, Rejection};
+use quipu_client::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_client::{Client, ClientError};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::session::unexpected_response;
 
 /// Delay before retrying after a node was busy or did not know the outcome.
@@ -19,9 +19,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The final status of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum FinalStatus {
     /// It is in the chain.
-    Executed(Receipt),
+    Executed(TransactionStatus),
     /// A node rejected it at admission, and no earlier attempt was executed.
     Rejected(Rejection),
     /// It has expired without being included in a block, so it will never be executed.
@@ -36,7 +36,7 @@ pub(crate) async fn submit_until_final(
     client: &Client,
     transaction: &SignedTransaction,
     wait: Duration,
-) -> Result<Fate, Failure> {
+) -> Result<FinalStatus, CliError> {
     submit_until_final_with(client, transaction, wait, false).await
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn submit_until_final_with(
     transaction: &SignedTransaction,
     wait: Duration,
     is_new: bool,
-) -> Result<Fate, Failure> {
+) -> Result<FinalStatus, CliError> {
     let begun = Instant::now();
     // Whether a node may have accepted an earlier attempt.
     let mut doubt = false;
@@ -59,13 +59,13 @@ pub(crate) async fn submit_until_final_with(
             return Err(unresolved_error(transaction));
         }
         match client.submit(transaction, left).await {
-            Ok(Answer::Executed(receipt)) => return Ok(Fate::Executed(receipt)),
-            Ok(Answer::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
-            Ok(Answer::Pending | Answer::Unavailable(_)) => {
+            Ok(ResponseBody::Executed(receipt)) => return Ok(FinalStatus::Executed(receipt)),
+            Ok(ResponseBody::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
+            Ok(ResponseBody::Pending | ResponseBody::Unavailable(_)) => {
                 doubt = true;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new || has_expired() => {
+            Ok(ResponseBody::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new || has_expired() => {
                 return poll_status(
                     client,
                     transaction,
@@ -74,7 +74,7 @@ pub(crate) async fn submit_until_final_with(
                 )
                 .await;
             }
-            Ok(Answer::Rejected(rejection)) => return Ok(Fate::Rejected(rejection)),
+            Ok(ResponseBody::Rejected(rejection)) => return Ok(FinalStatus::Rejected(rejection)),
             Ok(other) => return Err(unexpected_response(&other)),
             // The reachable nodes reject it, but a node may have accepted it earlier, so look it up in the ledger.
             Err(ClientError::Unresolved {
@@ -105,30 +105,30 @@ async fn poll_status(
     transaction: &SignedTransaction,
     wait: Duration,
     rejection: Option<Rejection>,
-) -> Result<Fate, Failure> {
+) -> Result<FinalStatus, CliError> {
     let begun = Instant::now();
-    let call = Call::Lookup {
+    let call = RequestBody::Lookup {
         id: transaction.id(),
         expires_at: Some(transaction.body().expires_at),
     };
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         match client.call(call.clone(), left.max(RETRY_DELAY)).await? {
-            Answer::Executed(receipt) => return Ok(Fate::Executed(receipt)),
-            Answer::Never { .. } => return Ok(rejection.map_or(Fate::Expired, Fate::Rejected)),
-            Answer::Possible { .. } | Answer::Unavailable(_) if left.is_zero() => {
+            ResponseBody::Executed(receipt) => return Ok(FinalStatus::Executed(receipt)),
+            ResponseBody::Never { .. } => return Ok(rejection.map_or(FinalStatus::Expired, FinalStatus::Rejected)),
+            ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) if left.is_zero() => {
                 return Err(unresolved_error(transaction));
             }
-            Answer::Possible { .. } | Answer::Unavailable(_) => tokio::time::sleep(RETRY_DELAY).await,
+            ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) => tokio::time::sleep(RETRY_DELAY).await,
             other => return Err(unexpected_response(&other)),
         }
     }
 }
 
-fn unresolved_error(transaction: &SignedTransaction) -> Failure {
+fn unresolved_error(transaction: &SignedTransaction) -> CliError {
     let id = transaction.id();
     let text = format!("timed out waiting for transaction {id}: it may or may not be executed");
-    Failure::new(Exit::Unavailable, "unresolved", text).hint(format!(
+    CliError::new(ExitKind::Unavailable, "unresolved", text).hint(format!(
         "check later with: quipu tx show {id} --expires-at {}",
         transaction.body().expires_at
     ))

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use clap::Args;
 use quipu_ledger::block::Block;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::session::read_genesis;
 
 /// The file to verify and the genesis to verify it against.
 #[derive(Args, Debug)]
-pub(crate) struct Offline {
+pub(crate) struct OfflineArgs {
     /// The file to verify.
     file: PathBuf,
     /// The genesis file, from a trusted source.
@@ -20,15 +20,15 @@ pub(crate) struct Offline {
     genesis: PathBuf,
 }
 
-impl Offline {
+impl OfflineArgs {
     /// Returns the file's bytes and the genesis block. Reads at most `cap + 1` bytes, which is enough to detect an
     /// oversized file.
-    pub(crate) fn read(&self, cap: usize) -> Result<(Vec<u8>, Block), Failure> {
+    pub(crate) fn read(&self, cap: usize) -> Result<(Vec<u8>, Block), CliError> {
         let genesis = read_genesis(&self.genesis)?.block();
         let most = u64::try_from(cap).unwrap_or(u64::MAX).saturating_add(1);
         let mut bytes = Vec::new();
         let read = File::open(&self.file).and_then(|file| file.take(most).read_to_end(&mut bytes));
-        read.map_err(|error| Failure::file(&self.file, "read", &error))?;
+        read.map_err(|error| CliError::file(&self.file, "read", &error))?;
         Ok((bytes, genesis))
     }
 

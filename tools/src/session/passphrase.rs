@@ -10,13 +10,13 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file::{self, KeyFileError};
 use zeroize::Zeroizing;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// The environment variable that holds the passphrase.
 const VARIABLE: &str = "QUIPU_PASSPHRASE";
 
 /// Reads the secret key in `path`.
-pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, Failure> {
+pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, CliError> {
     if !key_file::is_encrypted(path)? {
         return Ok(key_file::read(path, None)?);
     }
@@ -29,7 +29,7 @@ pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, Failure> {
 }
 
 /// Reads an argument that names a public key: 64 hex digits, a public key file, or a secret key file.
-pub(crate) fn public_key(text: &str) -> Result<PublicKey, Failure> {
+pub(crate) fn public_key(text: &str) -> Result<PublicKey, CliError> {
     if let Ok(key) = text.to_ascii_lowercase().parse() {
         return Ok(key);
     }
@@ -44,35 +44,35 @@ pub(crate) fn public_key(text: &str) -> Result<PublicKey, Failure> {
 }
 
 /// Gets the passphrase for a new key: from the environment, or by prompting twice.
-pub(crate) fn new_passphrase() -> Result<Zeroizing<String>, Failure> {
+pub(crate) fn new_passphrase() -> Result<Zeroizing<String>, CliError> {
     if let Some(passphrase) = from_environment()? {
         return Ok(passphrase);
     }
     if !stdin().is_terminal() {
         return Err(
-            Failure::general("passphrase", "there is no terminal to ask for a passphrase")
+            CliError::general("passphrase", "there is no terminal to ask for a passphrase")
                 .hint("set QUIPU_PASSPHRASE, or omit --encrypt"),
         );
     }
     let first = prompt_passphrase("New passphrase: ")?;
     if first != prompt_passphrase("Repeat the passphrase: ")? {
-        return Err(Failure::general("passphrase", "the two passphrases differ").hint("try again"));
+        return Err(CliError::general("passphrase", "the two passphrases differ").hint("try again"));
     }
     Ok(first)
 }
 
-fn from_environment() -> Result<Option<Zeroizing<String>>, Failure> {
+fn from_environment() -> Result<Option<Zeroizing<String>>, CliError> {
     match std::env::var(VARIABLE) {
         Ok(passphrase) => Ok(Some(Zeroizing::new(passphrase))),
         Err(std::env::VarError::NotPresent) => Ok(None),
         Err(std::env::VarError::NotUnicode(_)) => {
-            Err(Failure::general("passphrase", format!("{VARIABLE} is not UTF-8 text")))
+            Err(CliError::general("passphrase", format!("{VARIABLE} is not UTF-8 text")))
         }
     }
 }
 
-fn prompt_passphrase(prompt: &str) -> Result<Zeroizing<String>, Failure> {
+fn prompt_passphrase(prompt: &str) -> Result<Zeroizing<String>, CliError> {
     rpassword::prompt_password(prompt)
         .map(Zeroizing::new)
-        .map_err(|error| Failure::general("passphrase", format!("cannot read the passphrase: {error}")))
+        .map_err(|error| CliError::general("passphrase", format!("cannot read the passphrase: {error}")))
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
-use quipu_client::protocol::Answer;
+use quipu_client::protocol::ResponseBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
@@ -79,7 +79,7 @@ impl Consortium {
     }
 
     /// Has a current member's connection deliver a transaction that `sender` signed.
-    fn relay(&self, sender: &str) -> Answer {
+    fn relay(&self, sender: &str) -> ResponseBody {
         let genesis = ceremony::read_complete(&self.path("genesis.toml")).unwrap();
         let sender = self.secret(sender);
         let body = TransactionBody {
@@ -225,7 +225,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
     }
     let relayed = ["clerk-city", "clerk-bank"].map(|sender| network.relay(sender));
     assert!(
-        matches!(relayed, [Answer::Rejected(_), Answer::Executed(_)]),
+        matches!(relayed, [ResponseBody::Rejected(_), ResponseBody::Executed(_)]),
         "{relayed:?}"
     );
 

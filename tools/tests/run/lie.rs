@@ -6,11 +6,11 @@ use std::path::Path;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key_file;
-use quipu_ledger::block::{Executed, HEADER_VERSION, Header, Kind};
+use quipu_ledger::block::{BlockKind, ExecutionCommitment, HEADER_VERSION, Header};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
-use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, Held, Lie, Overruled};
-use quipu_ledger::receipt::{Attested, Certification, Footing};
+use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim, Misbehaviour};
+use quipu_ledger::receipt::{Certification, CertifiedHeader, MembershipAnchor};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
 /// node2 of the network in `folder` has signed that it stored two blocks of one height, and `by` is accused of it.
@@ -27,7 +27,7 @@ pub(crate) fn evidence(folder: &Path, network: &str, by: u32) -> Vec<u8> {
         };
         (statement, key.sign(&statement.digest()))
     });
-    let lie = Lie::in_stored(Slot(by), said[0], said[1]).unwrap();
+    let lie = Misbehaviour::in_stored(Slot(by), said[0], said[1]).unwrap();
     Evidence::of_founder(lie).encode()
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn overruled(folder: &Path, network: &str) -> Vec<u8> {
         height: Height(7),
         term: Term(3),
         previous: Hash::ZERO,
-        kind: Kind::Transactions,
+        kind: BlockKind::Transactions,
         body_root: Hash::ZERO,
         item_count: 0,
         membership: Height::ZERO,
         time: TimeMs(1_700_000_000_000),
         proposer: Slot(2),
-        executed: Executed::genesis(),
+        executed: ExecutionCommitment::genesis(),
         certificate: Hash::ZERO,
         chain_root: Hash::ZERO,
     };
@@ -65,17 +65,17 @@ pub(crate) fn overruled(folder: &Path, network: &str) -> Vec<u8> {
             signature: key.sign(&statement.digest()),
         }
     };
-    let certified = Attested {
-        footing: Footing {
+    let certified = CertifiedHeader {
+        footing: MembershipAnchor {
             header: codec::encode(&header),
             path: Vec::new(),
         },
         certificate: statement.certified_by(vec![signature(2), signature(3)]),
         roll: None,
     };
-    let overruled = Overruled {
+    let overruled = HaltProof {
         version: HALT_PROOF_VERSION,
-        held: Held::Block {
+        held: LocalClaim::Block {
             hash: Hash::from_bytes([1; 32]),
             certified: None,
         },

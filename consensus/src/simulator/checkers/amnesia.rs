@@ -10,14 +10,14 @@
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::{Oracle, Verdict, View, contains_block};
+use super::{InvariantResult, Oracle, SimNodeView, contains_block};
 
 impl Oracle {
     /// Records that a fault has changed the disk of `node`, which previously had the blocks `before`.
     ///
     /// # Errors
     /// A violation of I2 or I15 in the remaining log.
-    pub fn on_disk_fault(&mut self, node: View<'_>, before: &[BlockId]) -> Verdict {
+    pub fn on_disk_fault(&mut self, node: SimNodeView<'_>, before: &[BlockId]) -> InvariantResult {
         let seen = self.nodes.entry(node.slot).or_default();
         seen.term_before_loss = seen.term_before_loss.max(seen.vote.term);
         seen.vote = node.vote;

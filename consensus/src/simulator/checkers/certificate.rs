@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::{Oracle, Verdict, View, contains_block, violation};
+use super::{InvariantResult, Oracle, SimNodeView, contains_block, violation};
 use crate::block::Configuration;
 use crate::quorum;
 
 /// All commit signatures that any node has sent.
 #[derive(Debug, Default)]
-pub(super) struct Signed {
+pub(super) struct SignatureHistory {
     /// The hash that was signed, by node, term and height.
     statements: BTreeMap<(Slot, Term, Height), Hash>,
     /// For each signed block, the configuration in effect there and the signers so far.
@@ -23,7 +23,7 @@ pub(super) struct Signed {
 
 impl Oracle {
     /// Checks and records that `node` sent a signature for `block` in term `view`.
-    pub(super) fn on_signature(&mut self, node: View<'_>, view: Term, block: BlockId) -> Verdict {
+    pub(super) fn on_signature(&mut self, node: SimNodeView<'_>, view: Term, block: BlockId) -> InvariantResult {
         let slot = node.slot;
         if block.term != view {
             // A majority that stores a block of an earlier term does not make it final (figure 8 of the Raft paper).
@@ -56,7 +56,7 @@ impl Oracle {
 
     /// I16: no other block is committed at the height of a certified block, and no later leader has another block
     /// there.
-    pub(super) fn check_certified_is_final(&self, block: BlockId) -> Verdict {
+    pub(super) fn check_certified_is_final(&self, block: BlockId) -> InvariantResult {
         let place = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
         if let Some((link, _)) = self.committed.get(place).filter(|(link, _)| link.id != block) {
             return violation(

@@ -3,7 +3,7 @@
 use quipu_crypto::id::{Slot, Term};
 
 use super::{Oracle, Violation, new_violation};
-use crate::simulator::process::Link;
+use crate::simulator::process::ChainLink;
 
 impl Oracle {
     /// Checks the blocks that a write added to `chain`, and returns whether the write truncated any. `term` is the
@@ -11,7 +11,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A violation of I2, I15, or for a membership block I11 or I12.
-    pub fn after_write(&mut self, slot: Slot, term: Term, chain: &[Link]) -> Result<bool, Violation> {
+    pub fn after_write(&mut self, slot: Slot, term: Term, chain: &[ChainLink]) -> Result<bool, Violation> {
         let seen = self.nodes.entry(slot).or_default();
         // Equal hashes imply equal prefixes, so the search stops at the highest unchanged block.
         let mut same = seen.chain.len().min(chain.len());

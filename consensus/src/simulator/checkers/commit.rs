@@ -7,9 +7,9 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use super::{Oracle, Verdict, View, Violation, contains_block, link_at, new_violation, violation};
+use super::{InvariantResult, Oracle, SimNodeView, Violation, contains_block, link_at, new_violation, violation};
 use crate::block::Configuration;
-use crate::engine::{Role, Status};
+use crate::engine::{EngineStatus, Role};
 use crate::quorum;
 
 impl Oracle {
@@ -20,9 +20,9 @@ impl Oracle {
     /// A violation of I4, I6, I7, I14 or I16.
     pub fn committed<'a>(
         &mut self,
-        node: View<'a>,
+        node: SimNodeView<'a>,
         upto: BlockId,
-        all: &dyn Fn(Slot) -> Option<View<'a>>,
+        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> Result<bool, Violation> {
         if !contains_block(node.chain, upto) {
             return Err(new_violation(
@@ -77,7 +77,12 @@ impl Oracle {
 
     /// Checks the first commit of a block anywhere: it must be by the leader of the block's term, and durable on a
     /// quorum.
-    fn check_first_commit<'a>(&self, node: View<'a>, upto: BlockId, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
+    fn check_first_commit<'a>(
+        &self,
+        node: SimNodeView<'a>,
+        upto: BlockId,
+        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+    ) -> InvariantResult {
         let leads = node.status.filter(|status| status.role == Role::Leader);
         if leads.is_none_or(|status| status.term != upto.term) {
             let status = node.status.map(|status| (status.role, status.term));
@@ -102,7 +107,7 @@ impl Oracle {
         Ok(())
     }
 
-    pub(super) fn configuration_at<'a>(&'a self, node: View<'a>, height: Height) -> &'a Configuration {
+    pub(super) fn configuration_at<'a>(&'a self, node: SimNodeView<'a>, height: Height) -> &'a Configuration {
         if !self.membership_changed {
             return &self.genesis_configuration;
         }
@@ -118,7 +123,7 @@ impl Oracle {
 
     /// I9: within one process, the commit height never decreases and stays within the log. I5: the committed block is
     /// on the committed chain, even if it was restored after a restart.
-    pub(super) fn check_commit_position(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_commit_position(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.commit, status.commit.height);
         let (commit, tip, durable) = (status.commit, status.tip, status.durable);
@@ -157,7 +162,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A violation of I13.
-    pub fn acknowledged(&self, slot: Slot, request: u64, id: BlockId) -> Verdict {
+    pub fn acknowledged(&self, slot: Slot, request: u64, id: BlockId) -> InvariantResult {
         let height = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
         let final_there = self.committed.get(height).is_some_and(|(link, _)| link.id == id);
         if !final_there || self.requests.get(&request) != Some(&id.height) {

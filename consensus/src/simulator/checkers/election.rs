@@ -4,14 +4,14 @@
 //! - A leader has every block that was committed (I3) or certified (I16) in an earlier term.
 //! - A node stores at most one vote per term (I8).
 
-use super::{Oracle, Verdict, View, contains_block, violation};
-use crate::engine::Status;
+use super::{InvariantResult, Oracle, SimNodeView, contains_block, violation};
+use crate::engine::EngineStatus;
 use crate::output::VoteRecord;
 use crate::quorum;
 
 impl Oracle {
     /// I8: the stored term never decreases, and the stored vote of a term never changes.
-    pub(super) fn check_stored_vote(&mut self, node: View<'_>) -> Verdict {
+    pub(super) fn check_stored_vote(&mut self, node: SimNodeView<'_>) -> InvariantResult {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.vote, node.vote);
         let changed = before.term == node.vote.term && before.voted_for.is_some() && before != node.vote;
@@ -25,7 +25,7 @@ impl Oracle {
     }
 
     /// Checks I1, I3 and I16 when a node first appears as the leader of a term.
-    pub(super) fn check_election_safety(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_election_safety(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         let seen = self.nodes.entry(node.slot).or_default();
         if seen.leads == Some(status.term) {
             return Ok(());
@@ -60,7 +60,11 @@ impl Oracle {
     }
 
     /// I3, checked on every step: delayed acknowledgements can let an earlier leader commit after this one was elected.
-    pub(super) fn check_leader_completeness(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_leader_completeness(
+        &mut self,
+        node: SimNodeView<'_>,
+        status: &EngineStatus,
+    ) -> InvariantResult {
         let seen = self.nodes.entry(node.slot).or_default();
         let compared = std::mem::replace(&mut seen.compared, self.committed.len());
         let since = self.committed.get(compared..).unwrap_or_default();

@@ -4,15 +4,15 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Oracle, Verdict, violation};
-use crate::engine::Status;
+use super::{InvariantResult, Oracle, violation};
+use crate::engine::EngineStatus;
 
 impl Oracle {
     /// Checks a process's executed height and state digest after a step.
     ///
     /// # Errors
     /// A violation of I9 or I19.
-    pub fn executed(&mut self, slot: Slot, status: &Status, state: Option<(Height, Hash)>) -> Verdict {
+    pub fn executed(&mut self, slot: Slot, status: &EngineStatus, state: Option<(Height, Hash)>) -> InvariantResult {
         let Some((height, digest)) = state else { return Ok(()) };
         let seen = self.nodes.entry(slot).or_default();
         let before = std::mem::replace(&mut seen.executed, height);

@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Oracle, Verdict, View, violation};
+use super::{InvariantResult, Oracle, SimNodeView, violation};
 use crate::block::Configuration;
-use crate::engine::{Role, Status};
+use crate::engine::{EngineStatus, Role};
 use crate::quorum;
-use crate::simulator::process::Link;
+use crate::simulator::process::ChainLink;
 
 impl Oracle {
     /// The configuration in effect at the tip of `node`'s log.
     #[must_use]
-    pub fn last_configuration<'a>(&'a self, node: View<'a>) -> &'a Configuration {
+    pub fn last_configuration<'a>(&'a self, node: SimNodeView<'a>) -> &'a Configuration {
         self.configuration_at(node, Height::MAX)
     }
 
@@ -35,7 +35,7 @@ impl Oracle {
     /// The configurations under which `height` may commit: the one in effect there, and all later ones in the log.
     pub(super) fn configurations_from<'a>(
         &'a self,
-        node: View<'a>,
+        node: SimNodeView<'a>,
         height: Height,
     ) -> impl Iterator<Item = &'a Configuration> {
         let after = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
@@ -45,7 +45,7 @@ impl Oracle {
     }
 
     /// Checks I11 and I12 for the membership block that `slot` has appended at index `place` of `chain`.
-    pub(super) fn check_membership_block(&self, slot: Slot, chain: &[Link], place: usize) -> Verdict {
+    pub(super) fn check_membership_block(&self, slot: Slot, chain: &[ChainLink], place: usize) -> InvariantResult {
         let Some(link) = chain.get(place) else { return Ok(()) };
         let mut below = chain.iter().take(place).rev();
         let before = below.find(|link| link.configuration.is_some());
@@ -74,7 +74,7 @@ impl Oracle {
 
     /// Checks that a node uses the last configuration in its log (I11), and that a removed leader proposes nothing
     /// (M-7).
-    pub(super) fn check_current_membership(&self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_current_membership(&self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         if !self.membership_changed {
             return Ok(());
         }

@@ -6,26 +6,28 @@
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::{Oracle, Verdict, View, contains_block, violation};
-use crate::simulator::process::Claim;
+use super::{InvariantResult, Oracle, SimNodeView, contains_block, violation};
+use crate::simulator::process::DurabilityClaim;
 
 impl Oracle {
     /// Checks a message that `node` sends to `to` against the sender's disk.
     ///
     /// # Errors
     /// A violation of I8, I10, I16, I17 or I20.
-    pub fn on_send(&mut self, node: View<'_>, to: Slot, claim: Claim) -> Verdict {
+    pub fn on_send(&mut self, node: SimNodeView<'_>, to: Slot, claim: DurabilityClaim) -> InvariantResult {
         let vote = node.vote;
         let kept = match claim {
-            Claim::Nothing => true,
-            Claim::Term(term) => vote.term >= term,
-            Claim::Started(term, start) => vote.term >= term && node.starts >= start,
-            Claim::Vote(term) => vote.term > term || (vote.term == term && vote.voted_for == Some(to)),
-            Claim::Candidacy(term) => vote.term > term || (vote.term == term && vote.voted_for == Some(node.slot)),
-            Claim::Accepted(term, id) | Claim::Signed(term, id) if vote.term == term => {
+            DurabilityClaim::Nothing => true,
+            DurabilityClaim::Term(term) => vote.term >= term,
+            DurabilityClaim::Started(term, start) => vote.term >= term && node.starts >= start,
+            DurabilityClaim::Vote(term) => vote.term > term || (vote.term == term && vote.voted_for == Some(to)),
+            DurabilityClaim::Candidacy(term) => {
+                vote.term > term || (vote.term == term && vote.voted_for == Some(node.slot))
+            }
+            DurabilityClaim::Accepted(term, id) | DurabilityClaim::Signed(term, id) if vote.term == term => {
                 contains_block(node.durable, id)
             }
-            Claim::Accepted(term, id) | Claim::Signed(term, id) => {
+            DurabilityClaim::Accepted(term, id) | DurabilityClaim::Signed(term, id) => {
                 vote.term > term && self.had_block_in_term(node.slot, term, id)
             }
         };
@@ -38,19 +40,19 @@ impl Oracle {
                 ),
             );
         }
-        if let Claim::Accepted(term, id) = claim {
+        if let DurabilityClaim::Accepted(term, id) = claim {
             self.check_ack(node.slot, to, term, id)?;
         }
-        if let Claim::Signed(view, id) = claim {
+        if let DurabilityClaim::Signed(view, id) = claim {
             self.on_signature(node, view, id)?;
         }
-        if let Claim::Vote(term) = claim {
+        if let DurabilityClaim::Vote(term) = claim {
             let first = *self.votes.entry((node.slot, term)).or_insert(to);
             if first != to {
                 return violation("I8", format!("{} votes for {first} and {to} in term {term}", node.slot));
             }
         }
-        if let Claim::Candidacy(term) = claim {
+        if let DurabilityClaim::Candidacy(term) = claim {
             let first = *self.votes.entry((node.slot, term)).or_insert(node.slot);
             if first != node.slot {
                 return violation(
@@ -82,7 +84,7 @@ impl Oracle {
     }
 
     /// I10: an acknowledgement goes only to the leader of its term, and only for a block of that leader's log.
-    fn check_ack(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> Verdict {
+    fn check_ack(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> InvariantResult {
         let place = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
         let has = self.leader_logs.get(&term).and_then(|chain| chain.get(place)) == Some(&id);
         if !has || self.leaders.get(&term) != Some(&to) {

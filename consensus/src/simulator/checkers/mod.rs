@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::process::Link;
+use super::process::ChainLink;
 use crate::block::Configuration;
-use crate::engine::{Role, Status};
+use crate::engine::{EngineStatus, Role};
 use crate::output::VoteRecord;
 
 /// A violation of an invariant or of another checked rule.
@@ -34,19 +34,19 @@ pub struct Violation {
 }
 
 /// The result of a check.
-pub type Verdict = Result<(), Violation>;
+pub type InvariantResult = Result<(), Violation>;
 
 /// The state of one node, as the checkers see it.
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
+pub struct SimNodeView<'a> {
     /// The node's slot.
     pub slot: Slot,
     /// The status of its engine, or `None` while the node is down.
-    pub status: Option<&'a Status>,
+    pub status: Option<&'a EngineStatus>,
     /// Its log, including writes that are still in flight.
-    pub chain: &'a [Link],
+    pub chain: &'a [ChainLink],
     /// The log that is certain to survive a crash.
-    pub durable: &'a [Link],
+    pub durable: &'a [ChainLink],
     /// Its durable term and vote.
     pub vote: VoteRecord,
     /// Its durable start number.
@@ -63,7 +63,7 @@ pub struct Oracle {
     /// The hash of every block that has been in any log.
     blocks: BTreeMap<(Height, Term), Hash>,
     /// The committed chain, with the term in which each block was committed.
-    committed: Vec<(Link, Term)>,
+    committed: Vec<(ChainLink, Term)>,
     /// The height at which each client request was committed.
     requests: BTreeMap<u64, Height>,
     /// Every vote that was sent, by voter and term.
@@ -76,15 +76,15 @@ pub struct Oracle {
     reads: BTreeMap<u64, Height>,
     /// The state digest at each height, from the first node that executed it.
     executed: BTreeMap<Height, Hash>,
-    signed: certificate::Signed,
+    signed: certificate::SignatureHistory,
     /// Whether any log has ever had a membership block.
     membership_changed: bool,
-    nodes: BTreeMap<Slot, Seen>,
+    nodes: BTreeMap<Slot, NodeHistory>,
 }
 
 /// The oracle's record of one node.
 #[derive(Debug, Default)]
-struct Seen {
+struct NodeHistory {
     /// Each block of the node's log, with the term in which the node appended it.
     chain: Vec<(BlockId, Term)>,
     /// The blocks that this process truncated, with the terms in which it appended and truncated each.
@@ -143,7 +143,11 @@ impl Oracle {
     ///
     /// # Errors
     /// The first violation found.
-    pub fn after_step<'a>(&mut self, node: View<'a>, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
+    pub fn after_step<'a>(
+        &mut self,
+        node: SimNodeView<'a>,
+        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+    ) -> InvariantResult {
         self.check_stored_vote(node)?;
         let Some(status) = node.status else { return Ok(()) };
         self.check_commit_position(node, status)?;
@@ -161,7 +165,7 @@ impl Oracle {
     }
 }
 
-fn violation(invariant: &'static str, detail: String) -> Verdict {
+fn violation(invariant: &'static str, detail: String) -> InvariantResult {
     Err(new_violation(invariant, detail))
 }
 
@@ -170,12 +174,12 @@ const fn new_violation(invariant: &'static str, detail: String) -> Violation {
 }
 
 /// The block of a chain at `height`.
-fn link_at(chain: &[Link], height: Height) -> Option<&Link> {
+fn link_at(chain: &[ChainLink], height: Height) -> Option<&ChainLink> {
     usize::try_from(height.get()).ok().and_then(|height| chain.get(height))
 }
 
 /// Whether `chain` contains block `id`.
-fn contains_block(chain: &[Link], id: BlockId) -> bool {
+fn contains_block(chain: &[ChainLink], id: BlockId) -> bool {
     link_at(chain, id.height).is_some_and(|link| link.id == id)
 }
 

@@ -2,20 +2,20 @@
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Oracle, Verdict, View, contains_block, link_at, violation};
-use crate::engine::Status;
+use super::{InvariantResult, Oracle, SimNodeView, contains_block, link_at, violation};
+use crate::engine::EngineStatus;
 
 impl Oracle {
     /// Records the leader's log, which acknowledgements are checked against. A leader only appends, so the record only
     /// grows.
-    pub(super) fn record_leader_log(&mut self, node: View<'_>, status: &Status) {
+    pub(super) fn record_leader_log(&mut self, node: SimNodeView<'_>, status: &EngineStatus) {
         let led = self.leader_logs.entry(status.term).or_default();
         led.extend(node.chain.iter().skip(led.len()).map(|link| link.id));
     }
 
     /// Checks that the match index does not exceed what the peer acknowledged in this term (I10, R-7), and that the
     /// next index is above it.
-    pub(super) fn check_match_acknowledged(&self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_match_acknowledged(&self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         for (slot, peer) in &status.peers {
             let said = self
                 .accepted
@@ -49,12 +49,13 @@ impl Oracle {
     /// the block legitimately. So is a block lost to a disk fault, which the leader cannot know about.
     pub(super) fn check_match_durable<'a>(
         &self,
-        node: View<'a>,
-        status: &Status,
-        all: &dyn Fn(Slot) -> Option<View<'a>>,
-    ) -> Verdict {
+        node: SimNodeView<'a>,
+        status: &EngineStatus,
+        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+    ) -> InvariantResult {
         for (slot, peer) in &status.peers {
-            let in_term = |other: &View<'_>| other.vote.term <= status.term && !self.had_later_term(*slot, status.term);
+            let in_term =
+                |other: &SimNodeView<'_>| other.vote.term <= status.term && !self.had_later_term(*slot, status.term);
             let Some(other) = all(*slot).filter(in_term) else {
                 continue;
             };

@@ -2,7 +2,7 @@
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Oracle, Verdict, violation};
+use super::{InvariantResult, Oracle, violation};
 
 impl Oracle {
     /// Records the commit height at which a client's read begins.
@@ -14,7 +14,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A violation of I18.
-    pub fn read_answered(&mut self, slot: Slot, ticket: u64, height: Height) -> Verdict {
+    pub fn read_answered(&mut self, slot: Slot, ticket: u64, height: Height) -> InvariantResult {
         let least = self.reads.remove(&ticket).unwrap_or(Height::MAX);
         if height < least {
             return violation(

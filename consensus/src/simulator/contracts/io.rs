@@ -7,16 +7,16 @@
 
 use quipu_crypto::id::Term;
 
-use super::{Step, Verdict, contract_violation};
-use crate::engine::{Proposal, Role, Status};
+use super::{EngineStep, InvariantResult, contract_violation};
+use crate::engine::{EngineStatus, Proposal, Role};
 use crate::message::Message;
 use crate::output::{LogOperation, Output};
 use crate::simulator::block::SimulatedBlock;
-use crate::simulator::process::Event;
+use crate::simulator::process::ProcessEvent;
 
 /// The history of host requests that these checks need.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Host {
+pub(super) struct IoContract {
     reads: u64,
     /// The number of reads that the engine has confirmed or failed.
     answered: u64,
@@ -30,18 +30,18 @@ pub(super) struct Host {
     largest: u64,
 }
 
-impl Host {
-    pub(super) fn on_event<M>(&mut self, event: &Event<M>) {
+impl IoContract {
+    pub(super) fn on_event<M>(&mut self, event: &ProcessEvent<M>) {
         match event {
-            Event::Read(_) => self.reads = self.reads.saturating_add(1),
-            Event::WriteFailed(_) => self.failed = true,
-            Event::DiskFull(full) => self.full = *full,
+            ProcessEvent::Read(_) => self.reads = self.reads.saturating_add(1),
+            ProcessEvent::WriteFailed(_) => self.failed = true,
+            ProcessEvent::DiskFull(full) => self.full = *full,
             _ => {}
         }
     }
 
     /// Checks that exactly the first proposal of a term is for an opening block.
-    pub(super) fn check_proposal(&mut self, place: &Proposal) -> Verdict {
+    pub(super) fn check_proposal(&mut self, place: &Proposal) -> InvariantResult {
         let well = place.opening != (self.opened == place.term);
         self.opened = place.term;
         if well {
@@ -57,7 +57,7 @@ impl Host {
         self.largest = sizes.fold(self.largest, u64::max);
     }
 
-    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         for output in step.outputs {
             match output {
                 Output::ReadReady { .. } | Output::ReadLost { .. } => self.answered = self.answered.saturating_add(1),
@@ -79,7 +79,7 @@ impl Host {
     }
 
     /// Checks the conditions that must hold once an event has been processed completely.
-    pub(super) fn check_after_event(&self, status: &Status, window_bytes: u64) -> Verdict {
+    pub(super) fn check_after_event(&self, status: &EngineStatus, window_bytes: u64) -> InvariantResult {
         let (reads, answered, role) = (self.reads, self.answered, status.role);
         if answered > reads || (answered < reads && role != Role::Leader) {
             let detail = format!("a {role:?} has responded to {answered} of {reads} reads");

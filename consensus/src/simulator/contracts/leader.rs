@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot, Term};
 
-use super::{Cause, Step, Verdict, contract_violation};
+use super::{EngineStep, InvariantResult, StepInput, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
-use crate::message::{Message, Rejected};
+use crate::message::{AppendRejection, Message};
 use crate::output::Output;
 use crate::quorum;
 
 /// The observed behaviour of a leader in one term.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leading {
+pub(super) struct LeaderContract {
     term: Term,
-    peers: BTreeMap<Slot, Peer>,
+    peers: BTreeMap<Slot, ObservedPeer>,
     /// The number of outstanding requests to load blocks from the store.
     pending_fetches: usize,
     /// Since when the commit height has been ahead of the leader's disk while it accepted proposals.
@@ -32,7 +32,7 @@ pub(super) struct Leading {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Peer {
+struct ObservedPeer {
     /// Whether the peer has sent any acknowledgement.
     acknowledges: bool,
     matched: Height,
@@ -44,11 +44,11 @@ struct Peer {
     sent: bool,
 }
 
-impl Leading {
+impl LeaderContract {
     /// Checks one step. `takes` is whether the engine now accepts proposals, and `full` whether its disk is full.
-    pub(super) fn check_step(&mut self, step: &Step<'_>, takes: bool, full: bool) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &EngineStep<'_>, takes: bool, full: bool) -> InvariantResult {
         let asked = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
-        let answered = usize::from(matches!(step.cause, Cause::Loaded));
+        let answered = usize::from(matches!(step.cause, StepInput::Loaded));
         self.pending_fetches = self.pending_fetches.saturating_sub(answered);
         self.pending_fetches = self
             .pending_fetches
@@ -68,15 +68,20 @@ impl Leading {
         self.observe_step(step, takes, full);
         self.check_sends_promptly(step)?;
         match step.cause {
-            Cause::Tick => self.check_deadlines(step),
-            Cause::Rejected(from, refusal, true) => self.check_skips_reported_blocks(step, *from, refusal),
+            StepInput::Tick => self.check_deadlines(step),
+            StepInput::Rejected(from, refusal, true) => self.check_skips_reported_blocks(step, *from, refusal),
             _ => Ok(()),
         }
     }
 
     /// A recovering peer does not acknowledge, and reports its tip in a rejection instead. The leader must continue
     /// above it.
-    fn check_skips_reported_blocks(&self, step: &Step<'_>, from: Slot, refusal: &Rejected) -> Verdict {
+    fn check_skips_reported_blocks(
+        &self,
+        step: &EngineStep<'_>,
+        from: Slot,
+        refusal: &AppendRejection,
+    ) -> InvariantResult {
         let acknowledges = self.peers.get(&from).is_some_and(|peer| peer.acknowledges);
         let shown = refusal.tip.height;
         let tells = refusal.term == self.term && shown >= refusal.previous && !acknowledges;
@@ -90,7 +95,7 @@ impl Leading {
         }
     }
 
-    fn observe_step(&mut self, step: &Step<'_>, takes: bool, full: bool) {
+    fn observe_step(&mut self, step: &EngineStep<'_>, takes: bool, full: bool) {
         let (now, status) = (step.now, step.after);
         // A clock jump or a pause invalidates the measured durations.
         let leaps = now.since(self.last_step) > step.settings.election_max_ms;
@@ -98,7 +103,7 @@ impl Leading {
         self.peers.retain(|slot, _| status.peers.contains_key(slot));
         for (slot, found) in &status.peers {
             let peer = self.peers.entry(*slot).or_default();
-            peer.acknowledges |= matches!(step.cause, Cause::Accepted(from, _) if from == slot);
+            peer.acknowledges |= matches!(step.cause, StepInput::Accepted(from, _) if from == slot);
             if found.matched > peer.matched {
                 peer.last_advance = Some(now);
             }
@@ -113,8 +118,8 @@ impl Leading {
     }
 
     /// A response that leaves nothing in flight must make the leader send the missing blocks or another probe.
-    fn check_sends_promptly(&mut self, step: &Step<'_>) -> Verdict {
-        if let Cause::Accepted(from, _) | Cause::Rejected(from, ..) = step.cause {
+    fn check_sends_promptly(&mut self, step: &EngineStep<'_>) -> InvariantResult {
+        if let StepInput::Accepted(from, _) | StepInput::Rejected(from, ..) = step.cause {
             self.check_next_send(*from, step)?;
         }
         for output in step.outputs {
@@ -133,14 +138,14 @@ impl Leading {
         Ok(())
     }
 
-    fn check_next_send(&mut self, from: Slot, step: &Step<'_>) -> Verdict {
+    fn check_next_send(&mut self, from: Slot, step: &EngineStep<'_>) -> InvariantResult {
         let (before, after) = (step.before.peers.get(&from), step.after.peers.get(&from));
         let (Some(peer), Some(before), Some(after)) = (self.peers.get_mut(&from), before, after) else {
             return Ok(());
         };
         let answers = match step.cause {
-            Cause::Accepted(_, term) => *term == self.term,
-            Cause::Rejected(_, refusal, held) => {
+            StepInput::Accepted(_, term) => *term == self.term,
+            StepInput::Rejected(_, refusal, held) => {
                 let asked = before.next.previous() == Some(refusal.previous);
                 *held && asked && refusal.term == self.term && !peer.acknowledges
             }
@@ -164,9 +169,9 @@ impl Leading {
         Ok(())
     }
 
-    fn check_deadlines(&self, step: &Step<'_>) -> Verdict {
+    fn check_deadlines(&self, step: &EngineStep<'_>) -> InvariantResult {
         let (now, longest) = (step.now, step.settings.election_max_ms);
-        let lost = |peer: &Peer| peer.waiting_since.is_some_and(|since| now.since(since) > longest);
+        let lost = |peer: &ObservedPeer| peer.waiting_since.is_some_and(|since| now.since(since) > longest);
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
             return contract_violation(
                 "R-13",
@@ -186,14 +191,14 @@ impl Leading {
     }
 
     /// On a tick, a leader may step down only if no quorum is responding or making progress.
-    fn check_step_down(&self, step: &Step<'_>) -> Verdict {
+    fn check_step_down(&self, step: &EngineStep<'_>) -> InvariantResult {
         let lately = |slot: Slot| {
             let rose = self.peers.get(&slot).and_then(|peer| peer.last_advance);
             rose.is_some_and(|rose| step.now.since(rose) < step.settings.election_min_ms)
         };
         let own = step.after.slot;
         let gets_on = quorum::is_quorum(step.members, |slot| slot == own || lately(slot));
-        if gets_on && matches!(step.cause, Cause::Tick) {
+        if gets_on && matches!(step.cause, StepInput::Tick) {
             return contract_violation(
                 "P-6",
                 "the leader stepped down although a quorum is making progress".to_owned(),

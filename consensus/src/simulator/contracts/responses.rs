@@ -5,15 +5,15 @@
 //! - A rejection of a matching `Append` reports only a block that the leader has.
 //! - A leader that presents a conflicting block is not followed (H-1).
 
-use super::{Cause, Contact, Step, Verdict, contract_violation};
+use super::{AppendSummary, EngineStep, InvariantResult, StepInput, contract_violation};
 use crate::engine::Role;
-use crate::message::{Message, Rejected};
+use crate::message::{AppendRejection, Message};
 use crate::output::{LogOperation, Output};
 
-pub(super) fn check_responses(step: &Step<'_>) -> Verdict {
+pub(super) fn check_responses(step: &EngineStep<'_>) -> InvariantResult {
     match step.cause {
-        Cause::Void(rule) if !step.first => check_no_effect(step, rule),
-        Cause::Append(contact) => {
+        StepInput::Void(rule) if !step.first => check_no_effect(step, rule),
+        StepInput::Append(contact) => {
             for (_, message) in step.sent_messages() {
                 if let Message::Rejected(refusal) = message {
                     check_read_token_echo(step, contact, refusal)?;
@@ -27,7 +27,7 @@ pub(super) fn check_responses(step: &Step<'_>) -> Verdict {
 }
 
 /// Checks that a stale message causes no output, except for a write of piggybacked records that were already due.
-fn check_no_effect(step: &Step<'_>, rule: &'static str) -> Verdict {
+fn check_no_effect(step: &EngineStep<'_>, rule: &'static str) -> InvariantResult {
     let waited = |done: &LogOperation<_>| {
         matches!(
             done,
@@ -44,7 +44,7 @@ fn check_no_effect(step: &Step<'_>, rule: &'static str) -> Verdict {
     }
 }
 
-fn check_read_token_echo(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
+fn check_read_token_echo(step: &EngineStep<'_>, contact: &AppendSummary, refusal: &AppendRejection) -> InvariantResult {
     let role = step.after.role;
     let takes_part = !matches!(role, Role::Waiting | Role::Recovering);
     if refusal.read_token == 0 || (takes_part && refusal.term == contact.term) {
@@ -58,7 +58,7 @@ fn check_read_token_echo(step: &Step<'_>, contact: &Contact, refusal: &Rejected)
 }
 
 /// Reporting a divergent tip would make the leader probe ever lower, for blocks that both logs have (D-8, D-10).
-fn check_reported_tip(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
+fn check_reported_tip(step: &EngineStep<'_>, contact: &AppendSummary, refusal: &AppendRejection) -> InvariantResult {
     let fits = contact.held == Some(contact.previous) && contact.term >= step.before.term;
     let shared = contact.last.height.max(step.after.commit.height);
     if !fits || refusal.tip.height <= shared {
@@ -71,7 +71,7 @@ fn check_reported_tip(step: &Step<'_>, contact: &Contact, refusal: &Rejected) ->
     )
 }
 
-fn check_conflict_not_followed(step: &Step<'_>, contact: &Contact) -> Verdict {
+fn check_conflict_not_followed(step: &EngineStep<'_>, contact: &AppendSummary) -> InvariantResult {
     let (from, shown) = (contact.from, contact.previous);
     let heard = contact.term == step.after.term && shown.term <= contact.term && contact.last == shown;
     let contradicts = contact.held.filter(|held| held.term == shown.term && *held != shown);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::Slot;
 
-use super::{Cause, Step, Verdict, contract_violation};
+use super::{EngineStep, InvariantResult, StepInput, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
 use crate::message::Message;
@@ -18,7 +18,7 @@ use crate::quorum;
 
 /// The observed progress of a process's startup.
 #[derive(Clone, Debug)]
-pub(super) struct Starts {
+pub(super) struct StartupContract {
     /// Whether the disk records an unfinished recovery.
     recovery_on_disk: bool,
     /// Whether this process has recorded the end of a recovery.
@@ -32,7 +32,7 @@ pub(super) struct Starts {
     asked: BTreeMap<Slot, Tick>,
 }
 
-impl Starts {
+impl StartupContract {
     pub(super) fn new(lacks: bool) -> Self {
         Self {
             recovery_on_disk: lacks,
@@ -44,10 +44,10 @@ impl Starts {
         }
     }
 
-    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         let role = step.after.role;
         let apart = matches!(role, Role::Waiting | Role::Recovering);
-        if let Cause::Welcome(from, takes_part) = step.cause {
+        if let StepInput::Welcome(from, takes_part) = step.cause {
             self.answered.insert(*from);
             self.active_peers.extend(takes_part.then_some(*from));
         }
@@ -65,7 +65,7 @@ impl Starts {
                     self.check_enough_active_peers(step)?;
                 }
                 LogOperation::SetVote(record) if apart && record.voted_for.is_none() => {
-                    if matches!(step.cause, Cause::Tick | Cause::Welcome(..)) {
+                    if matches!(step.cause, StepInput::Tick | StepInput::Welcome(..)) {
                         let detail = format!(
                             "the vote in term {} is free again, although it may have been cast",
                             record.term
@@ -82,7 +82,7 @@ impl Starts {
         if role == Role::Recovering && !self.recovery_on_disk && !self.recovered {
             return contract_violation("D-10", "the recovery is not recorded on disk".to_owned());
         }
-        if role == Role::Waiting && !self.claimed && matches!(step.cause, Cause::Tick) {
+        if role == Role::Waiting && !self.claimed && matches!(step.cause, StepInput::Tick) {
             return self.check_hello_resent(step);
         }
         Ok(())
@@ -90,7 +90,7 @@ impl Starts {
 
     /// This node and the peers not known to be active must not form a quorum, because all of them may have lost the
     /// same blocks.
-    fn check_enough_active_peers(&self, step: &Step<'_>) -> Verdict {
+    fn check_enough_active_peers(&self, step: &EngineStep<'_>) -> InvariantResult {
         if quorum::is_quorum(step.members, |slot| !self.active_peers.contains(&slot)) {
             let detail = format!(
                 "the recovery ended with only {:?} known to be active",
@@ -101,7 +101,7 @@ impl Starts {
         Ok(())
     }
 
-    fn check_hello_resent(&self, step: &Step<'_>) -> Verdict {
+    fn check_hello_resent(&self, step: &EngineStep<'_>) -> InvariantResult {
         let patience = step.settings.heartbeat_ms.saturating_mul(2);
         let voters = step.members.voters.union(&step.members.outgoing);
         let mut silent = voters.filter(|slot| step.sessions.contains_key(slot) && !self.answered.contains(slot));

@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
 
-use super::{Step, Verdict, contract_violation};
+use super::{EngineStep, InvariantResult, contract_violation};
 use crate::output::{LogOperation, Output};
 
 /// The last recorded signature, and the blocks reported as corrupt.
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
+pub(super) struct StorageContract {
     signed: Option<(Term, BlockId)>,
     /// The correct hash at each height that was reported as corrupt.
     damaged: BTreeMap<Height, Hash>,
 }
 
-impl Stored {
+impl StorageContract {
     pub(super) fn new(signed: Option<(Term, BlockId)>) -> Self {
         Self {
             signed,
@@ -33,7 +33,7 @@ impl Stored {
         self.damaged.insert(height, hash);
     }
 
-    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         for operation in step.log_operations() {
             match operation {
                 LogOperation::Signed { view, block } => self.check_signature_order(*view, *block)?,
@@ -67,7 +67,7 @@ impl Stored {
         Ok(())
     }
 
-    fn check_signature_order(&mut self, view: Term, block: BlockId) -> Verdict {
+    fn check_signature_order(&mut self, view: Term, block: BlockId) -> InvariantResult {
         let place = |(view, id): (Term, BlockId)| (view, id.height);
         let before = self.signed.replace((view, block));
         match before.filter(|last| *last != (view, block) && place(*last) >= (view, block.height)) {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::Slot;
 
-use super::{Cause, Step, Verdict, contract_violation};
+use super::{EngineStep, InvariantResult, StepInput, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
 use crate::message::{Message, VoteRequest};
@@ -17,15 +17,15 @@ use crate::output::Output;
 
 /// The observed reasons for which a node must refuse votes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Votes {
+pub(super) struct VotingContract {
     /// When the node last responded to its current leader.
     leader_heard: Option<Tick>,
     /// The earliest end of the penalty of each peer that presented a conflicting block.
     suspects: BTreeMap<Slot, Tick>,
 }
 
-impl Votes {
-    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
+impl VotingContract {
+    pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         for output in step.outputs {
             if let Output::Evidence(evidence) = output {
                 let until = step.now.plus(step.settings.election_max_ms);
@@ -41,13 +41,13 @@ impl Votes {
         }
         for (to, message) in step.sent_messages() {
             match (message, step.cause) {
-                (Message::VoteAnswer(answer) | Message::PreVoteAnswer(answer), Cause::Request(from, request))
+                (Message::VoteAnswer(answer) | Message::PreVoteAnswer(answer), StepInput::Request(from, request))
                     if answer.granted && to == *from =>
                 {
                     self.check_grant(step, to, request)?;
                 }
                 (Message::RequestVote(request), cause) if request.transfer => check_transfer_campaign(step, cause)?,
-                (Message::Accepted(_) | Message::Rejected(_), Cause::Append(contact))
+                (Message::Accepted(_) | Message::Rejected(_), StepInput::Append(contact))
                     if step.after.leader == Some(contact.from) && contact.term == step.after.term =>
                 {
                     self.leader_heard = Some(step.now);
@@ -58,7 +58,7 @@ impl Votes {
         Ok(())
     }
 
-    fn check_grant(&self, step: &Step<'_>, to: Slot, request: &VoteRequest) -> Verdict {
+    fn check_grant(&self, step: &EngineStep<'_>, to: Slot, request: &VoteRequest) -> InvariantResult {
         let (shown, own) = (request.last, step.before.tip);
         if (shown.term, shown.height) < (own.term, own.height) {
             return contract_violation("V-6", format!("voted for {to}, whose tip {shown} is behind {own}"));
@@ -80,9 +80,9 @@ impl Votes {
     }
 }
 
-fn check_transfer_campaign(step: &Step<'_>, cause: &Cause) -> Verdict {
+fn check_transfer_campaign(step: &EngineStep<'_>, cause: &StepInput) -> InvariantResult {
     match cause {
-        Cause::Order(from, order) if step.before.leader == Some(*from) && order.term == step.before.term => Ok(()),
+        StepInput::Order(from, order) if step.before.leader == Some(*from) && order.term == step.before.term => Ok(()),
         _ => contract_violation(
             "V-12",
             format!("skipped the pre-vote without its leader's request, on {cause:?}"),

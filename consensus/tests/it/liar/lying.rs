@@ -6,36 +6,36 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Entropy, SessionId, Tick};
-use quipu_consensus::message::{Message, Want};
+use quipu_consensus::message::{Message, RepairRequest};
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::checkers::{Verdict, Violation};
+use quipu_consensus::simulator::checkers::{InvariantResult, Violation};
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::process::{Damage, Effect, Event, Participant};
-use quipu_consensus::simulator::random::Random;
-use quipu_consensus::simulator::run::Report;
+use quipu_consensus::simulator::process::{DiskFault, ProcessEvent, SimEffect, SimProcess};
+use quipu_consensus::simulator::random::SimRng;
+use quipu_consensus::simulator::run::RunReport;
 use quipu_crypto::id::{Height, Slot, Term};
 
 use super::Liar;
 use crate::network::{SETTINGS, voters};
 
 /// The network of `seed`: it has 3, 5 or 7 members.
-pub fn run<R: Rules + Clone>(rules: R, seed: u64) -> Report {
+pub fn run<R: Rules + Clone>(rules: R, seed: u64) -> RunReport {
     let count = [3, 5, 7][usize::try_from(seed % 3).unwrap()];
     let verdict = if seed.is_multiple_of(4) {
         lies_at_each_start(rules, seed, count)
     } else {
         lies_for_a_while(rules, seed, count)
     };
-    Report {
+    RunReport {
         seed,
         violation: verdict.err(),
-        ..Report::default()
+        ..RunReport::default()
     }
 }
 
 /// One of `count` says anything for a while; then the others elect and commit, in a term that is none of the last.
-pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> Verdict {
+pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> InvariantResult {
     let mut bus = Bus::new(rules, count, seed);
     if count == 3 {
         bus.drain();
@@ -59,7 +59,7 @@ pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> Ve
             bus.damage(Slot(1));
         }
         if let Some(leader) = bus.leader().filter(|_| step % 10 == 0) {
-            bus.queue.push_back((leader, Event::Submit(step + 1)));
+            bus.queue.push_back((leader, ProcessEvent::Submit(step + 1)));
         }
     }
     bus.pass(3000);
@@ -73,7 +73,7 @@ pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> Ve
 
 /// One of `count` lies at one start of each other, and is silent from then on: whoever is started later takes part
 /// again.
-pub fn lies_at_each_start<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> Verdict {
+pub fn lies_at_each_start<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> InvariantResult {
     let mut bus = Bus::new(rules, count, seed);
     bus.drain();
     bus.pass(1000);
@@ -84,7 +84,7 @@ pub fn lies_at_each_start<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> 
         bus.pass(1000);
         // Whoever believed it takes part again after a block of a later term.
         let leader = bus.leads("after a lie at a start")?;
-        bus.queue.push_back((leader, Event::Transfer(None)));
+        bus.queue.push_back((leader, ProcessEvent::Transfer(None)));
         bus.pass(1000);
     }
     (1..count).map(Slot).for_each(|slot| bus.start(slot));
@@ -95,9 +95,9 @@ pub fn lies_at_each_start<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> 
 struct Bus<R: Rules + Clone> {
     setup: EngineSetup<R>,
     now: u64,
-    random: Random,
+    random: SimRng,
     nodes: BTreeMap<Slot, (EngineHost<R>, EngineDisk)>,
-    queue: VecDeque<(Slot, Event<HostMessage>)>,
+    queue: VecDeque<(Slot, ProcessEvent<HostMessage>)>,
     liar: Liar,
     /// Where the liar is.
     lies: Slot,
@@ -119,7 +119,7 @@ impl<R: Rules + Clone> Bus<R> {
         let mut bus = Self {
             setup,
             now: 0,
-            random: Random::new(seed),
+            random: SimRng::new(seed),
             nodes: BTreeMap::new(),
             queue: VecDeque::new(),
             liar: Liar::new(seed + 1000),
@@ -144,8 +144,8 @@ impl<R: Rules + Clone> Bus<R> {
         let mut others: Vec<Slot> = self.nodes.keys().copied().filter(|other| *other != slot).collect();
         others.push(self.lies);
         for other in others {
-            self.queue.push_back((slot, Event::PeerUp(other, session)));
-            self.queue.push_back((other, Event::PeerUp(slot, session)));
+            self.queue.push_back((slot, ProcessEvent::PeerUp(other, session)));
+            self.queue.push_back((other, ProcessEvent::PeerUp(slot, session)));
         }
     }
 
@@ -160,34 +160,35 @@ impl<R: Rules + Clone> Bus<R> {
             let mut wanted = Vec::new();
             for effect in effects {
                 match effect {
-                    Effect::Write { seq, write, .. } => {
+                    SimEffect::Write { seq, write, .. } => {
                         EngineHost::<R>::apply(disk, &write);
-                        self.queue.push_back((slot, Event::Written(seq)));
+                        self.queue.push_back((slot, ProcessEvent::Written(seq)));
                     }
-                    Effect::Send {
+                    SimEffect::Send {
                         to,
                         message: HostMessage::Engine(Message::Hello(hello)),
                         ..
                     } if to == self.lies => _ = self.processes.insert(slot, hello.nonce),
-                    Effect::Send {
+                    SimEffect::Send {
                         to, session, message, ..
                     } => {
                         if let HostMessage::Engine(Message::Want(want)) = &message {
                             wanted.push(*want);
                         }
-                        self.queue.push_back((to, Event::Receive(slot, session, message)));
+                        self.queue
+                            .push_back((to, ProcessEvent::Receive(slot, session, message)));
                     }
-                    Effect::Acknowledge(..) => self.acknowledged += 1,
-                    Effect::Halt(detail, _) => {
+                    SimEffect::Acknowledge(..) => self.acknowledged += 1,
+                    SimEffect::Halt(detail, _) => {
                         let invariant = "halt";
                         self.failed.get_or_insert(Violation { invariant, detail });
                     }
-                    Effect::Broken(found) => _ = self.failed.get_or_insert(found),
-                    Effect::Commit(_)
-                    | Effect::ReadReady(..)
-                    | Effect::Wake(_)
-                    | Effect::Restart(_)
-                    | Effect::See(_) => {}
+                    SimEffect::Broken(found) => _ = self.failed.get_or_insert(found),
+                    SimEffect::Commit(_)
+                    | SimEffect::ReadReady(..)
+                    | SimEffect::Wake(_)
+                    | SimEffect::Restart(_)
+                    | SimEffect::See(_) => {}
                 }
             }
             wanted.into_iter().for_each(|want| self.offer(slot, want));
@@ -198,7 +199,8 @@ impl<R: Rules + Clone> Bus<R> {
         for _ in 0..ms / 10 {
             self.now += 10;
             let slots: Vec<Slot> = self.nodes.keys().copied().collect();
-            self.queue.extend(slots.into_iter().map(|slot| (slot, Event::Tick)));
+            self.queue
+                .extend(slots.into_iter().map(|slot| (slot, ProcessEvent::Tick)));
             self.drain();
         }
     }
@@ -220,10 +222,10 @@ impl<R: Rules + Clone> Bus<R> {
         })
     }
 
-    fn commits(&mut self, when: &str) -> Verdict {
+    fn commits(&mut self, when: &str) -> InvariantResult {
         let leader = self.leads(when)?;
         let before = self.acknowledged;
-        self.queue.push_back((leader, Event::Submit(1000)));
+        self.queue.push_back((leader, ProcessEvent::Submit(1000)));
         self.pass(100);
         if self.acknowledged == before {
             return broken("L3", format!("{when} nothing is committed by {}", self.nodes.len()));
@@ -235,7 +237,7 @@ impl<R: Rules + Clone> Bus<R> {
     fn damage(&mut self, slot: Slot) {
         if let Some((_, disk)) = self.nodes.get_mut(&slot) {
             for height in (1..=3).map(Height) {
-                EngineHost::<R>::damage(disk, Damage::Rot, height);
+                EngineHost::<R>::damage(disk, DiskFault::Rot, height);
             }
         }
     }
@@ -255,7 +257,7 @@ impl<R: Rules + Clone> Bus<R> {
     }
 
     /// The liar is quicker than whoever is asked for a damaged block, and has another one for its place.
-    fn offer(&mut self, to: Slot, want: Want) {
+    fn offer(&mut self, to: Slot, want: RepairRequest) {
         self.liar.known = EngineHost::<R>::blocks(&self.nodes[&to].1).to_vec();
         let message = self.liar.false_block(want);
         self.say(to, message);
@@ -265,12 +267,12 @@ impl<R: Rules + Clone> Bus<R> {
     fn say(&mut self, to: Slot, message: Message<SimulatedBlock>) {
         let message = HostMessage::from(message);
         for session in (1..=self.given).map(SessionId) {
-            let event = Event::Receive(self.lies, session, message.clone());
+            let event = ProcessEvent::Receive(self.lies, session, message.clone());
             self.queue.push_back((to, event));
         }
     }
 }
 
-fn broken(invariant: &'static str, detail: String) -> Verdict {
+fn broken(invariant: &'static str, detail: String) -> InvariantResult {
     Err(Violation { invariant, detail })
 }

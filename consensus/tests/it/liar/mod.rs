@@ -15,18 +15,18 @@ pub mod lying;
 use quipu_consensus::block::Configuration;
 use quipu_consensus::input::Entropy;
 use quipu_consensus::message::{
-    Accepted, Append, Found, Hello, Message, Promise, Rejected, Report, TimeoutNow, VoteAnswer, VoteRequest,
-    VoteSignature, Want, Welcome,
+    Append, AppendAck, AppendRejection, ExecutionReport, Hello, Message, RepairRequest, RepairResponse, TimeoutNow,
+    VoteRequest, VoteResponse, VoteSignature, Watermark, Welcome,
 };
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
 /// Draws what a liar says. Half of the ids are of blocks that exist.
 pub struct Liar {
     /// Its own chance.
-    pub random: Random,
+    pub random: SimRng,
     /// The chain that it knows of.
     pub known: Vec<SimulatedBlock>,
     /// From the hello that it heard.
@@ -37,7 +37,7 @@ impl Liar {
     /// One that knows of block 0 only.
     pub fn new(seed: u64) -> Self {
         Self {
-            random: Random::new(seed),
+            random: SimRng::new(seed),
             known: vec![SimulatedBlock::genesis()],
             nonce: 0,
         }
@@ -108,9 +108,9 @@ impl Liar {
         }
     }
 
-    fn answer(&mut self, term: Term) -> VoteAnswer {
+    fn answer(&mut self, term: Term) -> VoteResponse {
         let (round, granted, last) = (self.random.below(20), self.random.chance(700), self.id());
-        VoteAnswer {
+        VoteResponse {
             term,
             round,
             granted,
@@ -137,14 +137,14 @@ impl Liar {
             }
             2 => {
                 let (upto, read_token) = (self.id(), self.number());
-                Message::Accepted(Accepted {
+                Message::Accepted(AppendAck {
                     term,
                     upto,
-                    executed: Report::default(),
+                    executed: ExecutionReport::default(),
                     read_token,
                 })
             }
-            3 => Message::Rejected(Rejected {
+            3 => Message::Rejected(AppendRejection {
                 term,
                 previous: Height(self.number()),
                 conflict_term: Term(self.number()),
@@ -168,7 +168,7 @@ impl Liar {
                         tip,
                     })
                 } else {
-                    let remembered = Promise {
+                    let remembered = Watermark {
                         start: self.number(),
                         vote: self.term(),
                         accepted,
@@ -186,30 +186,30 @@ impl Liar {
             }
             9 => {
                 let (height, hash) = (Height(self.number()), self.id().hash);
-                Message::Want(Want { height, hash })
+                Message::Want(RepairRequest { height, hash })
             }
             10 => {
                 let (height, hash) = (Height(self.number()), self.id().hash);
                 let block = Some(self.block());
-                Message::Found(Found { height, hash, block })
+                Message::Found(RepairResponse { height, hash, block })
             }
             _ => Message::TimeoutNow(TimeoutNow { term, target: Slot(1) }),
         }
     }
 
     /// Another block for the place of a damaged one.
-    pub fn false_block(&self, Want { height, hash }: Want) -> Message<SimulatedBlock> {
+    pub fn false_block(&self, RepairRequest { height, hash }: RepairRequest) -> Message<SimulatedBlock> {
         let below = height.previous().and_then(|below| usize::try_from(below.get()).ok());
         let parent = below.and_then(|below| self.known.get(below));
         let block = parent.map(|parent| SimulatedBlock::child(parent.id, parent.id.term, 50, u64::MAX));
-        Message::Found(Found { height, hash, block })
+        Message::Found(RepairResponse { height, hash, block })
     }
 
     /// An answer to a hello that could be true, but for the number of the start that it remembers: one of the last.
     pub fn false_start(&mut self) -> Message<SimulatedBlock> {
-        let remembered = Promise {
+        let remembered = Watermark {
             start: u64::MAX.saturating_sub(self.random.below(2)),
-            ..Promise::default()
+            ..Watermark::default()
         };
         Message::Welcome(Welcome {
             nonce: self.nonce,
@@ -234,7 +234,7 @@ impl Liar {
                     });
                 }
                 Message::VoteAnswer(answer) => {
-                    return Message::VoteAnswer(VoteAnswer {
+                    return Message::VoteAnswer(VoteResponse {
                         granted: false,
                         ..answer
                     });

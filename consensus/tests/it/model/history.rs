@@ -7,7 +7,7 @@
 use quipu_consensus::message::Message;
 use quipu_consensus::quorum;
 use quipu_consensus::simulator::engine_host::HostMessage;
-use quipu_consensus::simulator::process::Link;
+use quipu_consensus::simulator::process::ChainLink;
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::node::{Decides, Letter, Node, Told};
@@ -26,7 +26,7 @@ pub(super) struct History {
 }
 
 /// Whether `chain`, which begins with block 0, holds `id`.
-fn holds(chain: &[Link], id: BlockId) -> bool {
+fn holds(chain: &[ChainLink], id: BlockId) -> bool {
     let place = usize::try_from(id.height.get()).unwrap();
     chain.get(place).is_some_and(|link| link.id == id)
 }
@@ -180,11 +180,11 @@ impl History {
 
     /// I2: equal height and term, equal block, and so equal below; I15: each stands on the one before.
     fn chains<R: Decides>(&mut self, node: &Node<R>, nodes: &[&Node<R>]) {
-        let stands = |pair: &[Link]| pair[1].previous == pair[0].id.hash && pair[1].id.term >= pair[0].id.term;
+        let stands = |pair: &[ChainLink]| pair[1].previous == pair[0].id.hash && pair[1].id.term >= pair[0].id.term;
         if !node.chain().windows(2).all(stands) {
             self.breaks("I15");
         }
-        let alike = |one: &Link, two: &Link| one.id.term != two.id.term || one.id == two.id;
+        let alike = |one: &ChainLink, two: &ChainLink| one.id.term != two.id.term || one.id == two.id;
         for other in nodes {
             let seen = other.chain().iter().zip(node.chain());
             let kept = other.durable_chain().iter().zip(node.chain());

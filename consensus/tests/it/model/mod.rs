@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use mutants::{PLANTED, Planted};
 use node::Decides;
 use quipu_consensus::raft::RaftRules;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_testkit::by_tier;
 use stateright::{Checker, HasDiscoveries, Model};
 use system::{Bounds, Network, Step};
@@ -115,7 +115,7 @@ fn two_terms_with_writes_and_a_crash_come_to_everything_that_matters() {
     let network = Network::new(RaftRules, bounds);
     let mut missing = network.properties();
     missing.retain(|property| !property.expectation.discovery_is_failure());
-    let mut random = Random::new(1);
+    let mut random = SimRng::new(1);
     for walk in 1..=WALKS {
         let steps = network.walk(&mut random, |state| {
             missing.retain(|property| !(property.condition)(&network, state));
@@ -188,7 +188,7 @@ fn shortest_harm(planted: Planted, bounds: Bounds) -> (BTreeSet<&'static str>, V
 /// A run to a broken invariant, for what lies too deep for a search in breadth.
 fn harm_by_chance(planted: Planted, bounds: Bounds) -> (BTreeSet<&'static str>, Vec<Step>) {
     let network = Network::new(planted, bounds);
-    let mut random = Random::new(1);
+    let mut random = SimRng::new(1);
     let broken = (1..=WALKS).find_map(|_| network.walk(&mut random, |_| {}));
     broken.map_or_else(Default::default, |(broken, steps)| (BTreeSet::from([broken]), steps))
 }

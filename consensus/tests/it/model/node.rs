@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quipu_consensus::engine::{Role, Status};
+use quipu_consensus::engine::{EngineStatus, Role};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::output::{LogOperation, VoteRecord};
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::process::{Effect, Event, Link, Participant};
+use quipu_consensus::simulator::process::{ChainLink, ProcessEvent, SimEffect, SimProcess};
 use quipu_crypto::id::{BlockId, Height, Slot};
 
 use super::fingerprint::fingerprint;
@@ -91,7 +91,7 @@ pub(super) struct Outcome<R> {
 pub(super) struct Node<R> {
     pub(super) fingerprint: u64,
     pub(super) slot: Slot,
-    pub(super) status: Status,
+    pub(super) status: EngineStatus,
     /// What is there after a crash for sure, and what the process reads back.
     pub(super) durable: EngineDisk,
     pub(super) view: EngineDisk,
@@ -161,11 +161,11 @@ impl<R: Decides> Node<R> {
         node
     }
 
-    pub(super) fn chain(&self) -> &[Link] {
+    pub(super) fn chain(&self) -> &[ChainLink] {
         EngineHost::<R>::chain(&self.view)
     }
 
-    pub(super) fn durable_chain(&self) -> &[Link] {
+    pub(super) fn durable_chain(&self) -> &[ChainLink] {
         EngineHost::<R>::chain(&self.durable)
     }
 
@@ -194,12 +194,12 @@ impl<R: Decides> Node<R> {
         match stimulus {
             Stimulus::Silence => {
                 next.clock = next.clock.plus(SILENCE_MS);
-                next.handle(Event::Tick, &mut sent, &mut told);
+                next.handle(ProcessEvent::Tick, &mut sent, &mut told);
             }
-            Stimulus::Submit(request) => next.handle(Event::Submit(*request), &mut sent, &mut told),
+            Stimulus::Submit(request) => next.handle(ProcessEvent::Submit(*request), &mut sent, &mut told),
             Stimulus::Written => {
                 if let Some(seq) = next.complete(&mut sent) {
-                    next.handle(Event::Written(seq), &mut sent, &mut told);
+                    next.handle(ProcessEvent::Written(seq), &mut sent, &mut told);
                 }
             }
             Stimulus::Crash(survive, sessions) => {
@@ -210,7 +210,7 @@ impl<R: Decides> Node<R> {
             }
             Stimulus::Connect(peer, session) => next.connect(*peer, *session, &mut sent, &mut told),
             Stimulus::Deliver(letter) => {
-                let event = Event::Receive(letter.from, letter.session, letter.message.clone());
+                let event = ProcessEvent::Receive(letter.from, letter.session, letter.message.clone());
                 next.handle(event, &mut sent, &mut told);
             }
         }
@@ -232,7 +232,7 @@ impl<R: Decides> Node<R> {
 
     fn connect(&mut self, peer: Slot, session: SessionId, sent: &mut Vec<&'static Letter>, told: &mut Vec<Told>) {
         self.connected.insert(peer, session);
-        self.handle(Event::PeerUp(peer, session), sent, told);
+        self.handle(ProcessEvent::PeerUp(peer, session), sent, told);
     }
 
     /// The oldest write reaches the disk; what waited for it leaves.
@@ -261,18 +261,18 @@ impl<R: Decides> Node<R> {
         Self::start(setup, self.slot, disk, self.clock, self.life + 1)
     }
 
-    fn handle(&mut self, event: Event<HostMessage>, sent: &mut Vec<&'static Letter>, told: &mut Vec<Told>) {
+    fn handle(&mut self, event: ProcessEvent<HostMessage>, sent: &mut Vec<&'static Letter>, told: &mut Vec<Told>) {
         let mut effects = Vec::new();
         self.host
             .handle(self.clock, &mut Least, &self.view, event, &mut effects);
         self.status = self.host.status();
         for effect in effects {
             match effect {
-                Effect::Write { seq, write, sync } => {
+                SimEffect::Write { seq, write, sync } => {
                     EngineHost::<R>::apply(&mut self.view, &write);
                     self.queue.push_back((seq, write, sync));
                 }
-                Effect::Send {
+                SimEffect::Send {
                     to,
                     session,
                     message,
@@ -284,11 +284,11 @@ impl<R: Decides> Node<R> {
                         None => sent.push(letter),
                     }
                 }
-                Effect::Commit(upto) => told.push(Told::Commit(upto)),
-                Effect::Acknowledge(_, id) => told.push(Told::Acknowledge(id)),
-                Effect::Halt(..) => told.push(Told::Halt),
+                SimEffect::Commit(upto) => told.push(Told::Commit(upto)),
+                SimEffect::Acknowledge(_, id) => told.push(Told::Acknowledge(id)),
+                SimEffect::Halt(..) => told.push(Told::Halt),
                 // What an engine owes by itself is judged in the simulator; here the harm that comes of it counts.
-                Effect::Broken(..) | Effect::See(_) => {}
+                SimEffect::Broken(..) | SimEffect::See(_) => {}
                 // Reads are not asked for, and whole replicas are not modelled.
                 other => unreachable!("an engine's host asks for {other:?}"),
             }

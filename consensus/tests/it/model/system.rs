@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use quipu_consensus::block::Configuration;
-use quipu_consensus::engine::{Role, Settings};
+use quipu_consensus::engine::{EngineSettings, Role};
 use quipu_consensus::input::{Entropy, SessionId};
 use quipu_consensus::message::Message;
 use quipu_consensus::simulator::engine_host::{EngineSetup, HostMessage};
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{Slot, Term};
 use stateright::{Model, Property};
 
@@ -24,7 +24,7 @@ use super::history::History;
 use super::node::{Decides, Letter, Node, Outcome, Stimulus, Told};
 
 /// How long a silence must be for what is in `node::SILENCE_MS`.
-const SETTINGS: Settings = Settings {
+const SETTINGS: EngineSettings = EngineSettings {
     election_min_ms: 100,
     election_max_ms: 200,
     heartbeat_ms: 100,
@@ -228,7 +228,7 @@ impl<R: Decides> Network<R> {
     /// A run drawn by chance, to its end or for a while; or to what breaks, and the steps that led there.
     pub(super) fn walk(
         &self,
-        random: &mut Random,
+        random: &mut SimRng,
         mut look: impl FnMut(&State<R>),
     ) -> Option<(&'static str, Vec<Step>)> {
         let mut state = self.after_the_hellos();

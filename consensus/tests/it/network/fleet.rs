@@ -10,7 +10,7 @@ use std::sync::mpsc;
 
 use quipu_consensus::simulator::checkers::{Violation, describe_invariant};
 use quipu_consensus::simulator::coverage::Coverage;
-use quipu_consensus::simulator::run::Report;
+use quipu_consensus::simulator::run::RunReport;
 
 /// What came of all seeds so far.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, report: Report) {
+    fn add(&mut self, report: RunReport) {
         self.seeds += 1;
         self.simulated_ms += report.simulated_ms;
         self.blocks += report.height;
@@ -93,7 +93,7 @@ impl fmt::Display for Totals {
 pub fn run_seeds(
     first: u64,
     count: u64,
-    run: &(dyn Fn(u64) -> Report + Sync),
+    run: &(dyn Fn(u64) -> RunReport + Sync),
     mut more: impl FnMut(&Totals) -> bool,
 ) -> Totals {
     let next = AtomicU64::new(first);

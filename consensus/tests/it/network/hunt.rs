@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use quipu_consensus::simulator::checkers::describe_invariant;
-use quipu_consensus::simulator::run::Report;
+use quipu_consensus::simulator::run::RunReport;
 
 use super::fleet::{Totals, run_seeds};
 
@@ -90,7 +90,7 @@ pub struct Wish {
 }
 
 /// Runs what the command line asks for. `name` is the participant's, for the command that replays a seed.
-pub fn hunt(name: &str, run: &(dyn Fn(Wish) -> Report + Sync)) -> ExitCode {
+pub fn hunt(name: &str, run: &(dyn Fn(Wish) -> RunReport + Sync)) -> ExitCode {
     let wanted = Wanted::from(std::env::args().skip(1));
     let one_in = |many: u64, seed: u64| many > 0 && seed % many == 3 % many;
     let wish = |seed: u64, trace| Wish {
@@ -171,7 +171,7 @@ fn flush(wanted: &Wanted, totals: &Totals, begun: Instant) {
 }
 
 /// Prints the end of a run's trace, and what was broken.
-fn shown(report: &Report, lines: usize) -> ExitCode {
+fn shown(report: &RunReport, lines: usize) -> ExitCode {
     let skip = report.trace.len().saturating_sub(lines);
     if skip > 0 {
         println!("... {skip} lines before (--lines N shows more)");

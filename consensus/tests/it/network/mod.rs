@@ -6,14 +6,14 @@ pub mod fleet;
 pub mod hunt;
 
 use quipu_consensus::block::Configuration;
-use quipu_consensus::engine::Settings;
+use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup};
-use quipu_consensus::simulator::run::{Options, Report, run};
+use quipu_consensus::simulator::run::{RunOptions, RunReport, run};
 use quipu_crypto::id::Slot;
 
 /// Small limits, so that windows, caches and back-pressure are met within seconds.
-pub const SETTINGS: Settings = Settings {
+pub const SETTINGS: EngineSettings = EngineSettings {
     election_min_ms: 150,
     election_max_ms: 300,
     heartbeat_ms: 30,
@@ -38,8 +38,8 @@ pub fn voters(count: u32) -> Configuration {
 pub const RUN_MS: u64 = 60_000;
 
 /// A run of `ms` in all.
-pub fn lasting(ms: u64) -> Options {
-    Options::lasting(ms, SETTINGS.hello_wait_ms, SETTINGS.election_max_ms)
+pub fn lasting(ms: u64) -> RunOptions {
+    RunOptions::lasting(ms, SETTINGS.hello_wait_ms, SETTINGS.election_max_ms)
 }
 
 /// Who votes in the network of `seed`: everybody in most; in some it is joint all along, or two only listen.
@@ -75,8 +75,8 @@ const fn spare_nodes(seed: u64) -> u32 {
 }
 
 /// Runs the network of `seed`.
-pub fn simulate_for<R: Rules + Clone>(rules: R, seed: u64, options: Options) -> Report {
-    let options = Options {
+pub fn simulate_for<R: Rules + Clone>(rules: R, seed: u64, options: RunOptions) -> RunReport {
+    let options = RunOptions {
         spare_nodes: options.spare_nodes.max(spare_nodes(seed)),
         read_errors: matches!(seed % 16, 7 | 10),
         // Of elections L5 speaks by the minute.
@@ -94,8 +94,8 @@ pub fn simulate_for<R: Rules + Clone>(rules: R, seed: u64, options: Options) -> 
 }
 
 /// Runs the network of `seed` for as long as a run of the tests is.
-pub fn simulate<R: Rules + Clone>(rules: R, seed: u64, trace: bool) -> Report {
-    let options = Options {
+pub fn simulate<R: Rules + Clone>(rules: R, seed: u64, trace: bool) -> RunReport {
+    let options = RunOptions {
         trace,
         ..lasting(RUN_MS)
     };

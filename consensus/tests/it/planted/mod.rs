@@ -14,7 +14,7 @@ use quipu_consensus::block::Configuration;
 use quipu_consensus::input::{PersistSeq, SessionId};
 use quipu_consensus::output::VoteRecord;
 use quipu_consensus::raft::{RaftRules, Rules};
-use quipu_consensus::simulator::run::{Options, Report};
+use quipu_consensus::simulator::run::{RunOptions, RunReport};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
@@ -83,23 +83,23 @@ impl Network {
     ];
 
     /// Runs the network of `seed`.
-    pub fn run<R: Rules + Clone>(self, rules: R, seed: u64) -> Report {
+    pub fn run<R: Rules + Clone>(self, rules: R, seed: u64) -> RunReport {
         let ordinary = lasting(RUN_MS);
         let options = match self {
             Self::Ordinary => ordinary,
-            Self::Forgetful => Options {
+            Self::Forgetful => RunOptions {
                 frail_disks: true,
                 ..ordinary
             },
-            Self::Parted => Options {
+            Self::Parted => RunOptions {
                 parted: true,
                 ..ordinary
             },
-            Self::Ailing => Options {
+            Self::Ailing => RunOptions {
                 ailing: true,
                 ..ordinary
             },
-            Self::Changing => Options {
+            Self::Changing => RunOptions {
                 spare_nodes: 2,
                 ..ordinary
             },
@@ -130,12 +130,12 @@ impl Mutant {
     }
 
     /// Runs the network of `seed` with this bug in every node.
-    pub fn run(&self, seed: u64) -> Report {
+    pub fn run(&self, seed: u64) -> RunReport {
         self.network.run(self.rules, seed)
     }
 
     /// Runs the same network with the product's rules.
-    pub fn run_product(&self, seed: u64) -> Report {
+    pub fn run_product(&self, seed: u64) -> RunReport {
         self.network.run(RaftRules, seed)
     }
 

@@ -3,7 +3,7 @@
 //! answers to clients are written down, each with the time since the command.
 
 use quipu_consensus::raft::Rules;
-use quipu_consensus::simulator::process::Event;
+use quipu_consensus::simulator::process::ProcessEvent;
 use quipu_crypto::id::Slot;
 
 use super::Script;
@@ -23,7 +23,7 @@ impl<R: Rules + Clone> Script<R> {
                 .copied()
                 .filter(|slot| !self.paused.contains(slot))
                 .collect();
-            awake.into_iter().for_each(|slot| self.event(slot, Event::Tick));
+            awake.into_iter().for_each(|slot| self.event(slot, ProcessEvent::Tick));
             self.deliver_all();
         }
         self.running_since = None;

@@ -1,7 +1,7 @@
 //! What a scenario demands of its nodes: `expect` lines hold whatever is rewritten.
 
 use quipu_consensus::raft::Rules;
-use quipu_consensus::simulator::process::Participant;
+use quipu_consensus::simulator::process::SimProcess;
 use quipu_crypto::id::Slot;
 
 use super::arguments::Arguments;

@@ -1,17 +1,17 @@
 //! Messages and notes that a scenario makes by hand, be they true or not.
 
 use quipu_consensus::message::{
-    Accepted, Append, Found, Message, Promise, Rejected, Report, TimeoutNow, VoteAnswer, VoteRequest, VoteSignature,
-    Welcome,
+    Append, AppendAck, AppendRejection, ExecutionReport, Message, RepairResponse, TimeoutNow, VoteRequest,
+    VoteResponse, VoteSignature, Watermark, Welcome,
 };
 use quipu_consensus::output::LogOperation;
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::engine_host::HostMessage;
-use quipu_consensus::simulator::process::Participant;
+use quipu_consensus::simulator::process::SimProcess;
 use quipu_crypto::id::{Height, Term};
 
 use super::arguments::Arguments;
-use super::{Block, Event, Host, Script, show};
+use super::{Block, Host, ProcessEvent, Script, show};
 
 impl<R: Rules + Clone> Script<R> {
     pub(super) fn forge(&mut self, kind: &str, arguments: &Arguments<'_>) {
@@ -25,7 +25,7 @@ impl<R: Rules + Clone> Script<R> {
         let message = HostMessage::Engine(message);
         self.say(format!("{from}>{to} {}", show::message(&message)));
         let session = self.sessions.get(&(to, from)).copied().unwrap_or_default();
-        self.event(to, Event::Receive(from, session, message));
+        self.event(to, ProcessEvent::Receive(from, session, message));
     }
 
     /// The chain that the message speaks of.
@@ -43,7 +43,7 @@ impl<R: Rules + Clone> Script<R> {
             .ok_or("the chain ends below")?
             .id;
         let disk = &mut self.node(arguments.slot(0)).disk.durable;
-        let noted = Promise {
+        let noted = Watermark {
             start: Host::<R>::starts(disk),
             vote: term(arguments),
             accepted,
@@ -96,27 +96,27 @@ impl<R: Rules + Clone> Script<R> {
         if kind == "found" {
             let (height, hash) = (last.height, last.hash);
             let block = self.spoken(arguments).pop();
-            return Message::Found(Found { height, hash, block });
+            return Message::Found(RepairResponse { height, hash, block });
         }
         let term = term(arguments);
         match kind {
-            "voted" => Message::VoteAnswer(VoteAnswer {
+            "voted" => Message::VoteAnswer(VoteResponse {
                 term,
                 round: arguments.number("round").unwrap_or(1),
                 granted: true,
                 last,
                 signature: VoteSignature::default(),
             }),
-            "accepted" => Message::Accepted(Accepted {
+            "accepted" => Message::Accepted(AppendAck {
                 term,
                 upto: match arguments.number("upto") {
                     Some(height) => self.spoken(arguments)[usize::try_from(height).unwrap()].id,
                     None => last,
                 },
-                executed: Report::default(),
+                executed: ExecutionReport::default(),
                 read_token: 0,
             }),
-            "refused" => Message::Rejected(Rejected {
+            "refused" => Message::Rejected(AppendRejection {
                 term,
                 previous: Height(arguments.number("at").unwrap()),
                 conflict_term: last.term,
@@ -129,7 +129,7 @@ impl<R: Rules + Clone> Script<R> {
                 term,
                 tip: last,
                 takes_part: true,
-                remembered: Promise {
+                remembered: Watermark {
                     start: arguments.number("start").unwrap_or(0),
                     vote: Term(arguments.number("vote").unwrap()),
                     accepted: last,

@@ -27,11 +27,11 @@ use quipu_consensus::message::Message;
 use quipu_consensus::output::{LogOperation, VoteRecord};
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::block::SimulatedBlock;
-use quipu_consensus::simulator::coverage::Sight;
-use quipu_consensus::simulator::disk::Disk;
+use quipu_consensus::simulator::coverage::CoverageMark;
+use quipu_consensus::simulator::disk::SimDisk;
 use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::process::{Damage, Effect, Event, Participant};
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::process::{DiskFault, ProcessEvent, SimEffect, SimProcess};
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{Height, Slot, Term};
 
 use self::arguments::Arguments;
@@ -42,13 +42,13 @@ type Block = SimulatedBlock;
 
 struct Node<R: Rules + Clone> {
     process: Option<Host<R>>,
-    disk: Disk<Host<R>>,
+    disk: SimDisk<Host<R>>,
     /// Messages that wait for a write.
     held: Vec<(PersistSeq, Slot, SessionId, HostMessage)>,
     done: PersistSeq,
     /// Whether its disk waits for `sync`.
     slow: bool,
-    random: Random,
+    random: SimRng,
     /// How many processes it has had; the nonce of the present one.
     processes: u64,
 }
@@ -163,7 +163,7 @@ impl<R: Rules + Clone> Script<R> {
             // blank N: its disk is as new, as if an empty copy were restored.
             "blank" => {
                 let blank = Host::<R>::blank(&self.setup, arguments.slot(0));
-                self.node(arguments.slot(0)).disk = Disk::new(blank);
+                self.node(arguments.slot(0)).disk = SimDisk::new(blank);
             }
             "began" => self.began(&arguments),
             // Everything on its way arrives and every disk that is not slow syncs, until all is quiet.
@@ -191,22 +191,25 @@ impl<R: Rules + Clone> Script<R> {
             "wait" => self.now += arguments.plain[0].parse::<u64>().unwrap(),
             // run MS: time passes, see `course`.
             "run" => self.run(arguments.plain[0].parse().unwrap()),
-            "tick" => arguments.slots().for_each(|slot| self.event(slot, Event::Tick)),
+            "tick" => arguments.slots().for_each(|slot| self.event(slot, ProcessEvent::Tick)),
             // The election timeout of N passes.
             "timeout" => {
                 self.now += SETTINGS.election_max_ms + 1;
-                self.event(arguments.slot(0), Event::Tick);
+                self.event(arguments.slot(0), ProcessEvent::Tick);
             }
             "reconnect" => self.reconnect(arguments.way(0)),
             "propose" => {
                 self.requests += 1;
-                self.event(arguments.slot(0), Event::Submit(self.requests));
+                self.event(arguments.slot(0), ProcessEvent::Submit(self.requests));
             }
-            "read" => self.event(arguments.slot(0), Event::Read(arguments.number("number").unwrap_or(1))),
+            "read" => self.event(
+                arguments.slot(0),
+                ProcessEvent::Read(arguments.number("number").unwrap_or(1)),
+            ),
             // transfer N to=M: the operator wants M to lead, or whoever fits best.
             "transfer" => {
                 let to = arguments.value("to").map(|slot| Slot(slot.parse().unwrap()));
-                self.event(arguments.slot(0), Event::Transfer(to));
+                self.event(arguments.slot(0), ProcessEvent::Transfer(to));
             }
             // change N voters=N,M learners=N,M: the operator asks N for these members.
             "change" => {
@@ -215,14 +218,14 @@ impl<R: Rules + Clone> Script<R> {
                     outgoing: BTreeSet::new(),
                     learners: arguments.listed("learners"),
                 };
-                self.event(arguments.slot(0), Event::Change(next));
+                self.event(arguments.slot(0), ProcessEvent::Change(next));
             }
             // certify N: the host of N wants a certificate.
-            "certify" => self.event(arguments.slot(0), Event::Certify),
+            "certify" => self.event(arguments.slot(0), ProcessEvent::Certify),
             // report N seq=K: the host says that write K is done, whether it is or not.
             "report" => {
                 let seq = PersistSeq(arguments.number("seq").unwrap());
-                self.event(arguments.slot(0), Event::Written(seq));
+                self.event(arguments.slot(0), ProcessEvent::Written(seq));
             }
             // tear N from=H: the disk of N, which is down, has lost height H and all above.
             "tear" => {
@@ -235,7 +238,7 @@ impl<R: Rules + Clone> Script<R> {
             // damage N at=H how=rot|misdirected|tail|tail-and-watermark: what the disk of N does by itself.
             "damage" => self.damage(&arguments)?,
             // full N: the disk of N has no room; room N: it has again.
-            "full" | "room" => self.event(arguments.slot(0), Event::DiskFull(words[0] == "full")),
+            "full" | "room" => self.event(arguments.slot(0), ProcessEvent::DiskFull(words[0] == "full")),
             // Messages made by hand: append, vote, pre-vote, voted, accepted, refused, found, welcome,
             // timeout-now.
             "append" | "vote" | "pre-vote" | "voted" | "accepted" | "refused" | "found" | "welcome" | "timeout-now" => {
@@ -272,8 +275,8 @@ impl<R: Rules + Clone> Script<R> {
             .retain(|slot| !configuration.learners.contains(slot));
         self.setup.configuration = configuration;
         for slot in (1..=count).map(Slot) {
-            let disk = Disk::new(Host::<R>::blank(&self.setup, slot));
-            let random = Random::new(u64::from(slot.0));
+            let disk = SimDisk::new(Host::<R>::blank(&self.setup, slot));
+            let random = SimRng::new(u64::from(slot.0));
             let node = Node {
                 process: None,
                 disk,
@@ -341,7 +344,7 @@ impl<R: Rules + Clone> Script<R> {
         let session = SessionId(self.given);
         for (slot, peer) in [(left, right), (right, left)] {
             self.sessions.insert((slot, peer), session);
-            self.event(slot, Event::PeerUp(peer, session));
+            self.event(slot, ProcessEvent::PeerUp(peer, session));
         }
     }
 
@@ -350,18 +353,18 @@ impl<R: Rules + Clone> Script<R> {
         node.process = None;
         node.held.clear();
         // A seed of zero loses everything that was not synced.
-        let mut lost = Disk::new(node.disk.durable.clone());
+        let mut lost = SimDisk::new(node.disk.durable.clone());
         std::mem::swap(&mut node.disk, &mut lost);
         self.wire.retain(|(from, to, ..)| *from != slot && *to != slot);
     }
 
     fn damage(&mut self, arguments: &Arguments<'_>) -> Result<(), String> {
         let damage = match arguments.value("how").unwrap() {
-            "rot" => Damage::Rot,
-            "misdirected" => Damage::Misdirected,
-            "tail" => Damage::LostTail,
-            "tail-and-old-watermark" => Damage::LostTailAndOldWatermark,
-            _ => Damage::LostTailAndWatermark,
+            "rot" => DiskFault::Rot,
+            "misdirected" => DiskFault::Misdirected,
+            "tail" => DiskFault::LostTail,
+            "tail-and-old-watermark" => DiskFault::LostTailAndOldWatermark,
+            _ => DiskFault::LostTailAndWatermark,
         };
         let at = Height(arguments.number("at").unwrap());
         let disk = &mut self.node(arguments.slot(0)).disk;
@@ -388,12 +391,12 @@ impl<R: Rules + Clone> Script<R> {
         for (_, to, session, message) in free {
             self.leave(slot, to, session, message);
         }
-        self.event(slot, Event::Written(seq));
+        self.event(slot, ProcessEvent::Written(seq));
     }
 
     fn fail(&mut self, slot: Slot) {
         if let Some(seq) = self.node(slot).disk.next() {
-            self.event(slot, Event::WriteFailed(seq));
+            self.event(slot, ProcessEvent::WriteFailed(seq));
         }
     }
 
@@ -406,7 +409,7 @@ impl<R: Rules + Clone> Script<R> {
         }
     }
 
-    fn event(&mut self, slot: Slot, event: Event<HostMessage>) {
+    fn event(&mut self, slot: Slot, event: ProcessEvent<HostMessage>) {
         let now = Tick(self.now);
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let Some(process) = &mut node.process else { return };
@@ -422,13 +425,13 @@ impl<R: Rules + Clone> Script<R> {
         }
     }
 
-    fn perform(&mut self, slot: Slot, effect: Effect<HostMessage, Vec<LogOperation<Block>>>) {
+    fn perform(&mut self, slot: Slot, effect: SimEffect<HostMessage, Vec<LogOperation<Block>>>) {
         match effect {
-            Effect::Write { seq, write, sync } => {
+            SimEffect::Write { seq, write, sync } => {
                 self.say(format!("{slot} writes {}", show::write(&write)));
                 self.node(slot).disk.submit(seq, write, sync);
             }
-            Effect::Send {
+            SimEffect::Send {
                 to,
                 session,
                 message,
@@ -440,20 +443,20 @@ impl<R: Rules + Clone> Script<R> {
                     None => self.leave(slot, to, session, message),
                 }
             }
-            Effect::Commit(upto) => self.mark(&format!("{slot} commits {}", show::id(upto))),
-            Effect::Acknowledge(request, id) => {
+            SimEffect::Commit(upto) => self.mark(&format!("{slot} commits {}", show::id(upto))),
+            SimEffect::Acknowledge(request, id) => {
                 self.mark(&format!("{slot} acknowledges {request} in {}", show::id(id)));
             }
-            Effect::ReadReady(1, height) => self.mark(&format!("{slot} reads at {height}")),
-            Effect::ReadReady(number, height) => self.mark(&format!("{slot} reads at {height} for read {number}")),
-            Effect::See(Sight::Evidence) => self.mark(&format!("{slot} keeps evidence")),
-            Effect::See(Sight::ReadLost) => self.mark(&format!("{slot} loses a read")),
-            Effect::See(_) => {}
-            Effect::Broken(found) => self.say(format!("{slot} breaks {}: {}", found.invariant, found.detail)),
-            Effect::Wake(_) | Effect::Restart(_) => {
+            SimEffect::ReadReady(1, height) => self.mark(&format!("{slot} reads at {height}")),
+            SimEffect::ReadReady(number, height) => self.mark(&format!("{slot} reads at {height} for read {number}")),
+            SimEffect::See(CoverageMark::Evidence) => self.mark(&format!("{slot} keeps evidence")),
+            SimEffect::See(CoverageMark::ReadLost) => self.mark(&format!("{slot} loses a read")),
+            SimEffect::See(_) => {}
+            SimEffect::Broken(found) => self.say(format!("{slot} breaks {}: {}", found.invariant, found.detail)),
+            SimEffect::Wake(_) | SimEffect::Restart(_) => {
                 panic!("{slot}: a bare engine asks for no such thing")
             }
-            Effect::Halt(reason, _) => {
+            SimEffect::Halt(reason, _) => {
                 self.say(format!("{slot} halts: {reason}"));
                 self.node(slot).process = None;
             }
@@ -467,7 +470,7 @@ impl<R: Rules + Clone> Script<R> {
         self.wire = later;
         let now: Vec<(Slot, Slot, SessionId, HostMessage)> = now;
         for (from, to, session, message) in now {
-            self.event(to, Event::Receive(from, session, message));
+            self.event(to, ProcessEvent::Receive(from, session, message));
         }
     }
 
@@ -488,7 +491,7 @@ impl<R: Rules + Clone> Script<R> {
                 continue;
             };
             let (from, to, session, message) = self.wire.remove(place);
-            self.event(to, Event::Receive(from, session, message));
+            self.event(to, ProcessEvent::Receive(from, session, message));
         }
     }
 
@@ -506,7 +509,7 @@ impl<R: Rules + Clone> Script<R> {
 
     fn replay(&mut self, name: &str) -> Result<(), String> {
         let (from, to, session, message) = self.kept.get(name).cloned().ok_or("nothing was kept under that name")?;
-        self.event(to, Event::Receive(from, session, message));
+        self.event(to, ProcessEvent::Receive(from, session, message));
         Ok(())
     }
 }

@@ -4,11 +4,11 @@
 use quipu_crypto::id::Height;
 use serde_bytes::ByteBuf;
 
-use super::{Past, PastPage};
+use super::{HistoricalPage, HistoricalReader};
 use crate::limits::MAX_KEY_BYTES;
-use crate::proof::Question;
+use crate::proof::StateQuery;
 use crate::range::KeyRange;
-use crate::state::Entry;
+use crate::state::StateEntry;
 use crate::store::{Page, Store, StoreError};
 
 impl Store {
@@ -23,9 +23,9 @@ impl Store {
         height: Height,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<PastPage, StoreError> {
+    ) -> Result<HistoricalPage, StoreError> {
         if !range.reverse {
-            let question = Question::Prefix {
+            let question = StateQuery::Prefix {
                 namespace: range.namespace.clone(),
                 prefix: range.prefix.clone(),
                 after: after.map(ByteBuf::from),
@@ -35,13 +35,13 @@ impl Store {
         let view = self.view()?;
         let size = view.journal_size()?;
         if size == 0 {
-            return Ok(PastPage::NoJournal);
+            return Ok(HistoricalPage::NoJournal);
         }
-        Past::new(view, size, size, height).scan_down(range, after, limit, max_bytes)
+        HistoricalReader::new(view, size, size, height).scan_down(range, after, limit, max_bytes)
     }
 }
 
-impl Past<'_> {
+impl HistoricalReader<'_> {
     /// Lists keys in descending order. The journal links each key only to the next one, so each step searches for the
     /// entry that covers the position just below the previous key.
     fn scan_down(
@@ -50,12 +50,12 @@ impl Past<'_> {
         after: Option<&[u8]>,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<PastPage, StoreError> {
+    ) -> Result<HistoricalPage, StoreError> {
         let (start, mut end) = range.remaining(after).in_namespace(&range.namespace);
-        let (mut items, mut bytes) = (Vec::<Entry>::new(), 0_usize);
+        let (mut items, mut bytes) = (Vec::<StateEntry>::new(), 0_usize);
         while let Some(below) = self.find(&just_below(&end), false)? {
             let Some(key) = below.entry.key.filter(|key| key.as_bytes() >= start.as_slice()) else {
-                return Ok(PastPage::Page(Page { items, next: None }));
+                return Ok(HistoricalPage::Page(Page { items, next: None }));
             };
             if !items.is_empty() && (items.len() >= limit || bytes >= max_bytes) {
                 break;
@@ -72,12 +72,12 @@ impl Past<'_> {
             bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
             end = key.as_bytes().to_vec();
             let key = key.key().to_vec();
-            items.push(Entry { key, value, version });
+            items.push(StateEntry { key, value, version });
         }
         // The page is full, or its budget of steps is spent. The next page has a new budget.
         Ok(match items.last().map(|last| last.key.clone()) {
-            None => PastPage::TooLongAgo,
-            next => PastPage::Page(Page { items, next }),
+            None => HistoricalPage::TooLongAgo,
+            next => HistoricalPage::Page(Page { items, next }),
         })
     }
 }

@@ -20,7 +20,7 @@ const STOP_AT_ONE_IN: u64 = 10;
 
 /// Whether blob garbage collection is enabled in RocksDB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Reclaiming {
+enum BlobGcState {
     #[default]
     Off,
     On,
@@ -30,8 +30,8 @@ enum Reclaiming {
 
 /// Turns blob garbage collection on and off according to the share of garbage.
 #[derive(Debug, Default)]
-pub(crate) struct Reclaimer {
-    state: Reclaiming,
+pub(crate) struct BlobGc {
+    state: BlobGcState,
     blocks_until_check: u32,
 }
 
@@ -44,7 +44,7 @@ impl Store {
     }
 }
 
-impl Reclaimer {
+impl BlobGc {
     fn tick(&mut self, database: &Database) -> Result<(), StoreError> {
         self.blocks_until_check = self.blocks_until_check.saturating_sub(1);
         if self.blocks_until_check > 0 {
@@ -54,13 +54,13 @@ impl Reclaimer {
         let all = database.int_property(Family::State, "rocksdb.live-blob-file-size")?;
         let garbage = database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?;
         let one_of = match self.state {
-            Reclaiming::On => STOP_AT_ONE_IN,
-            Reclaiming::Off | Reclaiming::Unknown => START_AT_ONE_IN,
+            BlobGcState::On => STOP_AT_ONE_IN,
+            BlobGcState::Off | BlobGcState::Unknown => START_AT_ONE_IN,
         };
         let worth = garbage.saturating_mul(one_of) > all;
-        let wanted = if worth { Reclaiming::On } else { Reclaiming::Off };
+        let wanted = if worth { BlobGcState::On } else { BlobGcState::Off };
         if wanted != self.state {
-            self.state = Reclaiming::Unknown;
+            self.state = BlobGcState::Unknown;
             database.set_bool_option(Family::State, "enable_blob_garbage_collection", worth)?;
             self.state = wanted;
         }
@@ -76,10 +76,10 @@ mod tests {
 
     use super::*;
     use crate::store::StoreOptions;
-    use crate::store::db::{Durability, Mode};
+    use crate::store::db::{Durability, OpenMode};
 
     /// Writes values into a new blob file, compacts all tables, and runs a garbage check.
-    fn write(database: &Database, reclaimer: &mut Reclaimer, keys: Range<u32>) {
+    fn write(database: &Database, reclaimer: &mut BlobGc, keys: Range<u32>) {
         let mut batch = WriteBatch::default();
         for key in keys {
             // Little end first, so that the tables overlap.
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn values_are_copied_only_while_that_frees_room() {
         let dir = tempfile::tempdir().unwrap();
-        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
-        let mut reclaimer = Reclaimer::default();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
+        let mut reclaimer = BlobGc::default();
         let mut write = |keys| write(&database, &mut reclaimer, keys);
         write(0..1_000);
         let first = files_of_values(&database).remove(0);

@@ -17,7 +17,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use plan::{Action, Group, Layout, Step};
+use plan::{CompactionAction, CompactionStep, TableGroup, TableLayout};
 
 use super::options::is_log;
 use super::scan::ScanSource;
@@ -49,7 +49,7 @@ impl Compactor {
     /// Starts the thread. It compacts whenever a log family has `trigger` new tables.
     pub(crate) fn start(database: &Arc<Database>, trigger: usize) -> Result<Self, StoreError> {
         let stopped = Arc::new(AtomicBool::new(false));
-        let worker = Worker {
+        let worker = CompactionWorker {
             database: Arc::clone(database),
             stopped: Arc::clone(&stopped),
             damaged: BTreeSet::new(),
@@ -90,14 +90,14 @@ impl Drop for Compactor {
     }
 }
 
-struct Worker {
+struct CompactionWorker {
     database: Arc<Database>,
     stopped: Arc<AtomicBool>,
     /// Names of the tables in groups that could not be read.
     damaged: BTreeSet<String>,
 }
 
-impl Worker {
+impl CompactionWorker {
     /// Drops `first_pass` once the store has no backlog left that can be compacted.
     fn run(mut self, trigger: usize, first_pass: mpsc::Sender<()>) {
         let mut first_pass = Some(first_pass);
@@ -124,7 +124,7 @@ impl Worker {
         [Family::Headers, Family::Bodies, Family::Journal].map(tables)
     }
 
-    fn pass(&mut self, choose: impl Fn(&Layout<'_>, Family) -> Option<Step>) {
+    fn pass(&mut self, choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>) {
         for family in APPEND_ONLY {
             // The next pass tries again. If the disk keeps failing, the store's writers report it.
             let _retried_later = self.compact_family(family, &choose);
@@ -134,17 +134,17 @@ impl Worker {
     fn compact_family(
         &mut self,
         family: Family,
-        choose: impl Fn(&Layout<'_>, Family) -> Option<Step>,
+        choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
     ) -> Result<(), StoreError> {
         let mut previous = None;
         while !self.is_stopped() {
             let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
-            let layout = Layout::new(self.database.tables(family)?, blob_bytes, &self.damaged);
+            let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.damaged);
             // RocksDB's C API does not report a failed compaction: it shows as the same step coming up again.
             let Some(step) = choose(&layout, family).filter(|step| previous.as_ref() != Some(step)) else {
                 break;
             };
-            if step.action == Action::Move || self.check(family, &step.groups)? {
+            if step.action == CompactionAction::Move || self.check(family, &step.groups)? {
                 self.compact(family, &step)?;
             }
             previous = Some(step);
@@ -153,7 +153,7 @@ impl Worker {
     }
 
     /// Whether all tables of `groups` can be read. Remembers the first group that is damaged.
-    fn check(&mut self, family: Family, groups: &[Group]) -> Result<bool, StoreError> {
+    fn check(&mut self, family: Family, groups: &[TableGroup]) -> Result<bool, StoreError> {
         for group in groups {
             let go_on = || !self.is_stopped();
             let range = (group.first.as_slice(), group.last.as_slice());
@@ -173,7 +173,7 @@ impl Worker {
         Ok(!self.is_stopped())
     }
 
-    fn compact(&self, family: Family, step: &Step) -> Result<(), StoreError> {
+    fn compact(&self, family: Family, step: &CompactionStep) -> Result<(), StoreError> {
         let (Some(first), Some(last)) = (step.groups.first(), step.groups.last()) else {
             return Ok(());
         };
@@ -185,17 +185,22 @@ impl Worker {
             return Ok(());
         }
         drop(memtable);
-        if step.action != Action::Move && self.has_new_tables(family, step, (first, last))? {
+        if step.action != CompactionAction::Move && self.has_new_tables(family, step, (first, last))? {
             return Ok(());
         }
         match step.action {
-            Action::Move | Action::Merge => self.database.compact(family, first, last),
-            Action::Coalesce => self.database.rewrite(family, first, last),
+            CompactionAction::Move | CompactionAction::Merge => self.database.compact(family, first, last),
+            CompactionAction::Coalesce => self.database.rewrite(family, first, last),
         }
     }
 
     /// Whether a table in the range appeared while the tables of `step` were checked.
-    fn has_new_tables(&self, family: Family, step: &Step, (first, last): (&[u8], &[u8])) -> Result<bool, StoreError> {
+    fn has_new_tables(
+        &self,
+        family: Family,
+        step: &CompactionStep,
+        (first, last): (&[u8], &[u8]),
+    ) -> Result<bool, StoreError> {
         let checked: BTreeSet<&String> = step.groups.iter().flat_map(|group| &group.names).collect();
         Ok(self.database.tables(family)?.iter().any(|table| {
             let overlaps = table.start_key.as_deref() <= Some(last) && table.end_key.as_deref() >= Some(first);

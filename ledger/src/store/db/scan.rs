@@ -27,18 +27,18 @@ pub(crate) struct ScanSource<'d> {
 type Item = (Vec<u8>, Vec<u8>);
 
 /// A forward cursor. Its methods behave like those of [`DBRawIterator`].
-pub(crate) enum Scan<'d> {
+pub(crate) enum FamilyScan<'d> {
     Iterator(DBRawIterator<'d>),
     Lookups(ScanSource<'d>, Result<Option<Item>, Error>),
 }
 
 impl<'d> ScanSource<'d> {
     /// Starts a scan, with an iterator unless that would open more than `max_tables` level-0 tables of a log family.
-    pub(crate) fn scan(self, max_tables: usize, options: ReadOptions) -> Scan<'d> {
+    pub(crate) fn scan(self, max_tables: usize, options: ReadOptions) -> FamilyScan<'d> {
         if self.needs_lookups(max_tables) {
-            return Scan::Lookups(self, Ok(None));
+            return FamilyScan::Lookups(self, Ok(None));
         }
-        Scan::Iterator(self.iterator(options))
+        FamilyScan::Iterator(self.iterator(options))
     }
 
     /// Whether [`Self::scan`] would use point lookups.
@@ -132,7 +132,7 @@ impl<'d> ScanSource<'d> {
     }
 }
 
-impl Scan<'_> {
+impl FamilyScan<'_> {
     pub(crate) const fn uses_lookups(&self) -> bool {
         matches!(self, Self::Lookups(..))
     }
@@ -200,9 +200,9 @@ mod tests {
 
     use super::*;
     use crate::store::StoreOptions;
-    use crate::store::db::{Database, Durability, Mode};
+    use crate::store::db::{Database, Durability, OpenMode};
 
-    fn rest(scan: &mut Scan<'_>) -> Vec<Item> {
+    fn rest(scan: &mut FamilyScan<'_>) -> Vec<Item> {
         let mut items = Vec::new();
         while let Some((key, value)) = scan.item() {
             items.push((key.to_vec(), value.to_vec()));
@@ -222,7 +222,7 @@ mod tests {
             from in prop::collection::vec(prop_oneof![5 => Just(0_u8), 1 => 0..20_u8], 0..10),
         ) {
             let dir = tempfile::tempdir().unwrap();
-            let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+            let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
             let source = database.scan_source(Family::Headers).unwrap();
             let mut end = 0_u64;
             for ((cut, appended, flush), step) in steps.into_iter().zip(0_u8..) {
@@ -239,7 +239,7 @@ mod tests {
                 if flush {
                     database.flush().unwrap();
                 }
-                let scans = [source.scan(usize::MAX, ReadOptions::default()), Scan::Lookups(source, Ok(None))];
+                let scans = [source.scan(usize::MAX, ReadOptions::default()), FamilyScan::Lookups(source, Ok(None))];
                 let [iterated, looked_up] = scans.map(|mut scan| {
                     scan.seek([]);
                     let all = rest(&mut scan);

@@ -8,7 +8,7 @@ use crate::store::schema::Family;
 
 /// Size and write-stall statistics of a store, over all column families.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct StoreStats {
     /// The size of the live SST files, in bytes.
     pub tables: u64,
     /// The size of the live blob files, which hold large values, in bytes.
@@ -32,7 +32,7 @@ impl Store {
     ///
     /// # Errors
     /// If a RocksDB property cannot be read.
-    pub fn stats(&self) -> Result<Load, StoreError> {
+    pub fn stats(&self) -> Result<StoreStats, StoreError> {
         let database = &self.0.database;
         let sum = |property: &str| {
             let mut families = Family::ALL.into_iter();
@@ -43,7 +43,7 @@ impl Store {
         // These describe the whole database or the shared cache, so any column family gives the same value.
         let any = |property: &str| database.int_property(Family::Meta, property);
         let (stopped, errors) = self.stopped_and_failed()?;
-        Ok(Load {
+        Ok(StoreStats {
             tables: sum("rocksdb.live-sst-files-size")?,
             blobs: sum("rocksdb.live-blob-file-size")?,
             buffers: sum("rocksdb.cur-size-all-mem-tables")?,

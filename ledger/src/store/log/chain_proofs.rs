@@ -12,7 +12,7 @@ use rocksdb::DBRawIterator;
 
 use crate::rules;
 use crate::store::db::{bulk_read, read_error};
-use crate::store::error::{BlockDamage, StoreError};
+use crate::store::error::{BlockCorruption, StoreError};
 use crate::store::schema::{Family, decode_header_record, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
 
@@ -22,7 +22,7 @@ const SUBTREE_BLOCKS: u64 = 1024;
 
 /// The roots of the complete subtrees, from block 0 on.
 #[derive(Default)]
-pub(crate) struct Pieces(Vec<Hash>);
+pub(crate) struct ChainSubtrees(Vec<Hash>);
 
 impl Store {
     /// The Merkle path from the block at `height` to the `chain_root` of the executed block at `below`. Empty unless
@@ -128,7 +128,7 @@ impl Store {
             // root.
             let record = decode_header_record(record).map_err(|error| StoreError::DamagedBlock {
                 height: number,
-                damage: BlockDamage::Record(error),
+                damage: BlockCorruption::Record(error),
             })?;
             leaves.push(rules::chain_leaf(&record.hash));
             records.next();

@@ -8,7 +8,7 @@ use quipu_crypto::id::{Height, TimeMs};
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
-use crate::block::{Block, Executed};
+use crate::block::{Block, ExecutionCommitment};
 use crate::codec;
 use crate::store::db::Database;
 use crate::store::error::StoreError;
@@ -22,18 +22,18 @@ pub struct Gap {
     pub first: Height,
     /// The execution commitment at the last height of the range, taken from a later header. Backfilled results must
     /// match it.
-    pub last: Executed,
+    pub last: ExecutionCommitment,
 }
 
 /// The ranges that the store lacks because of state sync or pruning.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Missing {
+pub(crate) struct MissingRanges {
     pub(crate) gap: Option<Gap>,
     /// Bodies below this height were pruned.
     pub(crate) pruned: Height,
 }
 
-impl Missing {
+impl MissingRanges {
     pub(crate) fn read(database: &Database) -> Result<Self, StoreError> {
         let gap = read_meta(database, meta::GAP, |bytes| codec::decode(bytes, 128))?;
         let pruned = read_meta(database, meta::PRUNED, decode_height_key)?;

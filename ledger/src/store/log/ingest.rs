@@ -7,30 +7,30 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TransactionId};
-use quipu_crypto::lthash::LatticeHash;
+use quipu_crypto::lthash::LtHash;
 use rocksdb::WriteBatch;
 
 use super::gap::Gap;
-use crate::block::{Block, Executed};
+use crate::block::{Block, ExecutionCommitment};
 use crate::certificate::Certificate;
 use crate::codec;
-use crate::execute::Remembered;
-use crate::journal::{Entry, Journal};
+use crate::execute::ReplayKey;
+use crate::journal::{Journal, JournalEntry};
 use crate::operation::{Operation, Version};
 use crate::result::Outcome;
 use crate::state::{StateKey, StoredValue};
 use crate::store::db::Durability;
-use crate::store::error::{RecordDamage, StoreError};
-use crate::store::replay::write_only::Unread;
+use crate::store::error::{RecordCorruption, StoreError};
+use crate::store::replay::write_only::WriteOnlyPolicy;
 use crate::store::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::state::batch::Derived;
+use crate::store::state::batch::DerivedWriter;
 use crate::store::state::journal;
 use crate::store::{Store, corrupt_record, schema};
 use crate::sync::HeaderLink;
 use crate::transaction::SignedTransaction;
 
 /// A backfilled block with its verified results.
-pub(crate) struct PastRecord {
+pub(crate) struct BackfillRecord {
     pub(crate) block: Block,
     pub(crate) results: ResultsRecord,
 }
@@ -90,12 +90,12 @@ impl Store {
 
     /// Stores the blocks at the top of the gap, given in ascending order, with their results, key history and index
     /// entries. `rest` is the gap that remains.
-    pub(crate) fn put_backfill(&self, past: &[PastRecord], rest: Option<Gap>) -> Result<(), StoreError> {
+    pub(crate) fn put_backfill(&self, past: &[BackfillRecord], rest: Option<Gap>) -> Result<(), StoreError> {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
         let pruned = self.pruned();
         let mut ids: BTreeMap<TransactionId, Version> = BTreeMap::new();
-        for PastRecord { block, results } in past {
+        for BackfillRecord { block, results } in past {
             let height = block.header().height;
             let key = height_key(height);
             if height >= pruned {
@@ -133,7 +133,7 @@ impl Store {
         let keys: Vec<[u8; 32]> = ids.keys().map(|id| *id.0.as_bytes()).collect();
         let known = database.get_many(Family::Transactions, &keys, |key, value| {
             let known = value.map(schema::decode_position).transpose();
-            known.map_err(|error| corrupt_record(Family::Transactions, key, RecordDamage::Decode(error)))
+            known.map_err(|error| corrupt_record(Family::Transactions, key, RecordCorruption::Decode(error)))
         })?;
         for ((id, version), known) in ids.into_iter().zip(known) {
             if known.is_none_or(|known| known > version) {
@@ -170,14 +170,18 @@ impl Store {
     }
 
     /// Appends entries to a state journal that is being rebuilt from a snapshot.
-    pub(crate) fn put_journal_entries(&self, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
-        let mut derived = Derived::new(self, Unread::Stored, true);
+    pub(crate) fn put_journal_entries(
+        &self,
+        journal: &mut Journal,
+        entries: &[JournalEntry],
+    ) -> Result<(), StoreError> {
+        let mut derived = DerivedWriter::new(self, WriteOnlyPolicy::Stored, true);
         journal::put(&mut derived, journal, entries)?;
         self.write_ingested(derived.take_batch(), Durability::Derived)
     }
 
     /// Adds entries to the replay-protection set.
-    pub(crate) fn put_replay_keys(&self, entries: &[Remembered]) -> Result<(), StoreError> {
+    pub(crate) fn put_replay_keys(&self, entries: &[ReplayKey]) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Recent)?;
         let mut batch = WriteBatch::default();
         for entry in entries {
@@ -187,7 +191,7 @@ impl Store {
     }
 
     /// Marks the loaded state as that of `executed`, so that normal execution can resume from there.
-    pub(crate) fn set_executed(&self, executed: Executed, lattice: &LatticeHash) -> Result<(), StoreError> {
+    pub(crate) fn set_executed(&self, executed: ExecutionCommitment, lattice: &LtHash) -> Result<(), StoreError> {
         let database = &self.0.database;
         let frontier = self.frontier_to(executed.height)?;
         let known = self.view()?.results(executed.height)?;

@@ -19,12 +19,12 @@ use crate::store::schema::{Family, height_key, meta};
 use crate::store::{Store, log};
 
 /// A guard that protects the blocks needed by a served snapshot from pruning.
-pub(crate) struct Offered<'s> {
+pub(crate) struct SnapshotPin<'s> {
     store: &'s Store,
     height: Height,
 }
 
-impl Drop for Offered<'_> {
+impl Drop for SnapshotPin<'_> {
     fn drop(&mut self) {
         let mut offered = self.store.snapshot_pins();
         if let Some(at) = offered.iter().position(|height| *height == self.height) {
@@ -35,9 +35,9 @@ impl Drop for Offered<'_> {
 
 impl Store {
     /// Protects the blocks needed by a snapshot at `height` until the guard is dropped.
-    pub(crate) fn pin_snapshot(&self, height: Height) -> Offered<'_> {
+    pub(crate) fn pin_snapshot(&self, height: Height) -> SnapshotPin<'_> {
         self.snapshot_pins().push(height);
-        Offered { store: self, height }
+        SnapshotPin { store: self, height }
     }
 
     /// The last block with transactions at or below `height`, or block 0. The state is the same from there to `height`.

@@ -13,12 +13,12 @@ use rocksdb::WriteBatch;
 
 use crate::block::Block;
 use crate::store::db::{Database, Durability, bulk_read, read_error};
-use crate::store::error::{BlockDamage, StoreError};
+use crate::store::error::{BlockCorruption, StoreError};
 use crate::store::schema::{Family, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
 
 /// The end of the log, as found at startup.
-pub(crate) struct End {
+pub(crate) struct LogEnd {
     /// The last stored header or, if that is corrupt, the last of the valid headers that follow the executed height.
     pub(crate) tip: BlockId,
     /// Whether there are corrupt records above `tip`.
@@ -26,7 +26,7 @@ pub(crate) struct End {
 }
 
 /// Finds the end of the log. If the last header is corrupt, scans upwards from `executed` to the last valid one.
-pub(crate) fn read_end(database: &Database, executed: Height) -> Result<End, StoreError> {
+pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, StoreError> {
     let mut headers = database.scan(Family::Headers, None, bulk_read())?;
     headers.seek_to_last();
     let last = match (headers.item(), headers.status()) {
@@ -39,7 +39,7 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
     };
     if let Some(last) = last {
         match log::read_id(database, last) {
-            Ok(tip) => return Ok(End { tip, damaged: false }),
+            Ok(tip) => return Ok(LogEnd { tip, damaged: false }),
             Err(error) if last <= executed || error.is_transient() => return Err(error),
             Err(_) => {}
         }
@@ -49,7 +49,7 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
         match log::read_id(database, tip.height.next()) {
             Ok(next) => tip = next,
             Err(error) if error.is_transient() => return Err(error),
-            Err(_) => return Ok(End { tip, damaged: true }),
+            Err(_) => return Ok(LogEnd { tip, damaged: true }),
         }
     }
 }
@@ -78,7 +78,7 @@ pub(crate) fn truncate_corrupt_tail(database: &Database, tip: BlockId) -> Result
 }
 
 /// The hashes that the blocks repaired in one batch give for their predecessors, by height.
-pub(crate) type Named = BTreeMap<Height, Hash>;
+pub(crate) type ExpectedHashes = BTreeMap<Height, Hash>;
 
 impl Store {
     /// Returns the height and hash of the block to fetch after corruption was found at `height`.
@@ -131,7 +131,7 @@ impl Store {
         batch: &mut WriteBatch,
         block: &Block,
         tip: BlockId,
-        named: &mut Named,
+        named: &mut ExpectedHashes,
     ) -> Result<(), StoreError> {
         let id = block.id();
         let expected = named.get(&id.height).copied().or_else(|| self.expected_hash(id.height));
@@ -156,11 +156,11 @@ pub(crate) fn block_read_error(height: Height, error: StoreError) -> StoreError 
         error if error.is_environmental() && !error.is_device_error() => error,
         StoreError::Database(text) => StoreError::DamagedBlock {
             height,
-            damage: BlockDamage::Unreadable(text),
+            damage: BlockCorruption::Unreadable(text),
         },
         StoreError::Disk(text) => StoreError::DamagedBlock {
             height,
-            damage: BlockDamage::NotRead(text),
+            damage: BlockCorruption::NotRead(text),
         },
         other => other,
     }

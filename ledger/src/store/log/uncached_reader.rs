@@ -15,7 +15,7 @@ use super::repair::block_read_error;
 use crate::block::Block;
 use crate::store::Store;
 use crate::store::db::options::StoreOptions;
-use crate::store::db::{Database, Mode};
+use crate::store::db::{Database, OpenMode};
 use crate::store::error::{OpenError, StoreError, is_missing_file};
 use crate::store::schema::{Family, height_key};
 
@@ -27,7 +27,7 @@ const OPEN_FILES: i32 = 32;
 const REOPENS: usize = 4;
 
 /// A reader of the flushed headers and bodies that bypasses the store's caches.
-pub struct Tables {
+pub struct UncachedReader {
     database: Mutex<Database>,
     scratch: PathBuf,
 }
@@ -47,15 +47,15 @@ impl Store {
     ///
     /// # Errors
     /// If the tables cannot be opened.
-    pub fn tables(&self, scratch: &Path) -> Result<Tables, OpenError> {
-        Ok(Tables {
+    pub fn tables(&self, scratch: &Path) -> Result<UncachedReader, OpenError> {
+        Ok(UncachedReader {
             database: Mutex::new(open(self.dir(), scratch)?),
             scratch: scratch.to_owned(),
         })
     }
 }
 
-impl Tables {
+impl UncachedReader {
     /// Reads the block at `height` from disk and checks its integrity. `hash` identifies the expected block.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
         max_open_files: OPEN_FILES,
         ..StoreOptions::default()
     };
-    let open = |direct| Database::open(dir, &settings, &Mode::Tables { scratch, direct });
+    let open = |direct| Database::open(dir, &settings, &OpenMode::Tables { scratch, direct });
     // Bypass the page cache too, if the file system supports direct I/O.
     let attempt = || open(true).or_else(|_| open(false));
     let mut opened = attempt();

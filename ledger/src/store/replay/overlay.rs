@@ -10,7 +10,7 @@ mod key;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
-use column::Waiting;
+use column::OverlayColumn;
 use rocksdb::WriteBatch;
 
 use crate::store::db::{Database, Durability};
@@ -25,12 +25,12 @@ const RECORD_OVERHEAD_BYTES: usize = 80;
 const FLUSH_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// A record's value, or `None` for a tombstone.
-type Value = Option<Box<[u8]>>;
+type OverlayValue = Option<Box<[u8]>>;
 
 /// Derived records that have not been written to the database yet.
 #[derive(Debug, Default)]
-pub(crate) struct Near {
-    families: BTreeMap<Family, Waiting>,
+pub(crate) struct Overlay {
+    families: BTreeMap<Family, OverlayColumn>,
     bytes: usize,
     /// Half-open key ranges to delete from the database at the next flush. Nothing is written to them again.
     deleted_ranges: Vec<(Family, [Box<[u8]>; 2])>,
@@ -38,7 +38,7 @@ pub(crate) struct Near {
     database_has_records: bool,
 }
 
-impl Near {
+impl Overlay {
     /// Creates an empty overlay. `beneath` says whether the database already holds derived records.
     pub(crate) fn new(beneath: bool) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl Near {
         let waiting = self
             .families
             .entry(family)
-            .or_insert_with(|| Waiting::for_family(family));
+            .or_insert_with(|| OverlayColumn::for_family(family));
         for (key, value) in records {
             let (key, value) = (key.as_ref(), value.as_ref().map(|value| Box::from(value.as_ref())));
             let before = if value.is_some() || self.database_has_records {
@@ -112,7 +112,7 @@ impl Near {
 
     /// All records of a column family in key order, or `None` if the database may hold some too.
     pub(crate) fn records(&self, family: Family) -> Option<impl Iterator<Item = (&[u8], &[u8])>> {
-        let waiting = self.families.get(&family).into_iter().flat_map(Waiting::sorted);
+        let waiting = self.families.get(&family).into_iter().flat_map(OverlayColumn::sorted);
         let records = waiting.filter_map(|(key, value)| Some((key, value.as_deref()?)));
         (!self.database_has_records).then_some(records)
     }
@@ -147,7 +147,7 @@ impl Near {
 }
 
 /// The approximate memory used by a record, in bytes.
-fn size(key: &[u8], value: &Value) -> usize {
+fn size(key: &[u8], value: &OverlayValue) -> usize {
     let value = value.as_ref().map_or(0, |value| value.len());
     key.len().saturating_add(value).saturating_add(RECORD_OVERHEAD_BYTES)
 }

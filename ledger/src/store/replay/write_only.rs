@@ -5,7 +5,7 @@
 //! checksum of the copy under audit. The policy does not affect the results of execution.
 
 use quipu_crypto::merkle::{Frontier, MAX_PATH};
-use quipu_crypto::multiset_checksum::{Tally, TallyKey};
+use quipu_crypto::multiset_checksum::{MultisetChecksum, MultisetChecksumKey};
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
@@ -22,39 +22,39 @@ const WRITE_ONLY_FAMILIES: [Family; 3] = [Family::History, Family::Transactions,
 
 /// What the executor does with write-only records.
 #[derive(Debug)]
-pub(crate) enum Unread {
+pub(crate) enum WriteOnlyPolicy {
     /// Write them to the database.
     Stored,
     /// Add them to checksums, and discard them.
-    Checksummed(Counts),
+    Checksummed(RecordChecksums),
     /// Discard them, because there is nothing to compare them with.
     Dropped,
 }
 
 /// A keyed, order-independent checksum for each write-only column family.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Counts {
-    key: TallyKey,
+pub(crate) struct RecordChecksums {
+    key: MultisetChecksumKey,
     /// In the order of [`WRITE_ONLY_FAMILIES`].
-    tallies: [Tally; WRITE_ONLY_FAMILIES.len()],
+    tallies: [MultisetChecksum; WRITE_ONLY_FAMILIES.len()],
     #[serde(skip)]
     record: Vec<u8>,
 }
 
 /// What a verifier stores instead of the write-only records, so that it can resume.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Left {
-    counts: Option<Counts>,
+pub(crate) struct ResumeState {
+    counts: Option<RecordChecksums>,
     /// The Merkle frontier over the journal entries after the last complete subtree.
     pub(crate) open: Frontier,
 }
 
-impl Counts {
+impl RecordChecksums {
     /// Creates empty checksums under `key`.
-    pub(crate) fn new(key: TallyKey) -> Self {
+    pub(crate) fn new(key: MultisetChecksumKey) -> Self {
         Self {
             key,
-            tallies: <[Tally; WRITE_ONLY_FAMILIES.len()]>::default(),
+            tallies: <[MultisetChecksum; WRITE_ONLY_FAMILIES.len()]>::default(),
             record: Vec::new(),
         }
     }
@@ -79,26 +79,26 @@ impl Counts {
     }
 
     /// The checksum of `family`, or `None` if it is not write-only.
-    pub(crate) fn checksum(&self, family: Family) -> Option<Tally> {
+    pub(crate) fn checksum(&self, family: Family) -> Option<MultisetChecksum> {
         let at = WRITE_ONLY_FAMILIES.iter().position(|unread| *unread == family)?;
         self.tallies.get(at).copied()
     }
 }
 
-impl Unread {
+impl WriteOnlyPolicy {
     /// The state needed to resume from here, or `None` if the records themselves are stored.
-    pub(crate) fn resume_state(&self, open: Option<&Frontier>) -> Option<Left> {
+    pub(crate) fn resume_state(&self, open: Option<&Frontier>) -> Option<ResumeState> {
         let counts = match self {
             Self::Stored => return None,
             Self::Checksummed(counts) => Some(counts.clone()),
             Self::Dropped => None,
         };
         let open = open.cloned().unwrap_or_default();
-        Some(Left { counts, open })
+        Some(ResumeState { counts, open })
     }
 }
 
-impl Left {
+impl ResumeState {
     /// Returns `None` for a store that keeps its write-only records.
     pub(crate) fn read(database: &Database) -> Result<Option<Self>, StoreError> {
         // The frontier's two numbers and its hashes, the key, and the checksums.
@@ -107,7 +107,8 @@ impl Left {
     }
 
     /// The policy with which to continue.
-    pub(crate) fn into_policy(self) -> Unread {
-        self.counts.map_or(Unread::Dropped, Unread::Checksummed)
+    pub(crate) fn into_policy(self) -> WriteOnlyPolicy {
+        self.counts
+            .map_or(WriteOnlyPolicy::Dropped, WriteOnlyPolicy::Checksummed)
     }
 }

@@ -7,49 +7,49 @@
 use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
 
-use super::read_pool::Readers;
+use super::read_pool::ReadPool;
 use super::view::RawRecords;
 use crate::store::Store;
 use crate::store::db::{Database, bulk_read};
 use crate::store::error::StoreError;
-use crate::store::replay::overlay::Near;
-use crate::store::replay::write_only::Unread;
+use crate::store::replay::overlay::Overlay;
+use crate::store::replay::write_only::WriteOnlyPolicy;
 use crate::store::schema::Family;
 
 /// Collects derived records and writes them to the store.
-pub(crate) struct Derived {
+pub(crate) struct DerivedWriter {
     store: Store,
     /// The writes of the current block.
     batch: WriteBatch,
     /// The verifier's in-memory overlay. A node has none, because other threads read its store.
-    overlay: Option<Near>,
-    readers: Readers,
-    pub(crate) write_only: Unread,
+    overlay: Option<Overlay>,
+    readers: ReadPool,
+    pub(crate) write_only: WriteOnlyPolicy,
 }
 
 /// Reads derived records, from the overlay if there is one, and otherwise from the database.
 #[derive(Clone, Copy)]
-pub(crate) struct Known<'d> {
+pub(crate) struct DerivedReader<'d> {
     pub(crate) database: &'d Database,
-    pub(crate) overlay: Option<&'d Near>,
-    pub(crate) readers: &'d Readers,
+    pub(crate) overlay: Option<&'d Overlay>,
+    pub(crate) readers: &'d ReadPool,
 }
 
-impl Derived {
+impl DerivedWriter {
     /// `beneath` says whether the database already holds derived records.
-    pub(crate) fn new(store: &Store, unread: Unread, beneath: bool) -> Self {
-        let verifies = !matches!(unread, Unread::Stored);
+    pub(crate) fn new(store: &Store, unread: WriteOnlyPolicy, beneath: bool) -> Self {
+        let verifies = !matches!(unread, WriteOnlyPolicy::Stored);
         Self {
             store: store.clone(),
             batch: WriteBatch::default(),
-            overlay: verifies.then(|| Near::new(beneath)),
-            readers: Readers::default(),
+            overlay: verifies.then(|| Overlay::new(beneath)),
+            readers: ReadPool::default(),
             write_only: unread,
         }
     }
 
-    pub(crate) fn reader(&self) -> Known<'_> {
-        Known {
+    pub(crate) fn reader(&self) -> DerivedReader<'_> {
+        DerivedReader {
             database: &self.store.0.database,
             overlay: self.overlay.as_ref(),
             readers: &self.readers,
@@ -83,13 +83,13 @@ impl Derived {
         records: impl IntoIterator<Item = (K, V)>,
     ) -> Result<(), StoreError> {
         match &mut self.write_only {
-            Unread::Stored => self.put(family, records.into_iter().map(|(key, value)| (key, Some(value)))),
-            Unread::Checksummed(counts) => {
+            WriteOnlyPolicy::Stored => self.put(family, records.into_iter().map(|(key, value)| (key, Some(value)))),
+            WriteOnlyPolicy::Checksummed(counts) => {
                 let records = records.into_iter();
                 records.for_each(|(key, value)| counts.add(family, key.as_ref(), value.as_ref()));
                 Ok(())
             }
-            Unread::Dropped => Ok(()),
+            WriteOnlyPolicy::Dropped => Ok(()),
         }
     }
 
@@ -115,7 +115,7 @@ impl Derived {
             let batch = self.take_batch();
             return self.store.write_derived(batch, executed);
         }
-        if self.overlay.as_ref().is_some_and(Near::is_full) {
+        if self.overlay.as_ref().is_some_and(Overlay::is_full) {
             self.flush_overlay()?;
         }
         self.store.position().executed = executed;
@@ -141,14 +141,14 @@ impl Derived {
 }
 
 /// A key and its value.
-pub(crate) type Record = (Box<[u8]>, Box<[u8]>);
+pub(crate) type RawRecord = (Box<[u8]>, Box<[u8]>);
 /// An iterator over records in key order.
-pub(crate) type Records<'d> = Box<dyn Iterator<Item = Result<Record, StoreError>> + 'd>;
+pub(crate) type RecordIter<'d> = Box<dyn Iterator<Item = Result<RawRecord, StoreError>> + 'd>;
 
-impl<'d> Known<'d> {
+impl<'d> DerivedReader<'d> {
     /// All records of a column family. If they are split between overlay and database, only the database's are
     /// returned.
-    pub(crate) fn records(self, family: Family) -> Result<Records<'d>, StoreError> {
+    pub(crate) fn records(self, family: Family) -> Result<RecordIter<'d>, StoreError> {
         if let Some(records) = self.overlay.and_then(|near| near.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
         }

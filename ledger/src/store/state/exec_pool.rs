@@ -5,7 +5,7 @@
 
 use rayon::{ThreadPool, ThreadPoolBuilder};
 
-use crate::execute::Crew;
+use crate::execute::Parallelism;
 use crate::store::error::StoreError;
 
 /// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
@@ -13,9 +13,9 @@ const MIN_PARALLEL_KEYS: usize = 256;
 
 /// The threads that execute a block's transactions in parallel.
 #[derive(Debug)]
-pub struct Workers(Option<ThreadPool>);
+pub struct ExecutionPool(Option<ThreadPool>);
 
-impl Workers {
+impl ExecutionPool {
     /// Creates a pool of `threads` threads. The calling thread sleeps while they work.
     ///
     /// 0 means one thread per two cores, because signature checks, the log and the network need cores too, and parallel
@@ -49,7 +49,7 @@ impl Workers {
     }
 }
 
-impl Crew for Workers {
+impl Parallelism for ExecutionPool {
     /// Blocks with many operations on the same keys run faster sequentially, as locks would serialise them anyway.
     fn worth(&self, keys: usize, operations: usize) -> bool {
         self.0.is_some() && keys >= MIN_PARALLEL_KEYS && keys.saturating_mul(2) >= operations

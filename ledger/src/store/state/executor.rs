@@ -8,33 +8,33 @@ use std::sync::Arc;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs};
-use quipu_crypto::lthash::{LATTICE_LENGTH, LatticeHash};
+use quipu_crypto::lthash::{LATTICE_LENGTH, LtHash};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
-use super::batch::{Derived, Known};
-use super::exec_pool::Workers;
-use super::pre_state::Before;
+use super::batch::{DerivedReader, DerivedWriter};
+use super::exec_pool::ExecutionPool;
+use super::pre_state::PreState;
 use super::{journal, tx_index};
-use crate::block::{Block, Executed, Kind};
+use crate::block::{Block, BlockKind, ExecutionCommitment};
 use crate::codec;
-use crate::execute::{self, Effects, Progress};
+use crate::execute::{self, Effects, ExecutionProgress};
 use crate::journal::Journal;
 use crate::membership::Membership;
 use crate::operation::Version;
 use crate::result::TransactionResult;
 use crate::store::db::Durability;
-use crate::store::error::{BlockDamage, RecordDamage, StoreError};
-use crate::store::replay::write_only::{Counts, Left, RESUME_STATE_KEY, Unread};
+use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
+use crate::store::replay::write_only::{RESUME_STATE_KEY, RecordChecksums, ResumeState, WriteOnlyPolicy};
 use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
 use crate::store::{Store, corrupt_record, log, read_executed, read_meta, required, schema};
 
 /// Executes blocks in order and stores the results. A store has at most one executor at a time.
 pub struct Executor {
     store: Store,
-    derived: Derived,
-    workers: Workers,
-    progress: Progress,
+    derived: DerivedWriter,
+    workers: ExecutionPool,
+    progress: ExecutionProgress,
     frontier: Frontier,
     /// None in a network without state proofs.
     journal: Option<Journal>,
@@ -49,7 +49,7 @@ pub struct Executor {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExecutedBlock {
     /// The execution commitment after the block.
-    pub executed: Executed,
+    pub executed: ExecutionCommitment,
     /// The result of each transaction, in block order.
     pub results: Vec<TransactionResult>,
 }
@@ -60,35 +60,39 @@ impl Executor {
     /// # Errors
     /// If the store already has an executor, or a record that it needs is corrupt.
     pub fn open(store: &Store) -> Result<Self, StoreError> {
-        Self::open_with(store, Workers::none())
+        Self::open_with(store, ExecutionPool::none())
     }
 
     /// Like [`Self::open`], with a thread pool for parallel execution. The results are the same.
     ///
     /// # Errors
     /// Like [`Self::open`].
-    pub fn open_with(store: &Store, workers: Workers) -> Result<Self, StoreError> {
-        Self::open_with_policy(store, workers, Unread::Stored)
+    pub fn open_with(store: &Store, workers: ExecutionPool) -> Result<Self, StoreError> {
+        Self::open_with_policy(store, workers, WriteOnlyPolicy::Stored)
     }
 
     /// Like [`Self::open_with`], with a policy for write-only records. A store that has executed before keeps its
     /// original policy, and `unread` is ignored.
-    pub(crate) fn open_with_policy(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+    pub(crate) fn open_with_policy(
+        store: &Store,
+        workers: ExecutionPool,
+        unread: WriteOnlyPolicy,
+    ) -> Result<Self, StoreError> {
         store.claim_executor()?;
         Self::resume(store, workers, unread).inspect_err(|_| store.release_executor())
     }
 
-    fn resume(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+    fn resume(store: &Store, workers: ExecutionPool, unread: WriteOnlyPolicy) -> Result<Self, StoreError> {
         let database = &store.0.database;
         let Some(executed) = read_executed(database)? else {
             return Self::execute_genesis(store, workers, unread);
         };
-        let left = Left::read(database)?;
+        let left = ResumeState::read(database)?;
         let lattice = read_meta(database, meta::LATTICE, decode_lattice)?;
         let lattice = required(lattice, Family::Meta, meta::LATTICE)?;
         let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
         let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
-        let beyond = |key: &[u8]| corrupt_record(Family::Meta, key, RecordDamage::Dangling);
+        let beyond = |key: &[u8]| corrupt_record(Family::Meta, key, RecordCorruption::Dangling);
         if executed.height > store.tip().height {
             return Err(beyond(meta::EXECUTED));
         }
@@ -111,9 +115,13 @@ impl Executor {
         }
         Ok(Self {
             store: store.clone(),
-            derived: Derived::new(store, left.map_or(Unread::Stored, Left::into_policy), true),
+            derived: DerivedWriter::new(
+                store,
+                left.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
+                true,
+            ),
             workers,
-            progress: Progress { executed, lattice },
+            progress: ExecutionProgress { executed, lattice },
             frontier,
             last,
             time: header.time,
@@ -123,19 +131,19 @@ impl Executor {
     }
 
     /// Executes block 0, which changes no state.
-    fn execute_genesis(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+    fn execute_genesis(store: &Store, workers: ExecutionPool, unread: WriteOnlyPolicy) -> Result<Self, StoreError> {
         let block = read_required(store, Height::ZERO, Store::block)?;
         let mut frontier = Frontier::new();
         log::push_chain_leaf(&mut frontier, &block.hash());
         let membership = membership_of(&block)?;
-        let mut derived = Derived::new(store, unread, false);
+        let mut derived = DerivedWriter::new(store, unread, false);
         let kept = membership.parameters.state_proofs;
         let journal = kept.then(|| journal::create(&mut derived)).transpose()?;
         let mut executor = Self {
             store: store.clone(),
             derived,
             workers,
-            progress: Progress::genesis(),
+            progress: ExecutionProgress::genesis(),
             frontier,
             last: block.id(),
             time: block.header().time,
@@ -150,7 +158,7 @@ impl Executor {
 
     /// The execution commitment after the last executed block.
     #[must_use]
-    pub const fn executed(&self) -> Executed {
+    pub const fn executed(&self) -> ExecutionCommitment {
         self.progress.executed
     }
 
@@ -167,7 +175,7 @@ impl Executor {
     }
 
     /// The policy for records that execution never reads back.
-    pub(crate) const fn write_only_policy(&self) -> &Unread {
+    pub(crate) const fn write_only_policy(&self) -> &WriteOnlyPolicy {
         &self.derived.write_only
     }
 
@@ -175,11 +183,11 @@ impl Executor {
     ///
     /// # Errors
     /// If flushing the overlay fails, which poisons the store.
-    pub(crate) fn derived_records(&mut self) -> Result<(Known<'_>, Option<&Counts>), StoreError> {
+    pub(crate) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), StoreError> {
         self.derived.prepare_scan()?;
         let counts = match &self.derived.write_only {
-            Unread::Checksummed(counts) => Some(counts),
-            Unread::Stored | Unread::Dropped => None,
+            WriteOnlyPolicy::Checksummed(counts) => Some(counts),
+            WriteOnlyPolicy::Stored | WriteOnlyPolicy::Dropped => None,
         };
         Ok((self.derived.reader(), counts))
     }
@@ -204,10 +212,10 @@ impl Executor {
             let executed = self.last;
             return Err(StoreError::NotExecutable { block: id, executed });
         }
-        if block.header().kind == Kind::Membership {
+        if block.header().kind == BlockKind::Membership {
             self.membership = membership_of(block)?;
         }
-        let before = Before::new(self.derived.reader(), self.journal.is_some());
+        let before = PreState::new(self.derived.reader(), self.journal.is_some());
         let effects = execute::execute_with(&self.workers, &before, block, &self.membership)?;
         let places = before.into_journal_entries();
         let mut frontier = self.frontier.clone();
@@ -240,7 +248,7 @@ impl Executor {
 }
 
 /// Writes a block's state changes and their key history entries.
-fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> Result<(), StoreError> {
+fn put_effects(derived: &mut DerivedWriter, height: Height, effects: &Effects<'_>) -> Result<(), StoreError> {
     let changes = effects.changes.iter();
     let values = changes.filter_map(|change| match change.after {
         Some(stored) => Some((&change.key, Some(schema::encode_state_value(stored)))),
@@ -263,8 +271,8 @@ fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> 
 
 /// Writes a block's results, and the metadata needed to resume execution after it.
 fn put_progress(
-    derived: &mut Derived,
-    progress: &Progress,
+    derived: &mut DerivedWriter,
+    progress: &ExecutionProgress,
     (blocks, journal): (&Frontier, Option<&Journal>),
     results: &[TransactionResult],
 ) -> Result<(), StoreError> {
@@ -310,7 +318,7 @@ fn state_root_at(journal: Option<&Journal>, height: Height) -> Hash {
 }
 
 fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {
-    let (height, damage) = (block.header().height, BlockDamage::NoMembership);
+    let (height, damage) = (block.header().height, BlockCorruption::NoMembership);
     let membership = block.membership().ok_or(StoreError::DamagedBlock { height, damage })?;
     Ok(Arc::new(membership.clone()))
 }
@@ -320,11 +328,11 @@ fn read_required<T>(
     height: Height,
     read: impl FnOnce(&Store, Height) -> Result<Option<T>, StoreError>,
 ) -> Result<T, StoreError> {
-    let damage = BlockDamage::NoHeader;
+    let damage = BlockCorruption::NoHeader;
     read(store, height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
-fn decode_lattice(bytes: &[u8]) -> Result<LatticeHash, codec::DecodeError> {
+fn decode_lattice(bytes: &[u8]) -> Result<LtHash, codec::DecodeError> {
     let bytes: &[u8; LATTICE_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
-    Ok(LatticeHash::from_bytes(bytes))
+    Ok(LtHash::from_bytes(bytes))
 }

@@ -9,21 +9,21 @@ use quipu_crypto::id::Height;
 use quipu_crypto::merkle::Frontier;
 use rocksdb::{DBRawIterator, ReadOptions};
 
-use super::batch::{Derived, Known};
-use super::pre_state::ReadPlaces;
-use crate::execute::Change;
-use crate::journal::{self, Entry, Journal, Piece, Place, Places, SUBTREE_ENTRIES};
+use super::batch::{DerivedReader, DerivedWriter};
+use super::pre_state::CachedJournalEntries;
+use crate::execute::KeyChange;
+use crate::journal::{self, ActiveEntries, ActiveEntry, Journal, JournalEntry, SUBTREE_ENTRIES, Subtree};
 use crate::operation::Version;
 use crate::state::StateKey;
 use crate::store::db::{Database, bulk_read, read_error};
-use crate::store::error::{RecordDamage, StoreError};
-use crate::store::replay::overlay::Near;
-use crate::store::replay::write_only::Left;
+use crate::store::error::{RecordCorruption, StoreError};
+use crate::store::replay::overlay::Overlay;
+use crate::store::replay::write_only::ResumeState;
 use crate::store::schema::Family;
 use crate::store::{ReadView, corrupt_record, decoded, required, schema};
 
 /// Loads the journal as of the last executed block. A verifier's store has no entries, and passes `left` instead.
-pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, StoreError> {
+pub(crate) fn open(database: &Database, left: Option<&ResumeState>) -> Result<Journal, StoreError> {
     let pieces = read_subtrees(database.iterate(Family::Pieces)?)?;
     if let Some(left) = left {
         return Ok(Journal::restore(pieces, left.open.clone()));
@@ -34,7 +34,7 @@ pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, 
         let mut entries = database.scan(Family::Journal, None, bulk_read())?;
         entries.seek(schema::index_key(last.saturating_mul(SUBTREE_ENTRIES)));
         while let Some((_, entry)) = entries.item() {
-            open.push(Entry::leaf(entry));
+            open.push(JournalEntry::leaf(entry));
             entries.next();
         }
         entries.status().map_err(|error| read_error(Family::Journal, error))?;
@@ -42,16 +42,16 @@ pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, 
     Ok(Journal::restore(pieces, open))
 }
 
-fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreError> {
-    let mut pieces: Vec<Piece> = Vec::new();
+fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Subtree>, StoreError> {
+    let mut pieces: Vec<Subtree> = Vec::new();
     records.seek_to_first();
     while let Some((key, value)) = records.item() {
-        let missing = || corrupt_record(Family::Pieces, key, RecordDamage::Missing);
+        let missing = || corrupt_record(Family::Pieces, key, RecordCorruption::Missing);
         let number = decoded(Family::Pieces, key, schema::decode_index(key))?;
         if usize::try_from(number) != Ok(pieces.len()) {
             return Err(missing());
         }
-        pieces.push(Piece::from_bytes(value).ok_or_else(missing)?);
+        pieces.push(Subtree::from_bytes(value).ok_or_else(missing)?);
         records.next();
     }
     records.status().map_err(|error| read_error(Family::Pieces, error))?;
@@ -59,19 +59,19 @@ fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreErro
 }
 
 /// Creates a journal with the fixed initial entry.
-pub(crate) fn create(derived: &mut Derived) -> Result<Journal, StoreError> {
+pub(crate) fn create(derived: &mut DerivedWriter) -> Result<Journal, StoreError> {
     let mut journal = Journal::restore(Vec::new(), Frontier::new());
-    put(derived, &mut journal, &[Entry::first()])?;
+    put(derived, &mut journal, &[JournalEntry::first()])?;
     Ok(journal)
 }
 
 /// Appends the entries for a block's state changes.
 pub(crate) fn advance(
-    derived: &mut Derived,
+    derived: &mut DerivedWriter,
     journal: &mut Journal,
     height: Height,
-    changes: &[Change<'_>],
-    read: ReadPlaces,
+    changes: &[KeyChange<'_>],
+    read: CachedJournalEntries,
 ) -> Result<(), StoreError> {
     if changes.is_empty() {
         return Ok(());
@@ -79,7 +79,7 @@ pub(crate) fn advance(
     let entries = {
         let (known, order) = (derived.reader(), None);
         journal::entries_for_block(
-            &mut Stored {
+            &mut StoredJournalIndex {
                 reader: known,
                 cached: read,
                 iterator: order,
@@ -94,14 +94,22 @@ pub(crate) fn advance(
         .iter()
         .filter_map(|entry| Some((entry.key.as_ref()?, entry.link.next.as_ref()?)));
     if let Some((_, lost)) = keys.find(|(key, next)| key >= next) {
-        return Err(corrupt_record(Family::Places, lost.as_bytes(), RecordDamage::Missing));
+        return Err(corrupt_record(
+            Family::Places,
+            lost.as_bytes(),
+            RecordCorruption::Missing,
+        ));
     }
     put(derived, journal, &entries)
 }
 
 /// Appends entries, and updates each key's current entry and the affected subtrees.
-pub(crate) fn put(derived: &mut Derived, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
-    let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
+pub(crate) fn put(
+    derived: &mut DerivedWriter,
+    journal: &mut Journal,
+    entries: &[JournalEntry],
+) -> Result<(), StoreError> {
+    let encoded: Vec<Vec<u8>> = entries.iter().map(JournalEntry::encode).collect();
     let records = encoded.iter().zip(journal.size()..);
     derived.put_write_only(
         Family::Journal,
@@ -124,25 +132,25 @@ fn place_key(key: Option<&StateKey>) -> &[u8] {
     key.map_or(&[], StateKey::as_bytes)
 }
 
-fn decode_current_entry(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), StoreError> {
+fn decode_current_entry(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
     let place = decoded(Family::Places, key, schema::decode_place(value))?;
     let key = (!key.is_empty()).then(|| decoded(Family::Places, key, StateKey::from_bytes(key)));
     Ok((key.transpose()?, place))
 }
 
 /// Looks up the keys' current journal entries in the store.
-struct Stored<'d> {
-    reader: Known<'d>,
+struct StoredJournalIndex<'d> {
+    reader: DerivedReader<'d>,
     /// The entries that execution has already read. Empty if it read `state` instead.
-    cached: ReadPlaces,
+    cached: CachedJournalEntries,
     /// The iterator for this block's predecessor lookups, created on first use.
     iterator: Option<DBRawIterator<'d>>,
 }
 
-impl Places for Stored<'_> {
+impl ActiveEntries for StoredJournalIndex<'_> {
     type Error = StoreError;
 
-    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, StoreError> {
+    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, StoreError> {
         if keys.iter().all(|key| self.cached.contains_key(key)) {
             return Ok(keys.iter().map(|key| self.cached.remove(key)).collect());
         }
@@ -153,13 +161,13 @@ impl Places for Stored<'_> {
         })
     }
 
-    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), StoreError> {
+    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
         let family = Family::Places;
         let near = self
             .reader
             .overlay
             .and_then(|near| near.predecessor(family, key.as_bytes()));
-        if let Some((key, value)) = near.filter(|_| self.reader.overlay.is_some_and(Near::is_complete)) {
+        if let Some((key, value)) = near.filter(|_| self.reader.overlay.is_some_and(Overlay::is_complete)) {
             return decode_current_entry(key, value);
         }
         let order = match &mut self.iterator {
@@ -180,18 +188,18 @@ impl Places for Stored<'_> {
         let stored = order.item().filter(|(found, _)| beyond(found));
         let (found, value) = stored
             .or(near)
-            .ok_or_else(|| corrupt_record(family, key.as_bytes(), RecordDamage::Missing))?;
+            .ok_or_else(|| corrupt_record(family, key.as_bytes(), RecordCorruption::Missing))?;
         decode_current_entry(found, value)
     }
 }
 
 impl ReadView<'_> {
     /// The journal entry at `index`.
-    pub(crate) fn entry(&self, index: u64) -> Result<Entry, StoreError> {
+    pub(crate) fn entry(&self, index: u64) -> Result<JournalEntry, StoreError> {
         let key = schema::index_key(index);
         let bytes = self.get_raw(Family::Journal, &key)?;
-        let bytes = bytes.ok_or_else(|| corrupt_record(Family::Journal, &key, RecordDamage::Missing))?;
-        decoded(Family::Journal, &key, Entry::decode(&bytes))
+        let bytes = bytes.ok_or_else(|| corrupt_record(Family::Journal, &key, RecordCorruption::Missing))?;
+        decoded(Family::Journal, &key, JournalEntry::decode(&bytes))
     }
 
     /// The encoded journal entries with indexes in `from..to`.
@@ -203,7 +211,7 @@ impl ReadView<'_> {
             let key = schema::index_key(index);
             let Some((_, entry)) = records.item().filter(|(found, _)| *found == key) else {
                 records.status().map_err(|error| read_error(Family::Journal, error))?;
-                return Err(corrupt_record(Family::Journal, &key, RecordDamage::Missing));
+                return Err(corrupt_record(Family::Journal, &key, RecordCorruption::Missing));
             };
             entries.push(entry.to_vec());
             records.next();
@@ -223,7 +231,7 @@ impl ReadView<'_> {
     }
 
     /// The records of all subtrees of the journal, in order.
-    pub(crate) fn journal_subtrees(&self) -> Result<Vec<Piece>, StoreError> {
+    pub(crate) fn journal_subtrees(&self) -> Result<Vec<Subtree>, StoreError> {
         read_subtrees(self.iterate(Family::Pieces, ReadOptions::default())?)
     }
 
@@ -246,18 +254,18 @@ impl ReadView<'_> {
 
     /// The error for a journal entry that the block at `height` should have appended, but that is missing.
     pub(crate) fn missing_entry_error(&self, height: Height) -> StoreError {
-        corrupt_record(Family::Journal, &schema::height_key(height), RecordDamage::Dangling)
+        corrupt_record(Family::Journal, &schema::height_key(height), RecordCorruption::Dangling)
     }
 
     /// The current journal entry of the greatest key that is at most `key`.
-    pub(crate) fn current_entry(&self, key: &[u8]) -> Result<Place, StoreError> {
+    pub(crate) fn current_entry(&self, key: &[u8]) -> Result<ActiveEntry, StoreError> {
         let mut records = self.iterate(Family::Places, ReadOptions::default())?;
         records.seek_for_prev(key);
         match records.item() {
             Some((key, value)) => decoded(Family::Places, key, schema::decode_place(value)),
             None => {
                 records.status().map_err(|error| read_error(Family::Places, error))?;
-                Err(corrupt_record(Family::Places, key, RecordDamage::Missing))
+                Err(corrupt_record(Family::Places, key, RecordCorruption::Missing))
             }
         }
     }

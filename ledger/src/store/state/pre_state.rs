@@ -7,26 +7,26 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use super::batch::Known;
-use crate::execute::{Remembered, StateView};
-use crate::journal::Place;
-use crate::state::{Digesting, Held, StateKey};
+use super::batch::DerivedReader;
+use crate::execute::{ReplayKey, StateView};
+use crate::journal::ActiveEntry;
+use crate::state::{DigestMode, PriorValue, StateKey};
 use crate::store::error::StoreError;
 use crate::store::schema::Family;
 use crate::store::{decoded, required, schema};
 
 /// The current journal entries that were read while executing a block.
-pub(crate) type ReadPlaces = HashMap<StateKey, Place>;
+pub(crate) type CachedJournalEntries = HashMap<StateKey, ActiveEntry>;
 
 /// The state before the block being executed.
-pub(crate) struct Before<'d> {
-    reader: Known<'d>,
+pub(crate) struct PreState<'d> {
+    reader: DerivedReader<'d>,
     has_journal: bool,
-    places: Mutex<ReadPlaces>,
+    places: Mutex<CachedJournalEntries>,
 }
 
-impl<'d> Before<'d> {
-    pub(crate) fn new(known: Known<'d>, has_journal: bool) -> Self {
+impl<'d> PreState<'d> {
+    pub(crate) fn new(known: DerivedReader<'d>, has_journal: bool) -> Self {
         Self {
             reader: known,
             has_journal,
@@ -35,11 +35,11 @@ impl<'d> Before<'d> {
     }
 
     /// Returns the entries read so far, so that the journal update need not read them again.
-    pub(crate) fn into_journal_entries(self) -> ReadPlaces {
+    pub(crate) fn into_journal_entries(self) -> CachedJournalEntries {
         self.places.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<Held>>, StoreError> {
+    fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
         self.reader.get_many(Family::Places, keys, |key, found| {
             let Some(found) = found else { return Ok(None) };
             let place = decoded(Family::Places, key.as_bytes(), schema::decode_place(found))?;
@@ -49,11 +49,11 @@ impl<'d> Before<'d> {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .insert(key, place);
-            Ok(Some(Held { version, stand_in }))
+            Ok(Some(PriorValue { version, stand_in }))
         })
     }
 
-    fn read_from_state(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
+    fn read_from_state(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
         self.reader.get_many(Family::State, keys, |key, found| {
             let Some(found) = found else { return Ok(None) };
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(found))?;
@@ -62,17 +62,17 @@ impl<'d> Before<'d> {
     }
 }
 
-impl StateView for Before<'_> {
+impl StateView for PreState<'_> {
     type Error = StoreError;
 
-    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
+    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
         match digesting {
-            Digesting::Hashes if self.has_journal => self.read_from_journal(keys),
-            Digesting::Hashes | Digesting::Values => self.read_from_state(keys, digesting),
+            DigestMode::Hashes if self.has_journal => self.read_from_journal(keys),
+            DigestMode::Hashes | DigestMode::Values => self.read_from_state(keys, digesting),
         }
     }
 
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, StoreError> {
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, StoreError> {
         let keys: Vec<[u8; 40]> = ids.iter().map(schema::recent_key).collect();
         self.reader
             .get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))

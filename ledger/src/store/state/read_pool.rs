@@ -20,9 +20,9 @@ const SLOW_PROBE: Duration = Duration::from_micros(300);
 
 /// A pool that starts when reads are first slow. If its threads cannot be spawned, the caller does all reads.
 #[derive(Debug, Default)]
-pub(crate) struct Readers(OnceLock<Option<ThreadPool>>);
+pub(crate) struct ReadPool(OnceLock<Option<ThreadPool>>);
 
-impl Readers {
+impl ReadPool {
     /// Calls `read` on slices of `keys`, in parallel if reads are slow, and concatenates the results.
     pub(crate) fn read<K: Sync, T: Send, E: Send>(
         &self,
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn answers_and_the_first_error_come_in_the_order_of_the_keys() {
-        let readers = Readers::default();
+        let readers = ReadPool::default();
         let keys: Vec<u32> = (0..40).collect();
         for count in 0..40 {
             let some: Vec<u32> = (0..count).collect();
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn one_of_many_workers_reads_by_itself() {
         let workers = ThreadPoolBuilder::new().num_threads(THREADS).build().unwrap();
-        let readers = Readers::default();
+        let readers = ReadPool::default();
         workers
             .install(|| readers.read(&[0; 40], |run| slowly(run, 1)))
             .unwrap();
@@ -104,7 +104,7 @@ mod tests {
     fn slow_reads_wait_side_by_side() {
         let (missing, came) = (Mutex::new(THREADS), Condvar::new());
         let keys: Vec<u32> = (0..40).collect();
-        let answers = Readers::default().read(&keys, |run| {
+        let answers = ReadPool::default().read(&keys, |run| {
             if !run.contains(&0) {
                 let mut missing = missing.lock().unwrap();
                 *missing = missing.saturating_sub(1);

@@ -5,9 +5,9 @@
 
 use quipu_crypto::id::TimeMs;
 
-use super::batch::Derived;
+use super::batch::DerivedWriter;
 use crate::block::Block;
-use crate::execute::{Effects, Remembered, replay_boundary};
+use crate::execute::{Effects, ReplayKey, replay_boundary};
 use crate::operation::Version;
 use crate::store::error::StoreError;
 use crate::store::schema::Family;
@@ -19,14 +19,14 @@ impl Store {
     ///
     /// # Errors
     /// If any lookup fails.
-    pub fn were_executed(&self, transactions: &[Remembered]) -> Result<Vec<bool>, StoreError> {
+    pub fn were_executed(&self, transactions: &[ReplayKey]) -> Result<Vec<bool>, StoreError> {
         let database = &self.0.database;
         let keys: Vec<_> = transactions.iter().map(schema::recent_key).collect();
         let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
         // The executor sets this time before writing a block, and it is read after the lookup, so it accounts for any
         // entries that were evicted concurrently.
         let remembers_after = self.position().replay_set_complete_after;
-        let was_executed = |(transaction, remembered): (&Remembered, bool)| {
+        let was_executed = |(transaction, remembered): (&ReplayKey, bool)| {
             if remembered || remembers_after.is_some_and(|time| transaction.expires_at > time) {
                 return Ok(remembered);
             }
@@ -38,7 +38,7 @@ impl Store {
 
 /// Records a block's transaction ids and evicts expired ones. `before` is the previous block's time.
 pub(crate) fn put(
-    derived: &mut Derived,
+    derived: &mut DerivedWriter,
     block: &Block,
     effects: &Effects<'_>,
     before: TimeMs,
@@ -48,7 +48,7 @@ pub(crate) fn put(
         let transaction = usize::try_from(position)
             .ok()
             .and_then(|at| block.transactions().get(at));
-        transaction.map(|transaction| (Remembered::of(transaction), Version { height, position }))
+        transaction.map(|transaction| (ReplayKey::of(transaction), Version { height, position }))
     };
     let (last, boundary) = (replay_boundary(before), replay_boundary(block.header().time));
     if boundary > last {
@@ -56,7 +56,7 @@ pub(crate) fn put(
         derived.delete_range(Family::Recent, &from, &to)?;
     }
     // Insert in key order, as for state changes, which halves the cost of memtable inserts.
-    let mut first: Vec<(Remembered, Version)> = effects.first.iter().copied().filter_map(at).collect();
+    let mut first: Vec<(ReplayKey, Version)> = effects.first.iter().copied().filter_map(at).collect();
     first.sort_unstable_by_key(|(entry, _)| entry.id);
     let positions = first
         .iter()

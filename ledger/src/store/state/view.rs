@@ -9,15 +9,15 @@ mod state_scan;
 use quipu_crypto::id::{Height, TransactionId};
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 
-use crate::block::{Block, Executed};
+use crate::block::{Block, ExecutionCommitment};
 use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
 use crate::result::TransactionResult;
-use crate::state::{Entry, StateKey};
+use crate::state::{StateEntry, StateKey};
 use crate::store::db::{bulk_read, read_error};
-use crate::store::error::{BlockDamage, RecordDamage, StoreError};
+use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
 use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::{Scan, Store, corrupt_record, decoded, schema};
+use crate::store::{FamilyScan, Store, corrupt_record, decoded, schema};
 
 /// One page of a paginated result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct FoundTransaction {
 pub struct ReadView<'s> {
     store: &'s Store,
     snapshot: Snapshot<'s>,
-    executed: Option<Executed>,
+    executed: Option<ExecutionCommitment>,
     /// Whether point reads are cache-only. A miss then fails with [`StoreError::NotAtHand`].
     cache_only: bool,
 }
@@ -112,19 +112,19 @@ impl Store {
     ///
     /// # Errors
     /// If the record is corrupt.
-    pub fn executed_at(&self, height: Height) -> Result<Option<Executed>, StoreError> {
+    pub fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, StoreError> {
         Ok(self.view()?.results(height)?.map(|record| record.executed))
     }
 }
 
 /// An iterator over the undecoded keys and values of a column family, in key order.
 pub struct RawRecords<'s> {
-    records: Scan<'s>,
+    records: FamilyScan<'s>,
     ended: bool,
 }
 
 impl<'s> RawRecords<'s> {
-    pub(crate) fn new(mut records: Scan<'s>, from: &[u8]) -> Self {
+    pub(crate) fn new(mut records: FamilyScan<'s>, from: &[u8]) -> Self {
         records.seek(from);
         Self { records, ended: false }
     }
@@ -150,7 +150,7 @@ impl Iterator for RawRecords<'_> {
 impl ReadView<'_> {
     /// The view's execution commitment, or `None` if not even block 0 has been executed.
     #[must_use]
-    pub const fn executed(&self) -> Option<Executed> {
+    pub const fn executed(&self) -> Option<ExecutionCommitment> {
         self.executed
     }
 
@@ -164,13 +164,13 @@ impl ReadView<'_> {
     ///
     /// # Errors
     /// If the record is corrupt.
-    pub fn get(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+    pub fn get(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<StateEntry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let Some(bytes) = self.get_raw(Family::State, state_key.as_bytes())? else {
             return Ok(None);
         };
         let stored = decoded(Family::State, state_key.as_bytes(), schema::decode_state_value(&bytes))?;
-        Ok(Some(Entry {
+        Ok(Some(StateEntry {
             key: key.to_vec(),
             value: stored.value,
             version: stored.version,
@@ -182,7 +182,7 @@ impl ReadView<'_> {
     /// # Errors
     /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
     /// record or block is corrupt.
-    pub fn get_at(&self, namespace: &Namespace, key: &[u8], height: Height) -> Result<Option<Entry>, StoreError> {
+    pub fn get_at(&self, namespace: &Namespace, key: &[u8], height: Height) -> Result<Option<StateEntry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let prefix = schema::history_prefix(&state_key);
         let last = schema::history_key(
@@ -203,8 +203,8 @@ impl ReadView<'_> {
         let (_, version) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;
         self.store.check_known(version.height, height)?;
         let record = decoded(Family::History, bytes, schema::decode_history_record(value))?;
-        let item = Past::new(self.store).item(bytes, version, record)?;
-        Ok(item.value.map(|value| Entry {
+        let item = OldValueReader::new(self.store).item(bytes, version, record)?;
+        Ok(item.value.map(|value| StateEntry {
             key: key.to_vec(),
             value,
             version,
@@ -240,7 +240,7 @@ impl ReadView<'_> {
             next: None,
         };
         let mut bytes = 0_usize;
-        let mut past = Past::new(self.store);
+        let mut past = OldValueReader::new(self.store);
         let mut records = self.iterate(Family::History, bulk_read())?;
         records.seek(after.as_ref().unwrap_or(&prefix));
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(&prefix)) {
@@ -277,7 +277,7 @@ impl ReadView<'_> {
             let position = usize::try_from(version.position).ok()?;
             record.outcomes.get(position).copied()
         });
-        let outcome = outcome.ok_or_else(|| corrupt_record(Family::Transactions, key, RecordDamage::Dangling))?;
+        let outcome = outcome.ok_or_else(|| corrupt_record(Family::Transactions, key, RecordCorruption::Dangling))?;
         Ok(Some(FoundTransaction {
             version,
             result: TransactionResult { id, outcome },
@@ -326,7 +326,7 @@ impl ReadView<'_> {
             })
     }
 
-    pub(crate) fn scan_family(&self, family: Family, how: ReadOptions) -> Result<Scan<'_>, StoreError> {
+    pub(crate) fn scan_family(&self, family: Family, how: ReadOptions) -> Result<FamilyScan<'_>, StoreError> {
         self.store.0.database.scan(family, Some(&self.snapshot), how)
     }
 
@@ -337,12 +337,12 @@ impl ReadView<'_> {
 }
 
 /// Reads old values from the blocks that wrote them. Caches the last block, because consecutive writes often share one.
-struct Past<'s> {
+struct OldValueReader<'s> {
     store: &'s Store,
     block: Option<Block>,
 }
 
-impl<'s> Past<'s> {
+impl<'s> OldValueReader<'s> {
     const fn new(store: &'s Store) -> Self {
         Self { store, block: None }
     }
@@ -351,7 +351,7 @@ impl<'s> Past<'s> {
         let block = self.block(version.height)?;
         let transaction = at(block.transactions(), version.position);
         let operation = transaction.and_then(|transaction| at(&transaction.body().operations, record.operation));
-        let dangling = || corrupt_record(Family::History, key, RecordDamage::Dangling);
+        let dangling = || corrupt_record(Family::History, key, RecordCorruption::Dangling);
         let value = match operation {
             Some(Operation::Put { value, .. }) if !record.deleted => Some(value.clone()),
             Some(Operation::Delete { .. }) if record.deleted => None,
@@ -369,7 +369,7 @@ impl<'s> Past<'s> {
         if let Some(block) = self.block.as_ref().filter(|block| block.header().height == height) {
             return Ok(block.clone());
         }
-        let damage = BlockDamage::NoHeader;
+        let damage = BlockCorruption::NoHeader;
         let block = self.store.block(height)?;
         let block = block.ok_or(StoreError::DamagedBlock { height, damage })?;
         Ok(self.block.insert(block).clone())

@@ -7,10 +7,10 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec::{self, DecodeError};
-use quipu_ledger::export::{EXPORT_TITLE, ExportError, ExportFault, Exported, Reader};
+use quipu_ledger::export::{EXPORT_TITLE, ExportError, ExportReader, ExportRecordError, ExportedBlock};
 use quipu_ledger::store::Gap;
 use quipu_ledger::store::schema::{Family, height_key, meta};
-use quipu_ledger::transfer::{Chain, ChainError};
+use quipu_ledger::transfer::{ExportSource, ExportSourceError};
 use quipu_ledger::verify::VerifyError;
 
 use super::network::filled::{CERTIFIED, EXECUTED, TIP};
@@ -18,12 +18,12 @@ use super::network::raw::{Raw, original};
 use super::{few, records, sound, write};
 
 /// All blocks up to the end, or what is wrong.
-fn read(bytes: &[u8]) -> Result<Vec<Exported>, ExportError> {
-    Reader::begin(bytes)?.collect()
+fn read(bytes: &[u8]) -> Result<Vec<ExportedBlock>, ExportError> {
+    ExportReader::begin(bytes)?.collect()
 }
 
 /// The last block before what is wrong, and that.
-fn fault(bytes: &[u8]) -> (Option<u64>, ExportFault) {
+fn fault(bytes: &[u8]) -> (Option<u64>, ExportRecordError) {
     match read(bytes) {
         Err(ExportError::Fault { last, fault, .. }) => (last.map(|last| last.height.get()), fault),
         other => panic!("{other:?}"),
@@ -33,7 +33,7 @@ fn fault(bytes: &[u8]) -> (Option<u64>, ExportFault) {
 #[test]
 fn an_export_holds_the_final_chain_and_the_newest_certificate_and_reads_back() {
     let (dir, filled) = original();
-    let chain = Chain::open(dir.path()).unwrap();
+    let chain = ExportSource::open(dir.path()).unwrap();
     let last = usize::try_from(EXECUTED.get()).unwrap();
     assert_eq!(chain.last(), filled.blocks[last].id(), "blocks above may be replaced");
     let given: Vec<_> = chain.blocks().map(Result::unwrap).collect();
@@ -75,7 +75,7 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
     for length in 0..EXPORT_TITLE.len() {
         assert!(matches!(read(&bytes[..length]), Err(ExportError::Title)), "{length}");
     }
-    let mut blocks = Reader::begin(&bytes[..begins[2]]).unwrap();
+    let mut blocks = ExportReader::begin(&bytes[..begins[2]]).unwrap();
     assert_eq!(
         blocks.by_ref().filter(Result::is_ok).count(),
         2,
@@ -88,16 +88,16 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
 fn what_is_out_of_order_is_refused() {
     let (blocks, certificate) = few();
     let plain = |heights: &[usize]| write(heights.iter().map(|height| (&blocks[*height], None)));
-    let order = |found, expected| ExportFault::Order {
+    let order = |found, expected| ExportRecordError::Order {
         found: Height(found),
         expected: Height(expected),
     };
     assert_eq!(fault(&plain(&[1, 2])), (None, order(1, 0)));
     assert_eq!(fault(&plain(&[0, 2])), (Some(0), order(2, 1)));
     assert_eq!(fault(&plain(&[0, 1, 1])), (Some(1), order(1, 2)));
-    assert_eq!(fault(&plain(&[])), (None, ExportFault::End));
+    assert_eq!(fault(&plain(&[])), (None, ExportRecordError::End));
     let elsewhere = write([(&blocks[0], None), (&blocks[1], Some(certificate))]);
-    assert_eq!(fault(&elsewhere), (Some(1), ExportFault::Certificate));
+    assert_eq!(fault(&elsewhere), (Some(1), ExportRecordError::Certificate));
 
     let bytes = sound();
     let begins = records(&bytes);
@@ -111,12 +111,12 @@ fn what_is_out_of_order_is_refused() {
             .concat()
     };
     assert_eq!(of(&[0, 1, 2, 3, 4, 5]), bytes);
-    assert_eq!(fault(&of(&[3])), (None, ExportFault::Certificate));
-    assert_eq!(fault(&of(&[0, 1, 2, 3, 3])), (Some(2), ExportFault::Certificate));
-    assert_eq!(fault(&of(&[0, 1, 2, 5])), (Some(2), ExportFault::End));
+    assert_eq!(fault(&of(&[3])), (None, ExportRecordError::Certificate));
+    assert_eq!(fault(&of(&[0, 1, 2, 3, 3])), (Some(2), ExportRecordError::Certificate));
+    assert_eq!(fault(&of(&[0, 1, 2, 5])), (Some(2), ExportRecordError::End));
     for more in [&[5_usize][..], &[0], &[4]] {
         let numbers = [&[0, 1, 2, 3, 4, 5], more].concat();
-        assert_eq!(fault(&of(&numbers)), (Some(3), ExportFault::BehindEnd));
+        assert_eq!(fault(&of(&numbers)), (Some(3), ExportRecordError::BehindEnd));
     }
 }
 
@@ -124,7 +124,7 @@ fn what_is_out_of_order_is_refused() {
 fn a_length_is_held_against_its_cap_before_anything_is_read() {
     let cap = 1024 * 1024 + 64;
     let with = |length: &[u8]| [EXPORT_TITLE, length].concat();
-    let too_long = |length| ExportFault::Record(DecodeError::TooLong { length, cap });
+    let too_long = |length| ExportRecordError::Record(DecodeError::TooLong { length, cap });
     assert_eq!(
         fault(&with(&codec::encode(&u32::MAX))),
         (None, too_long(u32::MAX as usize))
@@ -132,12 +132,12 @@ fn a_length_is_held_against_its_cap_before_anything_is_read() {
     let one_more = u32::try_from(cap + 1).unwrap();
     assert_eq!(fault(&with(&codec::encode(&one_more))), (None, too_long(cap + 1)));
     // A longer form than the number needs, and numbers of more than 32 bits.
-    let longer = ExportFault::Record(DecodeError::NotCanonical);
+    let longer = ExportRecordError::Record(DecodeError::NotCanonical);
     assert_eq!(fault(&with(&[0x81, 0])), (None, longer));
     for length in [[0xff, 0xff, 0xff, 0xff, 0x1f], [0xff; 5]] {
         assert_eq!(
             fault(&with(&length)),
-            (None, ExportFault::Record(DecodeError::Malformed))
+            (None, ExportRecordError::Record(DecodeError::Malformed))
         );
     }
     // A certificate has a lower one.
@@ -149,7 +149,7 @@ fn a_length_is_held_against_its_cap_before_anything_is_read() {
     let long = write([(&blocks[0], None), (&blocks[1], None), (&blocks[2], Some(&long))]);
     assert!(matches!(
         fault(&long),
-        (Some(2), ExportFault::Record(DecodeError::TooLong { .. }))
+        (Some(2), ExportRecordError::Record(DecodeError::TooLong { .. }))
     ));
 }
 
@@ -163,9 +163,9 @@ fn other_files_are_named_for_what_they_are() {
     assert!(matches!(read(b""), Err(ExportError::Title)));
 }
 
-fn refused(raw: Raw) -> ChainError {
+fn refused(raw: Raw) -> ExportSourceError {
     let dir = raw.into_dir();
-    match Chain::open(dir.path()) {
+    match ExportSource::open(dir.path()) {
         Ok(_) => panic!("it was opened"),
         Err(error) => error,
     }
@@ -175,13 +175,13 @@ fn refused(raw: Raw) -> ChainError {
 fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
     let raw = Raw::new();
     raw.put(Family::Meta, meta::PRUNED, &height_key(Height(5)));
-    assert!(matches!(refused(raw), ChainError::Pruned { from: Height(5) }));
+    assert!(matches!(refused(raw), ExportSourceError::Pruned { from: Height(5) }));
 
     let raw = Raw::new();
     let (first, last) = (Height(3), original().1.blocks[9].header().executed);
     raw.put(Family::Meta, meta::GAP, &codec::encode(&Gap { first, last }));
     match refused(raw) {
-        ChainError::Gap {
+        ExportSourceError::Gap {
             first: Height(3),
             last: found,
         } => assert_eq!(found, last.height),
@@ -192,7 +192,7 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
     raw.put(Family::Meta, meta::COMMIT, &height_key(Height(50)));
     assert!(matches!(
         refused(raw),
-        ChainError::Truncated {
+        ExportSourceError::Truncated {
             tip: TIP,
             known: Height(50)
         }
@@ -202,12 +202,15 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
     let mut other = codec::decode::<Certificate>(&raw.get(Family::Certificates, &height_key(CERTIFIED)), 9344).unwrap();
     other.hash = original().1.blocks[3].hash();
     raw.put(Family::Certificates, &height_key(CERTIFIED), &codec::encode(&other));
-    assert!(matches!(refused(raw), ChainError::OtherBlock { height: CERTIFIED }));
+    assert!(matches!(
+        refused(raw),
+        ExportSourceError::OtherBlock { height: CERTIFIED }
+    ));
 
     let nothing = tempfile::tempdir().unwrap();
-    let refused = Chain::open(nothing.path()).err().unwrap();
+    let refused = ExportSource::open(nothing.path()).err().unwrap();
     assert!(
-        matches!(refused, ChainError::Place(VerifyError::NoStore { .. })),
+        matches!(refused, ExportSourceError::Place(VerifyError::NoStore { .. })),
         "{refused}"
     );
 }
@@ -217,7 +220,7 @@ fn a_damaged_block_ends_an_export_with_an_error() {
     let raw = Raw::new();
     raw.delete(Family::Bodies, &height_key(Height(17)));
     let dir = raw.into_dir();
-    let chain = Chain::open(dir.path()).unwrap();
+    let chain = ExportSource::open(dir.path()).unwrap();
     let blocks: Vec<_> = chain.blocks().collect();
     let error = blocks.last().unwrap().as_ref().err().unwrap();
     assert!(error.to_string().contains("block 17"), "{error}");

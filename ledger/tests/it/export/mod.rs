@@ -11,7 +11,7 @@ use network::*;
 use quipu_crypto::id::Term;
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::export::{EXPORT_TITLE, Writer};
+use quipu_ledger::export::{EXPORT_TITLE, ExportWriter};
 use quipu_ledger::rules::ChainTip;
 
 /// A chain with a block of each kind but a change, and a certificate of its third one.
@@ -42,7 +42,7 @@ type Piece<'p> = (&'p Block, Option<&'p Certificate>);
 
 #[allow(single_use_lifetimes, reason = "none can be left out there")]
 fn write<'p>(pieces: impl IntoIterator<Item = Piece<'p>>) -> Vec<u8> {
-    let mut writer = Writer::begin(Vec::new()).unwrap();
+    let mut writer = ExportWriter::begin(Vec::new()).unwrap();
     for (block, certificate) in pieces {
         writer.put(block, certificate).unwrap();
     }

@@ -11,14 +11,14 @@ use quipu_ledger::backup::{self, MANIFEST_FILE};
 use quipu_ledger::block::Block;
 use quipu_ledger::export::ExportError;
 use quipu_ledger::store::Store;
-use quipu_ledger::transfer::Chain;
-use quipu_ledger::verify::{self, Level, Place, Report, VerifyError, VerifyOptions};
+use quipu_ledger::transfer::ExportSource;
+use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOptions, VerifyReport};
 
 use super::network::filled::{CERTIFIED, EXECUTED};
 use super::network::raw::original;
 use super::{few, network, records, sound, write};
 
-fn verify_by(genesis: &Block, input: impl Read) -> Result<Report, VerifyError> {
+fn verify_by(genesis: &Block, input: impl Read) -> Result<VerifyReport, VerifyError> {
     quipu_ledger::transfer::verify((input, 0), genesis, VerifyOptions::default(), &mut |_| {})
 }
 
@@ -29,7 +29,7 @@ fn large() -> &'static [u8] {
 }
 
 fn export_of(dir: &Path) -> Vec<u8> {
-    let chain = Chain::open(dir).unwrap();
+    let chain = ExportSource::open(dir).unwrap();
     let blocks: Vec<_> = chain.blocks().map(Result::unwrap).collect();
     write(blocks.iter().map(|(block, certificate)| (block, *certificate)))
 }
@@ -87,7 +87,7 @@ fn an_export_becomes_a_backup_of_which_a_node_can_be_made() {
     // And it has the same chain to export.
     assert!(export_of(dir.path()) == bytes);
 
-    let manifest = backup::Manifest::read(dir.path()).unwrap();
+    let manifest = backup::BackupManifest::read(dir.path()).unwrap();
     let data = tempfile::tempdir().unwrap();
     manifest.copy_store(dir.path(), data.path(), &mut |_, _| ()).unwrap();
     Store::reset_incarnation(data.path(), Incarnation([9; 16])).unwrap();
@@ -112,7 +112,7 @@ fn what_is_no_whole_export_of_this_network_is_named() {
     let cut = verify_by(&blocks[0], &bytes[..begins[4] + 7]).unwrap();
     assert_eq!(
         (cut.findings[0].kind, &cut.findings[0].place),
-        ("truncated", &Place::Height(Height(3)))
+        ("truncated", &FindingLocation::Height(Height(3)))
     );
     assert_eq!(cut.height, Height(2), "up to there it is sound");
     let mut other = network::membership(3);

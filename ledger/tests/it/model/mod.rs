@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
-use quipu_crypto::lthash::LatticeHash;
-use quipu_ledger::block::{Block, Executed, HEADER_VERSION};
+use quipu_crypto::lthash::LtHash;
+use quipu_ledger::block::{Block, ExecutionCommitment, HEADER_VERSION};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use quipu_ledger::result::{self, Outcome, Reason, TransactionResult};
@@ -35,7 +35,7 @@ pub struct Model {
     pub index: BTreeMap<TransactionId, Version>,
     pub seen: BTreeMap<TransactionId, TimeMs>,
     pub outcomes: Vec<Vec<Outcome>>,
-    pub executed: Vec<Executed>,
+    pub executed: Vec<ExecutionCommitment>,
     pub time: TimeMs,
     pub journal: journal::Journal,
 }
@@ -46,13 +46,13 @@ impl Model {
         Self {
             format: genesis.header().version,
             outcomes: vec![Vec::new()],
-            executed: vec![Executed::genesis()],
+            executed: vec![ExecutionCommitment::genesis()],
             time: genesis.header().time,
             ..Self::default()
         }
     }
 
-    pub fn last(&self) -> Executed {
+    pub fn last(&self) -> ExecutionCommitment {
         *self.executed.last().unwrap()
     }
 
@@ -70,7 +70,7 @@ impl Model {
     }
 
     pub fn digest(&self) -> Hash {
-        let mut lattice = LatticeHash::new();
+        let mut lattice = LtHash::new();
         for ((namespace, key), (version, value)) in &self.state {
             let hash = Hash::of(Context::StateValue, &[value]);
             let stand_in = if self.format == 1 { &value[..] } else { hash.as_bytes() };
@@ -101,7 +101,7 @@ impl Model {
             .push(results.iter().map(|result| result.outcome).collect());
         self.follow(height);
         let kept = membership.parameters.state_proofs;
-        let executed = Executed {
+        let executed = ExecutionCommitment {
             height,
             state_digest: self.digest(),
             results_chain: result::results_chain(&self.last().results_chain, &results),

@@ -6,7 +6,7 @@ use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 
@@ -74,7 +74,7 @@ pub fn fill_to(dir: &Path, executed: Height, last: Height) -> Filled {
 fn promises(blocks: &[Block], executed: Height) -> Vec<LogChange> {
     let certified = blocks[usize::try_from(CERTIFIED.get()).unwrap()].header();
     let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
-    let promise = PromiseRecord {
+    let promise = PeerWatermarkRecord {
         start: 3,
         vote: Term(3),
         accepted: blocks.last().unwrap().id(),

@@ -18,7 +18,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::block::{Block, Body, Executed, HEADER_VERSION, Header, Items, Kind};
+use quipu_ledger::block::{Block, BlockKind, Body, ExecutionCommitment, HEADER_VERSION, Header, Items};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::membership::{
     Grant, Member, Membership, MembershipRecord, NamespaceRights, Node, NodeRole, Organisation, Parameters,
@@ -129,13 +129,13 @@ pub fn genesis_in(version: u8, number: u8, membership: Membership) -> Block {
         height: Height::ZERO,
         term: Term::ZERO,
         previous: Hash::ZERO,
-        kind: Kind::Membership,
+        kind: BlockKind::Membership,
         body_root: body.root(),
         item_count: 1,
         membership: Height::ZERO,
         time: START,
         proposer: Slot::ZERO,
-        executed: Executed::genesis(),
+        executed: ExecutionCommitment::genesis(),
         certificate: Hash::ZERO,
         chain_root: rules::chain_root(&Frontier::new()),
     };
@@ -198,7 +198,7 @@ pub fn next(tip: &ChainTip, body: Body) -> Block {
 }
 
 /// The next block of the tip's leader, naming `executed`.
-pub fn next_executed(tip: &ChainTip, executed: Executed, body: Body) -> Block {
+pub fn next_executed(tip: &ChainTip, executed: ExecutionCommitment, body: Body) -> Block {
     let parent = tip.header();
     let header = tip.next(parent.term, parent.time.plus(1000), parent.proposer, executed, &body);
     rules::seal(header, body, &node_key(parent.proposer.get())).unwrap()

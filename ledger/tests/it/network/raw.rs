@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::store::schema;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::verify::{self, Place, Report, VerifyError, VerifyOptions};
+use quipu_ledger::verify::{self, FindingLocation, VerifyError, VerifyOptions, VerifyReport};
 use rocksdb::{DB, IteratorMode, Options};
 use tempfile::TempDir;
 
@@ -31,7 +31,7 @@ pub fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-pub fn verify_at(dir: &Path, options: VerifyOptions) -> Result<Report, VerifyError> {
+pub fn verify_at(dir: &Path, options: VerifyOptions) -> Result<VerifyReport, VerifyError> {
     verify::run(dir, &original().1.genesis, options, &mut |_| {})
 }
 
@@ -81,7 +81,7 @@ impl Raw {
         self
     }
 
-    pub fn verify_with(self, options: VerifyOptions) -> Result<Report, VerifyError> {
+    pub fn verify_with(self, options: VerifyOptions) -> Result<VerifyReport, VerifyError> {
         drop(self.db);
         verify_at(self.dir.path(), options)
     }
@@ -93,12 +93,12 @@ impl Raw {
         dir
     }
 
-    pub fn verify(self) -> Report {
+    pub fn verify(self) -> VerifyReport {
         self.verify_with(VerifyOptions::default()).unwrap()
     }
 
     /// Expects the first finding to be of this kind at this place.
-    pub fn finds(self, kind: &str, place: &Place) {
+    pub fn finds(self, kind: &str, place: &FindingLocation) {
         let report = self.verify();
         assert!(
             !report.ok(),
@@ -109,22 +109,24 @@ impl Raw {
     }
 }
 
-pub fn key(name: &str) -> Place {
-    Place::Key(name.to_owned())
+pub fn key(name: &str) -> FindingLocation {
+    FindingLocation::Key(name.to_owned())
 }
 
 /// The place that a finding about a record must name.
-pub fn place(family: Family, record: &[u8]) -> Place {
+pub fn place(family: Family, record: &[u8]) -> FindingLocation {
     match family {
         Family::Headers | Family::Bodies | Family::Results | Family::Certificates => {
-            Place::Height(schema::decode_height_key(record).unwrap())
+            FindingLocation::Height(schema::decode_height_key(record).unwrap())
         }
-        Family::State => Place::Key(StateKey::from_bytes(record).unwrap().to_string()),
-        Family::History => Place::Key(schema::decode_history_key(record).unwrap().0.to_string()),
-        Family::Transactions => Place::Key(schema::decode_id(record).unwrap().to_string()),
-        Family::Recent => Place::Key(schema::decode_recent_key(record).unwrap().id.to_string()),
-        Family::Places => Place::Key(StateKey::from_bytes(record).unwrap().to_string()),
-        Family::Journal | Family::Pieces => Place::Key(format!("{}/{}", family.name(), record.escape_ascii())),
-        Family::Meta => Place::Key(format!("meta/{}", record.escape_ascii())),
+        Family::State => FindingLocation::Key(StateKey::from_bytes(record).unwrap().to_string()),
+        Family::History => FindingLocation::Key(schema::decode_history_key(record).unwrap().0.to_string()),
+        Family::Transactions => FindingLocation::Key(schema::decode_id(record).unwrap().to_string()),
+        Family::Recent => FindingLocation::Key(schema::decode_recent_key(record).unwrap().id.to_string()),
+        Family::Places => FindingLocation::Key(StateKey::from_bytes(record).unwrap().to_string()),
+        Family::Journal | Family::Pieces => {
+            FindingLocation::Key(format!("{}/{}", family.name(), record.escape_ascii()))
+        }
+        Family::Meta => FindingLocation::Key(format!("meta/{}", record.escape_ascii())),
     }
 }

@@ -12,7 +12,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::schema::{PromiseRecord, VoteRecord};
+use quipu_ledger::store::schema::{PeerWatermarkRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError, StoreOptions};
 use quipu_ledger::transaction::SignedTransaction;
 
@@ -67,7 +67,7 @@ pub struct LogState {
     /// Noted as committed.
     pub hint: Height,
     /// What is remembered of peers.
-    pub promises: BTreeMap<Slot, PromiseRecord>,
+    pub promises: BTreeMap<Slot, PeerWatermarkRecord>,
     /// By height.
     pub certificates: BTreeMap<Height, Certificate>,
     /// By height.
@@ -334,7 +334,7 @@ impl Author {
 
     fn promise(&mut self) -> LogChange {
         let peer = Slot(u32::try_from(self.draw(4)).unwrap());
-        let promise = PromiseRecord {
+        let promise = PeerWatermarkRecord {
             start: self.draw(1 << 20),
             vote: self.now.log.vote.term,
             accepted: self.tip(),

@@ -1,7 +1,7 @@
 //! Who wants a light client to believe what a key never held, or that it holds nothing.
 
-use quipu_ledger::proof::{Held, ProofFault, Question, StateProof};
-use quipu_ledger::receipt::{Demands, ReceiptFault};
+use quipu_ledger::proof::{EntryValidity, StateProof, StateProofError, StateQuery};
+use quipu_ledger::receipt::{ReceiptError, VerifyPolicy};
 use quipu_ledger::state::StateKey;
 
 use super::chain::*;
@@ -29,15 +29,15 @@ fn filled() -> Chain {
     chain
 }
 
-fn judged(chain: &Chain, proof: &StateProof) -> Result<(), ProofFault> {
-    proof.verify(&chain.genesis, &Demands::default()).map(|_| ())
+fn judged(chain: &Chain, proof: &StateProof) -> Result<(), StateProofError> {
+    proof.verify(&chain.genesis, &VerifyPolicy::default()).map(|_| ())
 }
 
 #[test]
 fn no_byte_of_a_state_proof_can_be_changed() {
     let chain = filled();
     let early = quipu_crypto::id::Height(2);
-    let all = Question::Prefix {
+    let all = StateQuery::Prefix {
         namespace: namespace("default"),
         prefix: Vec::new(),
         after: None,
@@ -60,7 +60,7 @@ fn no_byte_of_a_state_proof_can_be_changed() {
                 let Ok(read) = StateProof::decode(&changed) else {
                     continue;
                 };
-                let Ok(proven) = read.verify(&chain.genesis, &Demands::default()) else {
+                let Ok(proven) = read.verify(&chain.genesis, &VerifyPolicy::default()) else {
                     continue;
                 };
                 // The question and the height are the reader's own words. Under another one the same entries may be a
@@ -85,30 +85,34 @@ fn an_old_value_does_not_pass_for_the_present_one() {
     assert_eq!(chain.proven(&old).entries[0].value, b"3");
     let mut forged = old.clone();
     forged.height = chain.proven(&chain.prove(asked("default", b"c"), None, 1)).height;
-    assert_eq!(judged(&chain, &forged), Err(ProofFault::Superseded));
+    assert_eq!(judged(&chain, &forged), Err(StateProofError::Superseded));
     // With the bits of its piece, which say that it holds no more.
     let new = chain.prove(asked("default", b"c"), None, 1);
     forged.shown[0].held = new.shown[0].held.clone();
-    assert!(matches!(forged.shown[0].held, Held::Still { .. }));
-    assert_eq!(judged(&chain, &forged), Err(ProofFault::Superseded));
+    assert!(matches!(forged.shown[0].held, EntryValidity::Still { .. }));
+    assert_eq!(judged(&chain, &forged), Err(StateProofError::Superseded));
 }
 
 #[test]
 fn an_old_state_under_a_new_certificate_is_no_recent_one() {
     let chain = filled();
-    let demands = |not_before| Demands {
+    let demands = |not_before| VerifyPolicy {
         not_before: Some(not_before),
-        ..Demands::default()
+        ..VerifyPolicy::default()
     };
     let now = chain.prove(asked("default", b"c"), None, 1);
-    let made = now.verify(&chain.genesis, &Demands::default()).unwrap().certified.time;
+    let made = now
+        .verify(&chain.genesis, &VerifyPolicy::default())
+        .unwrap()
+        .certified
+        .time;
     assert!(now.verify(&chain.genesis, &demands(made)).is_ok());
     let late = now.verify(&chain.genesis, &demands(made.plus(1))).unwrap_err();
     assert!(!late.is_invalid(), "{late}");
     let early = quipu_crypto::id::Height(2);
     let old = chain.prove(asked("default", b"c"), Some(early), 1);
     let refused = old.verify(&chain.genesis, &demands(made)).unwrap_err();
-    assert_eq!((refused.is_invalid(), refused), (false, ProofFault::Past(early)));
+    assert_eq!((refused.is_invalid(), refused), (false, StateProofError::Past(early)));
 }
 
 #[test]
@@ -121,21 +125,21 @@ fn a_key_that_is_there_is_not_proven_absent() {
         forged.question = asked("default", other);
         assert_eq!(
             judged(&chain, &forged),
-            Err(ProofFault::Incomplete),
+            Err(StateProofError::Incomplete),
             "{}",
             other.escape_ascii()
         );
     }
     // The deleted key has an entry, too: it must not stand for the interval behind it.
     let mut forged = absent.clone();
-    forged.question = Question::Key(StateKey::new(&namespace("default"), b"a"));
+    forged.question = StateQuery::Key(StateKey::new(&namespace("default"), b"a"));
     assert!(judged(&chain, &forged).is_err());
 }
 
 #[test]
 fn no_key_is_left_out_of_a_list() {
     let chain = filled();
-    let all = Question::Prefix {
+    let all = StateQuery::Prefix {
         namespace: namespace("default"),
         prefix: Vec::new(),
         after: None,
@@ -152,7 +156,7 @@ fn no_key_is_left_out_of_a_list() {
     }
     let mut forged = whole.clone();
     forged.shown.push(whole.shown[1].clone());
-    assert_eq!(judged(&chain, &forged), Err(ProofFault::Superfluous));
+    assert_eq!(judged(&chain, &forged), Err(StateProofError::Superfluous));
 }
 
 #[test]
@@ -165,7 +169,7 @@ fn an_outsider_certifies_no_state() {
     let refused = judged(&forged, &proof);
     let expected = matches!(
         refused,
-        Err(ProofFault::Certification(ReceiptFault::Certificate { .. }))
+        Err(StateProofError::Certification(ReceiptError::Certificate { .. }))
     );
     assert!(expected, "{refused:?}");
 }

@@ -10,9 +10,9 @@ use network::*;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation, Version};
-use quipu_ledger::proof::{ProvenState, Question, StateProof};
-use quipu_ledger::prover::{AssembledProof, PastPage};
-use quipu_ledger::receipt::Demands;
+use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
+use quipu_ledger::prover::{AssembledProof, HistoricalPage};
+use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::state::StateKey;
 
 use crate::network;
@@ -24,12 +24,12 @@ pub(crate) fn namespace(name: &str) -> Namespace {
     Namespace::new(name).unwrap()
 }
 
-pub(crate) fn asked(name: &str, key: &[u8]) -> Question {
-    Question::Key(StateKey::new(&namespace(name), key))
+pub(crate) fn asked(name: &str, key: &[u8]) -> StateQuery {
+    StateQuery::Key(StateKey::new(&namespace(name), key))
 }
 
 impl Chain {
-    pub(crate) fn prove(&self, question: Question, at: Option<Height>, limit: usize) -> StateProof {
+    pub(crate) fn prove(&self, question: StateQuery, at: Option<Height>, limit: usize) -> StateProof {
         match self.store.prove_state(question, at, None, limit).unwrap() {
             AssembledProof::Proof(proof) => *proof,
             other => panic!("{other:?}"),
@@ -37,9 +37,9 @@ impl Chain {
     }
 
     /// What the proof shows to whoever reads its bytes.
-    pub(crate) fn proven(&self, proof: &StateProof) -> ProvenState {
+    pub(crate) fn proven(&self, proof: &StateProof) -> VerifiedState {
         let read = StateProof::decode(&proof.encode()).unwrap();
-        read.verify(&self.genesis, &Demands::default()).unwrap()
+        read.verify(&self.genesis, &VerifyPolicy::default()).unwrap()
     }
 
     /// Puts transactions of one operation each into a block; gives the state after it, from the one before.
@@ -69,10 +69,10 @@ type Held = Vec<(Vec<u8>, Version, Vec<u8>)>;
 
 impl Chain {
     /// All pages of what was so after an earlier block.
-    fn read_through(&self, mut question: Question, at: Height, limit: usize) -> Held {
+    fn read_through(&self, mut question: StateQuery, at: Height, limit: usize) -> Held {
         let mut held = Held::new();
         loop {
-            let PastPage::Page(page) = self.store.scan_at(&question, at, limit, usize::MAX).unwrap() else {
+            let HistoricalPage::Page(page) = self.store.scan_at(&question, at, limit, usize::MAX).unwrap() else {
                 panic!("there is a journal, and it is short")
             };
             assert!(
@@ -84,7 +84,7 @@ impl Chain {
                     .into_iter()
                     .map(|entry| (entry.key, entry.version, entry.value)),
             );
-            let (Some(next), Question::Prefix { after, .. }) = (page.next, &mut question) else {
+            let (Some(next), StateQuery::Prefix { after, .. }) = (page.next, &mut question) else {
                 return held;
             };
             *after = Some(next.into());
@@ -141,7 +141,7 @@ proptest! {
         let reach = |at: Height| chain.store.prove_state(asked("default", b"a"), Some(at), None, 1).unwrap();
         for (state, at) in states.iter().zip((0..).map(Height)) {
             // A plain read needs no certificate.
-            let question = Question::Prefix {
+            let question = StateQuery::Prefix {
                 namespace: namespace("default"),
                 prefix: prefix.clone().into_bytes(),
                 after: after.clone().map(|after| after.into_bytes().into()),
@@ -165,7 +165,7 @@ proptest! {
                         prop_assert_eq!(proven.height, at);
                     }
                 }
-                let question = Question::Prefix {
+                let question = StateQuery::Prefix {
                     namespace: namespace(name),
                     prefix: prefix.clone().into_bytes(),
                     after: after.clone().map(|after| after.into_bytes().into()),

@@ -4,8 +4,10 @@ use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term};
 use quipu_ledger::certificate::CommitStatement;
-use quipu_ledger::evidence::{Evidence, EvidenceFault, Guilty, Held, Lie, Overruled, Proof, SignedHeader};
-use quipu_ledger::receipt::Step;
+use quipu_ledger::evidence::{
+    Evidence, EvidenceError, HaltProof, LocalClaim, Misbehaviour, MisbehaviourProof, SignedHeader, VerifiedEvidence,
+};
+use quipu_ledger::receipt::VoterSetTransition;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::chain::*;
@@ -13,11 +15,11 @@ use super::lies::*;
 use super::network::*;
 
 /// What everybody who has the genesis finds, from the bytes of a file.
-fn judged(chain: &Chain, evidence: &Evidence) -> Result<Guilty, EvidenceFault> {
+fn judged(chain: &Chain, evidence: &Evidence) -> Result<VerifiedEvidence, EvidenceError> {
     Evidence::decode(&evidence.encode()).unwrap().verify(&chain.genesis)
 }
 
-fn guilty(chain: &Chain, lie: Lie) -> Guilty {
+fn guilty(chain: &Chain, lie: Misbehaviour) -> VerifiedEvidence {
     judged(chain, &Evidence::of_founder(lie)).unwrap()
 }
 
@@ -25,7 +27,7 @@ fn guilty(chain: &Chain, lie: Lie) -> Guilty {
 fn each_kind_of_lie_is_proven_and_said_in_words() {
     let mut chain = Chain::founded(1);
     let (one, other) = (another(&chain.tip, 1), another(&chain.tip, 2));
-    let blocks = guilty(&chain, Lie::in_blocks(&one, &other).unwrap());
+    let blocks = guilty(&chain, Misbehaviour::in_blocks(&one, &other).unwrap());
     assert_eq!((blocks.slot, blocks.said.code()), (Slot(0), "two_blocks"));
     assert_eq!(blocks.key, node_key(0).public());
     let said = blocks.to_string();
@@ -41,17 +43,17 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     // One voter is in both majorities of a term, and so is the leader that opened it with either.
     let (low, high) = (chain.tip.clone(), chain.tip.extend(&one).unwrap());
     let openings = [opening(&low, Term(2), 1, &[0, 1]), opening(&high, Term(2), 2, &[0, 2])];
-    let lies = Lie::in_openings((&openings[0], low.id()), (&openings[1], high.id()));
+    let lies = Misbehaviour::in_openings((&openings[0], low.id()), (&openings[1], high.id()));
     let [lie] = lies.as_slice() else { panic!("{lies:?}") };
     let votes = guilty(&chain, lie.clone());
     assert_eq!((votes.slot, votes.said.code()), (Slot(0), "two_votes"));
     assert!(votes.to_string().contains("two candidates in term 2"), "{votes}");
     let twice = opening(&high, Term(2), 1, &[0, 1]);
-    let opened = guilty(&chain, Lie::in_blocks(&openings[0], &twice).unwrap());
+    let opened = guilty(&chain, Misbehaviour::in_blocks(&openings[0], &twice).unwrap());
     assert!(opened.to_string().contains("has opened term 2 twice"), "{opened}");
 
     let certificates = [&one, &other].map(|block| certificate(block.header(), Term(1), &by(&[0, 1])));
-    let lies = Lie::in_certificates(chain.tip.network(), &certificates[0], &certificates[1]);
+    let lies = Misbehaviour::in_certificates(chain.tip.network(), &certificates[0], &certificates[1]);
     let said: Vec<String> = lies.into_iter().map(|lie| guilty(&chain, lie).to_string()).collect();
     assert_eq!(said.len(), 2);
     assert!(
@@ -98,25 +100,25 @@ fn no_byte_of_evidence_can_be_changed() {
 fn nobody_is_accused_with_a_key_that_is_not_his_nor_in_another_network() {
     let chain = Chain::founded(1);
     let strangers = [1, 2].map(|block| stored(&chain, 1, 5, block, &key(99)));
-    let lie = Lie::in_stored(Slot(1), strangers[0], strangers[1]).unwrap();
-    let not_signed = Err(EvidenceFault::NotSigned(Slot(1)));
+    let lie = Misbehaviour::in_stored(Slot(1), strangers[0], strangers[1]).unwrap();
+    let not_signed = Err(EvidenceError::NotSigned(Slot(1)));
     assert_eq!(judged(&chain, &Evidence::of_founder(lie.clone())), not_signed);
     assert_eq!(chain.store.evidence(lie).unwrap(), None);
     // One of the two is his.
     let half = [stored(&chain, 1, 5, 1, &node_key(1)), stored(&chain, 1, 5, 2, &key(99))];
     for (one, other) in [(half[0], half[1]), (half[1], half[0])] {
-        let lie = Lie::in_stored(Slot(1), one, other).unwrap();
+        let lie = Misbehaviour::in_stored(Slot(1), one, other).unwrap();
         assert_eq!(judged(&chain, &Evidence::of_founder(lie)), not_signed);
     }
     // Both are somebody else's.
     let others = [1, 2].map(|block| stored(&chain, 1, 5, block, &node_key(2)));
-    let lie = Lie::in_stored(Slot(1), others[0], others[1]).unwrap();
+    let lie = Misbehaviour::in_stored(Slot(1), others[0], others[1]).unwrap();
     assert_eq!(judged(&chain, &Evidence::of_founder(lie)), not_signed);
 
     let elsewhere = Chain::founded(2);
-    let lie = Lie::in_blocks(&another(&chain.tip, 1), &another(&chain.tip, 2)).unwrap();
+    let lie = Misbehaviour::in_blocks(&another(&chain.tip, 1), &another(&chain.tip, 2)).unwrap();
     let found = judged(&elsewhere, &Evidence::of_founder(lie));
-    assert_eq!(found, Err(EvidenceFault::WrongNetwork));
+    assert_eq!(found, Err(EvidenceError::WrongNetwork));
 }
 
 /// A node that came later, and one that is gone: the evidence has the way to their keys, and no more than that.
@@ -129,7 +131,7 @@ fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
     chain.put(&by(&[0, 4]));
     let lies = [2, 3, 4].map(|slot| {
         let said = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(slot)));
-        Lie::in_stored(Slot(slot), said[0], said[1]).unwrap()
+        Misbehaviour::in_stored(Slot(slot), said[0], said[1]).unwrap()
     });
     let steps = lies.map(|lie| {
         let slot = lie.by;
@@ -142,13 +144,15 @@ fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
 
     // Who forges a membership of his own accuses nobody.
     let said = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(3)));
-    let lie = Lie::in_stored(Slot(3), said[0], said[1]).unwrap();
+    let lie = Misbehaviour::in_stored(Slot(3), said[0], said[1]).unwrap();
     let (mut forged, _) = chain.store.evidence(lie).unwrap().unwrap();
     let mut other = Chain::founded(1);
     other.change(with_newcomer(3), &by(&[0]));
     let id = other.put(&by(&[0, 3]));
-    forged.steps = vec![Step::Signed(Box::new(other.receipt(id).certification.certified))];
-    assert!(matches!(judged(&chain, &forged), Err(EvidenceFault::Chain(_))));
+    forged.steps = vec![VoterSetTransition::Signed(Box::new(
+        other.receipt(id).certification.certified,
+    ))];
+    assert!(matches!(judged(&chain, &forged), Err(EvidenceError::Chain(_))));
 }
 
 /// What an honest node signs in the course of time, also while others lie to it.
@@ -162,12 +166,12 @@ fn an_honest_node_has_nothing_to_fear() {
         ..last
     };
     let asked_twice = [vote_for(&chain, 2, 1, 0, last), vote_for(&chain, 2, 1, 0, earlier)];
-    assert_eq!(Lie::in_votes(asked_twice[0], asked_twice[1]), None);
+    assert_eq!(Misbehaviour::in_votes(asked_twice[0], asked_twice[1]), None);
     let in_turn = [vote_for(&chain, 2, 1, 0, last), vote_for(&chain, 3, 2, 0, last)];
-    assert_eq!(Lie::in_votes(in_turn[0], in_turn[1]), None);
+    assert_eq!(Misbehaviour::in_votes(in_turn[0], in_turn[1]), None);
     let of_two_voters = [vote_for(&chain, 2, 1, 0, last), vote_for(&chain, 2, 2, 1, last)];
-    assert_eq!(Lie::in_votes(of_two_voters[0], of_two_voters[1]), None);
-    assert_eq!(Lie::in_votes(in_turn[0], in_turn[0]), None);
+    assert_eq!(Misbehaviour::in_votes(of_two_voters[0], of_two_voters[1]), None);
+    assert_eq!(Misbehaviour::in_votes(in_turn[0], in_turn[0]), None);
 
     let own = |view, height, block| stored(&chain, view, height, block, &node_key(0));
     for (one, other) in [
@@ -175,16 +179,16 @@ fn an_honest_node_has_nothing_to_fear() {
         (own(1, 5, 7), own(2, 5, 8)),
         (own(1, 5, 7), own(1, 5, 7)),
     ] {
-        assert_eq!(Lie::in_stored(Slot(0), one, other), None);
+        assert_eq!(Misbehaviour::in_stored(Slot(0), one, other), None);
     }
 
     // It leads again, and puts another block where one was given up.
     let given_up = another(&chain.tip, 1);
     let again = opening(&chain.tip, Term(2), 0, &[0, 1]);
-    assert_eq!(Lie::in_blocks(&given_up, &again), None);
-    assert_eq!(Lie::in_blocks(&given_up, &given_up), None);
+    assert_eq!(Misbehaviour::in_blocks(&given_up, &again), None);
+    assert_eq!(Misbehaviour::in_blocks(&given_up, &given_up), None);
     let next_one = another(&chain.tip.extend(&given_up).unwrap(), 1);
-    assert_eq!(Lie::in_blocks(&given_up, &next_one), None);
+    assert_eq!(Misbehaviour::in_blocks(&given_up, &next_one), None);
     // The organisations had it recover twice from the same block.
     let (mut one, mut other) = (Chain::founded(1), Chain::founded(1));
     other.tip = one.tip.clone();
@@ -193,21 +197,23 @@ fn an_honest_node_has_nothing_to_fear() {
     let recoveries = [&one, &other].map(|chain| chain.store.block(Height(2)).unwrap().unwrap());
     assert_eq!(recoveries[0].header().term, recoveries[1].header().term);
     assert_ne!(recoveries[0].hash(), recoveries[1].hash());
-    assert_eq!(Lie::in_blocks(&recoveries[0], &recoveries[1]), None);
+    assert_eq!(Misbehaviour::in_blocks(&recoveries[0], &recoveries[1]), None);
 
     // It named what it had executed in a history that a recovery then gave up.
-    let Proof::Result(true_there) = false_result(&mut chain).proof else {
+    let MisbehaviourProof::Result(true_there) = false_result(&mut chain).proof else {
         panic!()
     };
     let mut elsewhere = Chain::founded(1);
     elsewhere.idle();
     let lie = false_result(&mut elsewhere);
-    let Proof::Result(mut mixed) = lie.proof else { panic!() };
+    let MisbehaviourProof::Result(mut mixed) = lie.proof else {
+        panic!()
+    };
     mixed.said = true_there.said;
     mixed.path = true_there.path;
-    let lie = Lie {
+    let lie = Misbehaviour {
         by: Slot(0),
-        proof: Proof::Result(mixed),
+        proof: MisbehaviourProof::Result(mixed),
     };
     assert!(judged(&chain, &Evidence::of_founder(lie)).is_err());
 }
@@ -219,7 +225,9 @@ fn what_a_majority_certified_is_no_lie() {
     chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
     let truth = chain.executed();
     let lie = false_result(&mut chain);
-    let Proof::Result(result) = lie.proof else { panic!() };
+    let MisbehaviourProof::Result(result) = lie.proof else {
+        panic!()
+    };
     let honest = next_executed(&chain.tip, truth, transactions_of(Vec::new()));
     assert_eq!(
         chain.store.false_result(SignedHeader::of(&honest).unwrap()).unwrap(),
@@ -227,25 +235,25 @@ fn what_a_majority_certified_is_no_lie() {
     );
     let mut turned = result.clone();
     turned.said = SignedHeader::of(&chain.store.block(Height(4)).unwrap().unwrap()).unwrap();
-    let lie = Lie {
+    let lie = Misbehaviour {
         by: Slot(0),
-        proof: Proof::Result(turned),
+        proof: MisbehaviourProof::Result(turned),
     };
     let found = judged(&chain, &Evidence::of_founder(lie));
     assert!(
-        matches!(found, Err(EvidenceFault::NoLie(_) | EvidenceFault::Chain(_))),
+        matches!(found, Err(EvidenceError::NoLie(_) | EvidenceError::Chain(_))),
         "{found:?}"
     );
     // Too few have signed.
     let mut few = result;
     few.certified.certificate.signatures.pop();
-    let lie = Lie {
+    let lie = Misbehaviour {
         by: Slot(0),
-        proof: Proof::Result(few),
+        proof: MisbehaviourProof::Result(few),
     };
     assert!(matches!(
         judged(&chain, &Evidence::of_founder(lie)),
-        Err(EvidenceFault::Chain(_))
+        Err(EvidenceError::Chain(_))
     ));
 }
 
@@ -253,7 +261,7 @@ fn what_a_majority_certified_is_no_lie() {
 fn what_a_stopped_node_leaves_says_who_has_signed_against_it() {
     let mut chain = Chain::founded(1);
     let all = overruled(&mut chain);
-    let judge = |bytes: &[u8]| Overruled::decode(bytes).ok()?.verify(&chain.genesis).ok();
+    let judge = |bytes: &[u8]| HaltProof::decode(bytes).ok()?.verify(&chain.genesis).ok();
     let said = all.each_ref().map(|overruled| judge(&overruled.encode()).unwrap());
     let guilty = said.each_ref().map(|ruling| ruling.guilty.len());
     assert_eq!(guilty, [1, 0, 0], "in another term, one may sign another history");
@@ -282,7 +290,7 @@ fn what_a_stopped_node_leaves_says_who_has_signed_against_it() {
     let [mut few, .., mut same] = all;
     few.certified.certified.certificate.signatures.pop();
     assert_eq!(judge(&few.encode()), None);
-    let Held::Result { found, .. } = &mut same.held else {
+    let LocalClaim::Result { found, .. } = &mut same.held else {
         panic!("{same:?}")
     };
     *found = chain.executed();
@@ -310,8 +318,8 @@ proptest! {
         let one = vote(terms.0, candidates.0, voters.0, blocks.0);
         let other = vote(terms.1, candidates.1, voters.1, blocks.1);
         let lies = voters.0 == voters.1 && terms.0 == terms.1 && candidates.0 != candidates.1;
-        prop_assert_eq!(Lie::in_votes(one, other).is_some(), lies);
-        prop_assert_eq!(Lie::in_votes(one, other), Lie::in_votes(other, one));
+        prop_assert_eq!(Misbehaviour::in_votes(one, other).is_some(), lies);
+        prop_assert_eq!(Misbehaviour::in_votes(one, other), Misbehaviour::in_votes(other, one));
 
         let stored = |view, height, block: u8| {
             let hash = Hash::from_bytes([block; 32]);
@@ -322,7 +330,7 @@ proptest! {
         };
         let (one, other) = (stored(terms.0, heights.0, blocks.0), stored(terms.1, heights.1, blocks.1));
         let lies = terms.0 == terms.1 && heights.0 == heights.1 && blocks.0 != blocks.1;
-        prop_assert_eq!(Lie::in_stored(Slot(0), one, other).is_some(), lies);
-        prop_assert_eq!(Lie::in_stored(Slot(0), one, other), Lie::in_stored(Slot(0), other, one));
+        prop_assert_eq!(Misbehaviour::in_stored(Slot(0), one, other).is_some(), lies);
+        prop_assert_eq!(Misbehaviour::in_stored(Slot(0), one, other), Misbehaviour::in_stored(Slot(0), other, one));
     }
 }

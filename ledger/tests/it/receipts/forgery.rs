@@ -4,18 +4,20 @@
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle::InclusionProof;
-use quipu_ledger::certificate::CertificateFault;
+use quipu_ledger::certificate::CertificateError;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{Membership, MembershipRecord};
-use quipu_ledger::quorum::QuorumFault;
-use quipu_ledger::receipt::{Demands, Footing, Receipt, ReceiptFault, Roll, Since, Step};
+use quipu_ledger::quorum::QuorumError;
+use quipu_ledger::receipt::{
+    MembershipAnchor, Receipt, ReceiptError, TrustedCheckpoint, VerifyPolicy, VoterSetProof, VoterSetTransition,
+};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 
 use super::chain::*;
 use super::network::*;
 
-fn judged(chain: &Chain, receipt: &Receipt) -> Result<(), ReceiptFault> {
-    receipt.verify(&chain.genesis, &Demands::default()).map(|_| ())
+fn judged(chain: &Chain, receipt: &Receipt) -> Result<(), ReceiptError> {
+    receipt.verify(&chain.genesis, &VerifyPolicy::default()).map(|_| ())
 }
 
 /// Whose key is not the one that the network knows.
@@ -30,8 +32,8 @@ fn an_outsider_signs_in_vain() {
     let own = vec![(0, false, stolen(0)), (1, false, stolen(1))];
     let id = forged.put(&own);
     let refused = judged(&forged, &forged.receipt(id)).unwrap_err();
-    let fault = CertificateFault::Quorum(QuorumFault::WrongSignature(Slot(0)));
-    assert!(matches!(refused, ReceiptFault::Certificate { fault: found, .. } if found == fault));
+    let fault = CertificateError::Quorum(QuorumError::WrongSignature(Slot(0)));
+    assert!(matches!(refused, ReceiptError::Certificate { fault: found, .. } if found == fault));
 
     // He brings his own nodes in, and approves that himself.
     let mut taken_over = membership(3);
@@ -50,7 +52,7 @@ fn an_outsider_signs_in_vain() {
     let id = forged.put(&own);
     assert!(matches!(
         judged(&forged, &forged.receipt(id)),
-        Err(ReceiptFault::Certificate { .. })
+        Err(ReceiptError::Certificate { .. })
     ));
 
     // The organisations did approve it, but the former voters never signed.
@@ -60,7 +62,7 @@ fn an_outsider_signs_in_vain() {
     forged.end_change(&certificate);
     let id = forged.put(&own);
     let refused = judged(&forged, &forged.receipt(id));
-    assert!(matches!(refused, Err(ReceiptFault::Strangers { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiptError::Strangers { .. })), "{refused:?}");
 }
 
 /// Needs no key but his own: under a true block that stands on block 0, he writes another block 0 with his voters.
@@ -77,25 +79,25 @@ fn nobody_brings_other_voters_for_block_0() {
     let id = forged.put(&vec![(0, false, stolen(0)), (1, false, stolen(1))]);
     let mut receipt = forged.receipt(id);
     receipt.certification.certified.footing.path.clear();
-    let roll = Roll {
+    let roll = VoterSetProof {
         header: Some(codec::encode(genesis(1, own.clone()).header()).into()),
         electorate: own.electorate(),
         record: MembershipRecord::Genesis(own).leaf(),
     };
-    let footing = Footing {
+    let footing = MembershipAnchor {
         header: codec::encode(trusted),
         path: Vec::new(),
     };
-    receipt.certification.since = Some(Since {
+    receipt.certification.since = Some(TrustedCheckpoint {
         footing,
         roll: Some(roll),
     });
-    let demands = Demands {
+    let demands = VerifyPolicy {
         trust: Some((trusted.height, trusted.hash())),
         not_before: None,
     };
     let refused = receipt.verify(&honest.genesis, &demands);
-    assert_eq!(refused, Err(ReceiptFault::WrongVoters(Height::ZERO)));
+    assert_eq!(refused, Err(ReceiptError::WrongVoters(Height::ZERO)));
 }
 
 /// The organisations approved two changes of one membership; one was carried out. A voter and a node that only the
@@ -115,19 +117,19 @@ fn a_certificate_of_one_change_decides_no_other() {
     let invented = forged.put(&by(&[0, 9]));
     let mut receipt = forged.receipt(invented);
     let refused = judged(&forged, &receipt);
-    assert!(matches!(refused, Err(ReceiptFault::Certificate { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiptError::Certificate { .. })), "{refused:?}");
     // What the founders did sign leads to others.
     receipt.certification.steps = signed.clone();
     let refused = judged(&forged, &receipt);
-    assert!(matches!(refused, Err(ReceiptFault::Strangers { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiptError::Strangers { .. })), "{refused:?}");
     // Their signatures, beside the voters whom the forger would have.
-    let Some(Step::Signed(step)) = receipt.certification.steps.first_mut() else {
+    let Some(VoterSetTransition::Signed(step)) = receipt.certification.steps.first_mut() else {
         panic!("{signed:?}")
     };
     step.roll.clone_from(&receipt.certification.certified.roll);
     let refused = judged(&forged, &receipt);
     assert!(
-        matches!(refused, Err(ReceiptFault::AnotherMembership { .. })),
+        matches!(refused, Err(ReceiptError::AnotherMembership { .. })),
         "{refused:?}"
     );
 }
@@ -147,13 +149,13 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
     let id = honest.put(&by(&[0, 1]));
     let mut receipt = honest.receipt(id);
     let refused = judged(&honest, &receipt).unwrap_err();
-    let fault = CertificateFault::Quorum(QuorumFault::NoMajority { have: 2, of: 5 });
-    assert!(matches!(refused, ReceiptFault::Certificate { fault: found, .. } if found == fault));
+    let fault = CertificateError::Quorum(QuorumError::NoMajority { have: 2, of: 5 });
+    assert!(matches!(refused, ReceiptError::Certificate { fault: found, .. } if found == fault));
     // The voters before the last change, who stand in the chain.
     receipt.certification.certified.roll = honest.receipt(earlier).certification.certified.roll;
     let refused = judged(&honest, &receipt);
     assert!(
-        matches!(refused, Err(ReceiptFault::AnotherMembership { .. })),
+        matches!(refused, Err(ReceiptError::AnotherMembership { .. })),
         "{refused:?}"
     );
 
@@ -167,7 +169,7 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
     let any = forged.put(&by(&[0, 1]));
     receipt.certification.certified.roll = forged.receipt(any).certification.certified.roll;
     let refused = judged(&honest, &receipt);
-    assert!(matches!(refused, Err(ReceiptFault::NotBelow { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiptError::NotBelow { .. })), "{refused:?}");
 }
 
 /// The same organisations have two networks, with the same keys in both.
@@ -175,12 +177,12 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
 fn what_one_network_certifies_says_nothing_of_another() {
     let (mut here, mut there) = (Chain::founded(1), Chain::founded(2));
     let id = there.put(&by(&[0, 1]));
-    assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptFault::WrongNetwork));
+    assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptError::WrongNetwork));
     // A transaction of this one, in a block of the other.
     let ours = here.transaction(vec![put("default", "greeting", "hello")]);
     let id = ours.id();
     there.settle(vec![ours], &by(&[0, 1]));
-    assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptFault::WrongNetwork));
+    assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptError::WrongNetwork));
 }
 
 /// A leader puts an applied transaction into a block again, after its time. What came of that is certified, too.
@@ -193,7 +195,7 @@ fn the_failure_of_a_repeated_transaction_does_not_pass_for_its_last_word() {
     let other = chain.transaction(vec![put("default", "greeting", "good-bye")]);
     chain.settle(vec![again.clone(), other.clone()], &by(&[0, 1]));
 
-    let verify = |receipt: &Receipt| receipt.verify(&chain.genesis, &Demands::default()).unwrap();
+    let verify = |receipt: &Receipt| receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
     assert_eq!(verify(&chain.receipt(again.id())).outcome, Outcome::Applied);
     let mut receipt = chain.receipt(other.id());
     let beside = TransactionResult {

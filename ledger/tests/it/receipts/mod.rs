@@ -17,8 +17,8 @@ use quipu_crypto::id::{Height, Term, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
-use quipu_ledger::prover::{Assembled, Reach};
-use quipu_ledger::receipt::{Demands, Receipt, ReceiptFault, Signer};
+use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
+use quipu_ledger::receipt::{Receipt, ReceiptError, Signer, VerifyPolicy};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::SignedTransaction;
@@ -37,11 +37,11 @@ fn a_receipt_proves_what_came_of_each_transaction_of_a_chain() {
         let found = view.transaction(id).unwrap();
         // The certified block names the one below it.
         let is_certified = found.is_some_and(|found| found.version.height < filled::CERTIFIED);
-        match store.receipt(id, Reach::default()).unwrap() {
-            Assembled::Receipt(receipt) if is_certified => {
+        match store.receipt(id, ReceiptOptions::default()).unwrap() {
+            AssembledReceipt::Receipt(receipt) if is_certified => {
                 let found = found.unwrap();
                 let read = Receipt::decode(&receipt.encode()).unwrap();
-                let said = read.verify(&filled.genesis, &Demands::default()).unwrap();
+                let said = read.verify(&filled.genesis, &VerifyPolicy::default()).unwrap();
                 assert_eq!((said.version, said.outcome), (found.version, found.result.outcome));
                 assert_eq!(said.transaction.id(), id);
                 assert_eq!(
@@ -54,15 +54,17 @@ fn a_receipt_proves_what_came_of_each_transaction_of_a_chain() {
                 }
                 proven += 1;
             }
-            Assembled::NotCertified if found.is_some() && !is_certified => {}
-            Assembled::Unknown if found.is_none() => {}
+            AssembledReceipt::NotCertified if found.is_some() && !is_certified => {}
+            AssembledReceipt::Unknown if found.is_none() => {}
             other => panic!("{id}, found {found:?}: {other:?}"),
         }
     }
     assert!(proven > 200 && codes.len() >= 5, "{proven} receipts, of {codes:?}");
     assert_eq!(
-        store.receipt(TransactionId(Hash::ZERO), Reach::default()).unwrap(),
-        Assembled::Unknown
+        store
+            .receipt(TransactionId(Hash::ZERO), ReceiptOptions::default())
+            .unwrap(),
+        AssembledReceipt::Unknown
     );
 }
 
@@ -95,13 +97,13 @@ fn a_receipt_from_a_block_of_a_thousand_is_short() {
     assert!(near <= 1400 && far <= 2048, "{near}, {far}");
 }
 
-const NEWEST: Reach = Reach {
+const NEWEST: ReceiptOptions = ReceiptOptions {
     newest: true,
     since: None,
 };
 
 /// Three receipts: with everything direct, over a header between, and over a change of membership that it begins at.
-fn examples(chain: &mut Chain) -> Vec<(Receipt, Demands)> {
+fn examples(chain: &mut Chain) -> Vec<(Receipt, VerifyPolicy)> {
     let id = chain.put(&by(&[0, 1]));
     let direct = chain.receipt(id);
     for _ in 0..20 {
@@ -117,7 +119,7 @@ fn examples(chain: &mut Chain) -> Vec<(Receipt, Demands)> {
     let id = chain.put(&by(&[1, 4]));
     let since = chain.reaching(
         id,
-        Reach {
+        ReceiptOptions {
             newest: false,
             since: Some(trusted.height),
         },
@@ -126,11 +128,11 @@ fn examples(chain: &mut Chain) -> Vec<(Receipt, Demands)> {
         (changed.certification.steps.len(), since.certification.steps.len()),
         (1, 1)
     );
-    let demands = Demands {
+    let demands = VerifyPolicy {
         trust: Some((trusted.height, trusted.hash)),
         not_before: None,
     };
-    let plain = Demands::default();
+    let plain = VerifyPolicy::default();
     vec![(direct, plain), (between, plain), (changed, plain), (since, demands)]
 }
 
@@ -177,7 +179,7 @@ fn receipts_stay_true_while_all_nodes_are_replaced() {
     chain.change(others, &both);
     chain.write(&opening(&chain.tip, Term(2), 4, &[4, 5]));
     let third = chain.put(&by(&[4, 5]));
-    let proven = |receipt: &Receipt| receipt.verify(&chain.genesis, &Demands::default()).unwrap();
+    let proven = |receipt: &Receipt| receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
     assert_eq!(proven(&early), proven(&chain.receipt(first)));
     assert_eq!(proven(&chain.receipt(second)).certified.signers.len(), 2);
     for id in [first, second, third] {
@@ -199,7 +201,7 @@ fn a_recovery_below_the_certificate_is_told() {
     chain.recover(2);
     let after = chain.put(&by(&[2]));
     let recovered = |receipt: Receipt| {
-        let proven = receipt.verify(&chain.genesis, &Demands::default()).unwrap();
+        let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
         proven.certified.recoveries.len()
     };
     assert_eq!(recovered(chain.receipt(before)), 0);
@@ -218,7 +220,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     let trusted = chain.tip.id();
     chain.put(&by(&[1, 3]));
     let judge = |receipt: &Receipt, trust: Option<(Height, Hash)>, not_before| {
-        let proven = receipt.verify(&chain.genesis, &Demands { trust, not_before });
+        let proven = receipt.verify(&chain.genesis, &VerifyPolicy { trust, not_before });
         proven.map(|_| ())
     };
 
@@ -227,20 +229,20 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     assert_eq!(judge(&first, None, Some(noted)), Ok(()));
     let later = Some(noted.plus(1));
     let refused = judge(&first, None, later).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::TooOld { .. }) && !refused.is_invalid());
+    assert!(matches!(refused, ReceiptError::TooOld { .. }) && !refused.is_invalid());
     assert_eq!(judge(&newest, None, later), Ok(()));
 
     // A block that the receipt shows can be held against another source.
     assert_eq!(judge(&first, Some((certified.height, certified.hash)), None), Ok(()));
     let other = judge(&first, Some((certified.height, trusted.hash)), None);
-    assert_eq!(other, Err(ReceiptFault::AnotherChain(certified)));
+    assert_eq!(other, Err(ReceiptError::AnotherChain(certified)));
     // Any other block must be asked for, whether it is above the transaction or not.
     let trust = Some((trusted.height, trusted.hash));
     let refused = judge(&newest, trust, None).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::NotShown { .. }) && !refused.is_invalid());
+    assert!(matches!(refused, ReceiptError::NotShown { .. }) && !refused.is_invalid());
     let since = chain.reaching(
         id,
-        Reach {
+        ReceiptOptions {
             newest: false,
             since: Some(trusted.height),
         },
@@ -250,7 +252,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
         (Ok(()), 0)
     );
     for unknown in [None, Some((trusted.height, certified.hash))] {
-        assert_eq!(judge(&since, unknown, None), Err(ReceiptFault::NeedsTrust(trusted)));
+        assert_eq!(judge(&since, unknown, None), Err(ReceiptError::NeedsTrust(trusted)));
     }
 }
 
@@ -272,12 +274,12 @@ fn every_distance_between_blocks_can_be_shown() {
     for id in ids {
         for since in heights.map(|height| Some(Height(height))).into_iter().chain([None]) {
             for newest in [false, true] {
-                let reach = Reach { newest, since };
-                let Assembled::Receipt(receipt) = chain.assemble(id, reach) else {
+                let reach = ReceiptOptions { newest, since };
+                let AssembledReceipt::Receipt(receipt) = chain.assemble(id, reach) else {
                     continue;
                 };
                 let trusted = since.map(|height| chain.store.block_id(height).unwrap().unwrap());
-                let demands = Demands {
+                let demands = VerifyPolicy {
                     trust: trusted.map(|id| (id.height, id.hash)),
                     not_before: None,
                 };

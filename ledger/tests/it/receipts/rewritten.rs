@@ -9,7 +9,7 @@ use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
-use quipu_ledger::verify::{self, Report, VerifyOptions};
+use quipu_ledger::verify::{self, VerifyOptions, VerifyReport};
 
 use super::chain::*;
 use super::network::*;
@@ -167,7 +167,7 @@ fn original() -> Original {
     Original { blocks, certificates }
 }
 
-fn verified(dir: &Path, genesis: &Block, expect: Option<&Block>) -> Report {
+fn verified(dir: &Path, genesis: &Block, expect: Option<&Block>) -> VerifyReport {
     let options = VerifyOptions {
         expect: expect.map(|block| (block.header().height, block.hash())),
         ..VerifyOptions::default()

@@ -3,10 +3,10 @@
 use quipu_crypto::id::{Height, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle;
-use quipu_ledger::evidence::Lie;
+use quipu_ledger::evidence::Misbehaviour;
 use quipu_ledger::membership::{Member, Membership};
-use quipu_ledger::prover::Reach;
-use quipu_ledger::receipt::{Demands, Footing, Receipt, ReceiptFault, Step};
+use quipu_ledger::prover::ReceiptOptions;
+use quipu_ledger::receipt::{MembershipAnchor, Receipt, ReceiptError, VerifyPolicy, VoterSetTransition};
 use quipu_ledger::{codec, rules};
 
 use super::NEWEST;
@@ -14,14 +14,14 @@ use super::chain::*;
 use super::lies::stored;
 use super::network::*;
 
-fn judged(chain: &Chain, receipt: &Receipt) -> Result<usize, ReceiptFault> {
-    let proven = receipt.verify(&chain.genesis, &Demands::default())?;
+fn judged(chain: &Chain, receipt: &Receipt) -> Result<usize, ReceiptError> {
+    let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default())?;
     Ok(proven.certified.recoveries.len())
 }
 
-fn trusting(chain: &Chain, height: Height) -> Demands {
+fn trusting(chain: &Chain, height: Height) -> VerifyPolicy {
     let trusted = chain.store.block_id(height).unwrap().unwrap();
-    Demands {
+    VerifyPolicy {
         trust: Some((height, trusted.hash)),
         not_before: None,
     }
@@ -101,7 +101,7 @@ fn voters_who_left_deceive_nobody_who_knows_a_later_block() {
     let demands = trusting(&honest, known);
     let since = |chain: &Chain, id| {
         let since = Some(known);
-        chain.reaching(id, Reach { newest: false, since })
+        chain.reaching(id, ReceiptOptions { newest: false, since })
     };
     let told = since(&honest, id).verify(&honest.genesis, &demands);
     assert!(told.is_ok(), "{told:?}");
@@ -117,14 +117,14 @@ fn voters_who_left_deceive_nobody_who_knows_a_later_block() {
         "the genesis knows no better"
     );
     let refused = forged.receipt(invented).verify(&honest.genesis, &demands).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::NotShown { .. }), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::NotShown { .. }), "{refused:?}");
     let refused = since(&forged, invented).verify(&honest.genesis, &demands).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::NeedsTrust(_)), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::NeedsTrust(_)), "{refused:?}");
     // The true beginning, and the founders' word behind it.
     let mut mixed = forged.receipt(invented);
     mixed.certification.since = since(&honest, id).certification.since;
     let refused = mixed.verify(&honest.genesis, &demands).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::AnotherMembership { .. }), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::AnotherMembership { .. }), "{refused:?}");
     // They bring themselves in again.
     let mut back = Chain::founded(1);
     while back.tip.id().height <= known {
@@ -135,7 +135,7 @@ fn voters_who_left_deceive_nobody_who_knows_a_later_block() {
     mixed = back.receipt(invented);
     mixed.certification.since = since(&honest, id).certification.since;
     let refused = mixed.verify(&honest.genesis, &demands).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::Strangers { .. }), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::Strangers { .. }), "{refused:?}");
 }
 
 /// One founder and two nodes that he invented are a majority of three, but not of those whom the reader knows.
@@ -162,7 +162,7 @@ fn a_minority_appoints_no_voters() {
     forged.change(renamed, &signers.to_vec());
     let invented = forged.put(&signers.to_vec());
     let refused = judged(&forged, &forged.receipt(invented)).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::Strangers { .. }), "{refused}");
+    assert!(matches!(refused, ReceiptError::Strangers { .. }), "{refused}");
 }
 
 /// After a recovery, the founders vote again: they could speak for those who vote now, but not hide what was lost.
@@ -181,21 +181,21 @@ fn no_step_leads_over_a_recovery() {
     let id = chain.put(&by(&[0, 1]));
     for id in [early, id] {
         let receipt = chain.reaching(id, NEWEST);
-        let ruled = |step: &&Step| matches!(step, Step::Ruled(_));
+        let ruled = |step: &&VoterSetTransition| matches!(step, VoterSetTransition::Ruled(_));
         assert!(receipt.certification.steps.iter().filter(ruled).count() >= 2);
         assert_eq!(judged(&chain, &receipt), Ok(1), "{:?}", receipt.certification.steps);
     }
     let mut hiding = chain.receipt(id);
     hiding.certification.steps.clear();
     let refused = judged(&chain, &hiding).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::TooFar(_)), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::TooFar(_)), "{refused:?}");
 
     // A block that the reader lacks is shown without a signature, for nothing would cover that.
     let mut signed = chain.receipt(id);
     let steps = signed.certification.steps.iter_mut();
     let shown = steps.filter_map(|step| match step {
-        Step::Ruled(change) => change.before.as_mut(),
-        Step::Signed(_) => None,
+        VoterSetTransition::Ruled(change) => change.before.as_mut(),
+        VoterSetTransition::Signed(_) => None,
     });
     let mut count = 0;
     for before in shown {
@@ -205,7 +205,7 @@ fn no_step_leads_over_a_recovery() {
     }
     let refused = judged(&chain, &signed).unwrap_err();
     assert!(
-        count > 0 && matches!(refused, ReceiptFault::NotDecided(_)),
+        count > 0 && matches!(refused, ReceiptError::NotDecided(_)),
         "{refused:?}"
     );
 }
@@ -231,10 +231,10 @@ fn a_term_that_nobody_signed_hides_no_recovery() {
     forged.recover(0);
     let invented = forged.put(&by(&[0]));
     let begun = forged.receipt(invented).certification.steps.remove(0);
-    assert!(matches!(begun, Step::Ruled(_)));
+    assert!(matches!(begun, VoterSetTransition::Ruled(_)));
     hiding.certification.steps = vec![begun];
     let refused = judged(&chain, &hiding);
-    assert!(matches!(refused, Err(ReceiptFault::TooFar(_))), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiptError::TooFar(_))), "{refused:?}");
 }
 
 /// Those who vote after a recovery sign for later voters as others do.
@@ -249,9 +249,12 @@ fn evidence_stays_short_after_a_recovery() {
         chain.change(with_member(chain.tip.membership(), number), &by(&[0, 1]));
     }
     let [one, other] = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(5)));
-    let lie = Lie::in_stored(Slot(5), one, other).unwrap();
+    let lie = Misbehaviour::in_stored(Slot(5), one, other).unwrap();
     let (evidence, _) = chain.store.evidence(lie).unwrap().unwrap();
-    let ruled = evidence.steps.iter().filter(|step| matches!(step, Step::Ruled(_)));
+    let ruled = evidence
+        .steps
+        .iter()
+        .filter(|step| matches!(step, VoterSetTransition::Ruled(_)));
     assert!(ruled.count() <= 2 && evidence.steps.len() <= 4, "{:?}", evidence.steps);
 }
 
@@ -270,7 +273,7 @@ fn who_never_came_speaks_for_nobody() {
     recovered.recover(0);
     let id = recovered.put(&by(&[0]));
     let begun = recovered.receipt(id).certification.steps.remove(0);
-    assert!(matches!(begun, Step::Ruled(_)));
+    assert!(matches!(begun, VoterSetTransition::Ruled(_)));
 
     let mut forged = Chain::founded(1);
     begin(&mut forged);
@@ -280,7 +283,7 @@ fn who_never_came_speaks_for_nobody() {
     let mut receipt = forged.receipt(invented);
     receipt.certification.steps = vec![begun];
     let refused = judged(&forged, &receipt).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::Strangers { .. }), "{refused:?}");
+    assert!(matches!(refused, ReceiptError::Strangers { .. }), "{refused:?}");
 }
 
 /// The second half of a change stands where its certificate is of a block that should be below it.
@@ -298,19 +301,19 @@ fn a_change_does_not_end_before_it_is_decided() {
     hasty.recover(3);
     let invented = hasty.put(&by(&[3]));
     let mut receipt = hasty.receipt(invented);
-    let Some(Step::Ruled(change)) = receipt.certification.steps.get_mut(1) else {
+    let Some(VoterSetTransition::Ruled(change)) = receipt.certification.steps.get_mut(1) else {
         panic!("{:?}", receipt.certification.steps)
     };
     change.certified = Some(decided);
-    assert_eq!(judged(&hasty, &receipt), Err(ReceiptFault::NotDecided(end)));
+    assert_eq!(judged(&hasty, &receipt), Err(ReceiptError::NotDecided(end)));
 }
 
 /// The header at a height, and the way to the membership block in force there.
-fn footing(chain: &Chain, height: Height) -> Footing {
+fn footing(chain: &Chain, height: Height) -> MembershipAnchor {
     let header = chain.store.header(height).unwrap().unwrap();
     let below = (0..height.get()).map(|below| chain.store.block_id(Height(below)).unwrap().unwrap());
     let leaves: Vec<_> = below.map(|id| rules::chain_leaf(&id.hash)).collect();
-    Footing {
+    MembershipAnchor {
         path: merkle::prove_inclusion(&leaves, header.membership.get()).unwrap().path,
         header: codec::encode(&header),
     }

@@ -8,16 +8,16 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::codec;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::snapshot::{Chunk, Outlook};
-use quipu_ledger::sync::Manifest;
-use quipu_ledger::verify::{self, ImageVerdict};
+use quipu_ledger::snapshot::{CertifiedTip, Chunk};
+use quipu_ledger::sync::SnapshotManifest;
+use quipu_ledger::verify::{self, SnapshotVerdict};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
 
 /// Everything comes from a liar until it is found out, then from an honest peer: the end is the same.
-fn found_out(liar: &dyn Peer) -> Deceit {
+fn found_out(liar: &dyn Peer) -> InvalidSyncData {
     let newcomer = Newcomer::new();
     let own = newcomer.store();
     let Err((mut arrival, deceit)) = newcomer.fetch(&own, newcomer.arrival(&own), liar) else {
@@ -45,7 +45,7 @@ fn false_chunks_are_found_by_their_hash() {
             honest
         }
     }
-    assert!(matches!(found_out(&Liar), Deceit::Chunk(_)));
+    assert!(matches!(found_out(&Liar), InvalidSyncData::Chunk(_)));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_manifest_of_another_state_is_found_by_the_digest_that_a_header_names() {
         Some(vec![1, 1, 1, 1]),
         Some(b"no chunk at all".to_vec()),
     ] {
-        assert_eq!(found_out(&Liar(own)), Deceit::State(changed));
+        assert_eq!(found_out(&Liar(own)), InvalidSyncData::State(changed));
     }
 }
 
@@ -87,13 +87,13 @@ fn nothing_of_a_state_that_a_header_refutes_stays_behind() {
             manifest.sign(&self.key())
         }
     }
-    assert_eq!(found_out(&Liar), Deceit::State(Height(203)));
+    assert_eq!(found_out(&Liar), InvalidSyncData::State(Height(203)));
 }
 
 #[test]
 fn a_false_journal_is_found_out_where_no_header_names_its_root() {
     /// Leaves out the journal, or all but that, and says that its image is of this block.
-    struct Liar(u64, fn(&mut Manifest));
+    struct Liar(u64, fn(&mut SnapshotManifest));
     impl Peer for Liar {
         fn manifest(&self, honest: SignedManifest) -> SignedManifest {
             let mut manifest = honest.manifest;
@@ -105,9 +105,9 @@ fn a_false_journal_is_found_out_where_no_header_names_its_root() {
     let none = Liar(204, |image| {
         (image.chunks, image.journal) = (image.parts().0.to_vec(), 0);
     });
-    assert_eq!(found_out(&none), Deceit::State(Height(204)));
+    assert_eq!(found_out(&none), InvalidSyncData::State(Height(204)));
     let of_later = Liar(0, |image| image.chunks = image.parts().1.to_vec());
-    assert_eq!(found_out(&of_later), Deceit::State(Height::ZERO));
+    assert_eq!(found_out(&of_later), InvalidSyncData::State(Height::ZERO));
 }
 
 #[test]
@@ -120,7 +120,10 @@ fn an_image_of_another_history_is_of_no_use_and_no_false_one() {
             manifest.sign(&self.key())
         }
     }
-    assert_eq!(found_out(&LeftBehind), Deceit::History(LAST.previous().unwrap()));
+    assert_eq!(
+        found_out(&LeftBehind),
+        InvalidSyncData::History(LAST.previous().unwrap())
+    );
 }
 
 fn block(height: u64) -> Hash {
@@ -130,14 +133,18 @@ fn block(height: u64) -> Hash {
 /// The evidence is the manifest itself.
 #[test]
 fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
-    type Change = fn(&mut Manifest);
+    type Change = fn(&mut SnapshotManifest);
     let newcomer = Newcomer::new();
     let store = newcomer.join();
     close_gap(&store, &Honest).unwrap();
     store.flush().unwrap();
-    let honest = Image::take(&source().store).unwrap().unwrap().manifest().clone();
+    let honest = StateSnapshot::take(&source().store)
+        .unwrap()
+        .unwrap()
+        .manifest()
+        .clone();
     assert_eq!(
-        Image::take(&store).unwrap().unwrap().manifest(),
+        StateSnapshot::take(&store).unwrap().unwrap().manifest(),
         &honest,
         "whoever came later offers the same"
     );
@@ -151,7 +158,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
         assert!(report.ok(), "{report:?}");
         verdict
     };
-    assert_eq!(judged(|_| (), node_key(1)), ImageVerdict::True);
+    assert_eq!(judged(|_| (), node_key(1)), SnapshotVerdict::True);
     let last = LAST.get() - 1;
     let lies: [(Change, u64); 3] = [
         (|manifest| manifest.chunks.clear(), last),
@@ -162,7 +169,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
         ),
     ];
     for (lie, height) in lies {
-        let ImageVerdict::False(guilty) = judged(lie, node_key(1)) else {
+        let SnapshotVerdict::False(guilty) = judged(lie, node_key(1)) else {
             panic!("nobody is guilty")
         };
         let words = format!("a false snapshot of the state after block {height} {}", block(height));
@@ -176,7 +183,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
         (|manifest| manifest.chunks.clear(), key(99)),
     ];
     for (change, key) in nothing {
-        assert_eq!(judged(change, key), ImageVerdict::Open);
+        assert_eq!(judged(change, key), SnapshotVerdict::Open);
     }
 }
 
@@ -193,16 +200,16 @@ fn a_manifest_that_somebody_else_signed_is_refused() {
             honest
         }
     }
-    assert_eq!(found_out(&Liar(None)), Deceit::Manifest);
-    assert_eq!(found_out(&Liar(Some(key(99)))), Deceit::Manifest);
+    assert_eq!(found_out(&Liar(None)), InvalidSyncData::Manifest);
+    assert_eq!(found_out(&Liar(Some(key(99)))), InvalidSyncData::Manifest);
 }
 
 #[test]
 fn false_headers_are_refused_before_any_of_them_is_kept() {
-    type Change = fn(&mut HeaderRun);
+    type Change = fn(&mut HeaderBatch);
     struct Liar(Change);
     impl Peer for Liar {
-        fn headers(&self, mut honest: HeaderRun) -> HeaderRun {
+        fn headers(&self, mut honest: HeaderBatch) -> HeaderBatch {
             (self.0)(&mut honest);
             honest
         }
@@ -222,7 +229,7 @@ fn false_headers_are_refused_before_any_of_them_is_kept() {
     ];
     for (lie, expected) in lies {
         let deceit = found_out(&Liar(lie));
-        assert!(matches!(deceit, Deceit::Headers(_)), "{deceit}");
+        assert!(matches!(deceit, InvalidSyncData::Headers(_)), "{deceit}");
         assert!(deceit.to_string().contains(expected), "{deceit}");
     }
 }
@@ -231,23 +238,23 @@ fn false_headers_are_refused_before_any_of_them_is_kept() {
 fn false_blocks_and_false_results_are_found_by_what_headers_say_of_them() {
     struct Blocks;
     impl Peer for Blocks {
-        fn blocks(&self, mut honest: Vec<PastBlock>) -> Vec<PastBlock> {
+        fn blocks(&self, mut honest: Vec<BackfillBlock>) -> Vec<BackfillBlock> {
             let other = source().filled.blocks[3].encode();
             honest[0].block = other;
             honest
         }
     }
-    assert!(matches!(found_out(&Blocks), Deceit::Block { .. }));
+    assert!(matches!(found_out(&Blocks), InvalidSyncData::Block { .. }));
     struct Results;
     impl Peer for Results {
-        fn blocks(&self, mut honest: Vec<PastBlock>) -> Vec<PastBlock> {
+        fn blocks(&self, mut honest: Vec<BackfillBlock>) -> Vec<BackfillBlock> {
             for outcome in honest.iter_mut().flat_map(|past| &mut past.outcomes) {
                 *outcome = Outcome::Applied;
             }
             honest
         }
     }
-    assert!(matches!(found_out(&Results), Deceit::Results { .. }));
+    assert!(matches!(found_out(&Results), InvalidSyncData::Results { .. }));
 }
 
 #[test]
@@ -263,7 +270,7 @@ fn a_certified_chain_against_what_the_node_knows_to_be_committed_changes_nothing
     let arrival = arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}"));
     let refused = arrival.install(own, &newcomer.data(), &[]);
     assert!(
-        matches!(refused, Err(ArrivalError::Conflict(Height(51)))),
+        matches!(refused, Err(StateSyncError::Conflict(Height(51)))),
         "{refused:?}"
     );
     assert_eq!(newcomer.store().tip(), blocks[50].id());
@@ -274,7 +281,7 @@ fn that_others_are_ahead_is_believed_of_their_certified_headers_alone() {
     let newcomer = Newcomer::new();
     with_blocks(&newcomer, 50, &source().filled.blocks[1..=60]);
     let own = newcomer.store();
-    let mut outlook = Outlook::new(&own).unwrap();
+    let mut outlook = CertifiedTip::new(&own).unwrap();
     assert_eq!(outlook.height(), Height(50), "what is not committed may be replaced");
     let honest = source().store.header_run(Height(51)).unwrap().unwrap();
     let mut changed = honest.clone();
@@ -284,7 +291,7 @@ fn that_others_are_ahead_is_believed_of_their_certified_headers_alone() {
     for lie in [changed, uncertified] {
         assert!(matches!(
             outlook.add(lie),
-            Err(ArrivalError::Deceit(Deceit::Headers(_)))
+            Err(StateSyncError::Deceit(InvalidSyncData::Headers(_)))
         ));
         assert_eq!(outlook.height(), Height(50));
     }
@@ -314,7 +321,7 @@ proptest! {
         let store = &source().store;
         check(&store.header_run(Height(1)).unwrap().unwrap(), at, flip, cut)?;
         check(&store.backfill_blocks(Height(100), Height(101), 1).unwrap(), at, flip, cut)?;
-        let image = Image::take(store).unwrap().unwrap();
+        let image = StateSnapshot::take(store).unwrap().unwrap();
         check(&image.manifest().clone().sign(&node_key(0)), at, flip, cut)?;
         let mut chunk = image.chunk(image.manifest().chunks[0]).unwrap().unwrap();
         let place = at.index(chunk.len());

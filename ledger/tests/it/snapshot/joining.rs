@@ -6,8 +6,8 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::{BLOCK_BATCH_BYTES, MAX_CHUNK_BYTES, MAX_MEMBERS};
 use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::proof::Question;
-use quipu_ledger::snapshot::{Chunk, Outlook};
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::snapshot::{CertifiedTip, Chunk};
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
@@ -61,7 +61,7 @@ fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
 fn a_new_node_tells_the_past_as_it_was_or_says_that_it_does_not_know() {
     let newcomer = Newcomer::new();
     let store = newcomer.join();
-    let question = Question::Prefix {
+    let question = StateQuery::Prefix {
         namespace: Namespace::new("default").unwrap(),
         prefix: Vec::new(),
         after: None,
@@ -85,7 +85,7 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
     let mut asked = Vec::new();
     loop {
         let wanted = arrival.wanted().unwrap();
-        if wanted == Wanted::Nothing {
+        if wanted == NextFetch::Nothing {
             break;
         }
         assert!(!asked.contains(&wanted), "{wanted:?} is fetched twice");
@@ -95,12 +95,12 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
     }
     assert!(asked.len() > 10, "{asked:?}");
     // Put together, and interrupted before it takes the place of the old store.
-    let Assembled::Whole(whole) = arrival.assemble(&own, &small(), Workers::none()).unwrap() else {
+    let RestoreOutcome::Whole(whole) = arrival.assemble(&own, &small(), ExecutionPool::none()).unwrap() else {
         panic!("nobody lied")
     };
     let arrival = newcomer.killed(whole, &own);
     assert_eq!(own.tip().height, Height(0), "the old store is as it was");
-    assert_eq!(arrival.wanted().unwrap(), Wanted::Nothing);
+    assert_eq!(arrival.wanted().unwrap(), NextFetch::Nothing);
     let arrival = newcomer.fetch(&own, arrival, &Honest);
     newcomer.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
     let store = newcomer.store();
@@ -249,7 +249,7 @@ fn an_image_of_a_node_that_lags_is_no_step_back_behind_what_is_committed() {
     let own = newcomer.store();
     own.write_log(&[LogChange::CommitHint(Height(90))], true).unwrap();
     let mut arrival = newcomer.arrival(&own);
-    let image = Image::take(&store).unwrap().unwrap();
+    let image = StateSnapshot::take(&store).unwrap().unwrap();
     let signed = image.manifest().clone().sign(&node_key(1));
     arrival.add_manifest(signed, &node_key(1).public()).unwrap();
     for hash in &image.manifest().chunks {
@@ -259,7 +259,7 @@ fn an_image_of_a_node_that_lags_is_no_step_back_behind_what_is_committed() {
         .add_headers(store.header_run(Height(51)).unwrap().unwrap())
         .unwrap();
     assert_eq!(arrival.tip().height, Height(70));
-    assert_eq!(arrival.wanted().unwrap(), Wanted::Headers(Height(71)));
+    assert_eq!(arrival.wanted().unwrap(), NextFetch::Headers(Height(71)));
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn headers_between_large_memberships_travel_in_messages_of_bounded_length() {
     chain.certify(&by(&[0, 1]));
 
     let newcomer = Newcomer::new();
-    let mut outlook = Outlook::new(&newcomer.store()).unwrap();
+    let mut outlook = CertifiedTip::new(&newcomer.store()).unwrap();
     let mut sent = 0;
     while outlook.height() < chain.tip.id().height {
         let run = chain.store.header_run(outlook.height().next()).unwrap().unwrap();

@@ -17,10 +17,12 @@ use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::snapshot::{Arrival, ArrivalError, Assembled, Deceit, Image, Past, Wanted};
+use quipu_ledger::snapshot::{
+    Backfill, InvalidSyncData, NextFetch, RestoreOutcome, SnapshotDownload, StateSnapshot, StateSyncError,
+};
 use quipu_ledger::store::schema::{Family, VoteRecord};
-use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
-use quipu_ledger::sync::{HeaderRun, PastBlock, SignedManifest};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreOptions};
+use quipu_ledger::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 use quipu_ledger::verify::{self, VerifyOptions};
 use tempfile::TempDir;
 
@@ -80,10 +82,10 @@ trait Peer {
     fn chunk(&self, honest: Vec<u8>) -> Vec<u8> {
         honest
     }
-    fn headers(&self, honest: HeaderRun) -> HeaderRun {
+    fn headers(&self, honest: HeaderBatch) -> HeaderBatch {
         honest
     }
-    fn blocks(&self, honest: Vec<PastBlock>) -> Vec<PastBlock> {
+    fn blocks(&self, honest: Vec<BackfillBlock>) -> Vec<BackfillBlock> {
         honest
     }
 }
@@ -128,12 +130,12 @@ impl Newcomer {
         Store::open_with(&self.data(), &small()).unwrap()
     }
 
-    fn arrival(&self, own: &Store) -> Arrival {
-        Arrival::open(&self.dir.path().join("arrival"), own, &small()).unwrap()
+    fn arrival(&self, own: &Store) -> SnapshotDownload {
+        SnapshotDownload::open(&self.dir.path().join("arrival"), own, &small()).unwrap()
     }
 
     /// What a killed process leaves, and the next one finds: its files as they are while it runs.
-    fn killed(&self, arrival: Arrival, own: &Store) -> Arrival {
+    fn killed(&self, arrival: SnapshotDownload, own: &Store) -> SnapshotDownload {
         let (dir, left) = (self.dir.path().join("arrival"), self.dir.path().join("left"));
         while !copy_all(&dir, &left) {
             std::fs::remove_dir_all(&left).unwrap();
@@ -145,13 +147,18 @@ impl Newcomer {
     }
 
     /// Asks `peer` for everything, until it is whole or the peer is found out.
-    fn fetch(&self, own: &Store, mut arrival: Arrival, peer: &dyn Peer) -> Result<Arrival, (Arrival, Deceit)> {
+    fn fetch(
+        &self,
+        own: &Store,
+        mut arrival: SnapshotDownload,
+        peer: &dyn Peer,
+    ) -> Result<SnapshotDownload, (SnapshotDownload, InvalidSyncData)> {
         loop {
             let wanted = arrival.wanted().unwrap();
-            if wanted == Wanted::Nothing {
-                return match arrival.assemble(own, &small(), Workers::none()).unwrap() {
-                    Assembled::Whole(arrival) => Ok(arrival),
-                    Assembled::Deceived(arrival, signed, deceit) => {
+            if wanted == NextFetch::Nothing {
+                return match arrival.assemble(own, &small(), ExecutionPool::none()).unwrap() {
+                    RestoreOutcome::Whole(arrival) => Ok(arrival),
+                    RestoreOutcome::Deceived(arrival, signed, deceit) => {
                         assert_eq!(signed.signer, peer.key().public(), "it is the signer's word");
                         Err((arrival, deceit))
                     }
@@ -159,13 +166,13 @@ impl Newcomer {
             }
             match give(&mut arrival, &wanted, peer) {
                 Ok(()) => {}
-                Err(ArrivalError::Deceit(deceit)) => return Err((arrival, deceit)),
+                Err(StateSyncError::Deceit(deceit)) => return Err((arrival, deceit)),
                 Err(other) => panic!("{other}"),
             }
         }
     }
 
-    fn install(&self, own: Store, arrival: Arrival) {
+    fn install(&self, own: Store, arrival: SnapshotDownload) {
         arrival.install(own, &self.data(), &["incarnation.toml"]).unwrap();
         assert!(!self.dir.path().join("arrival").exists());
         let beside = std::fs::read_to_string(self.data().join("incarnation.toml"));
@@ -197,28 +204,28 @@ fn copy_all(from: &Path, to: &Path) -> bool {
 }
 
 /// Hands over what is wanted.
-fn give(arrival: &mut Arrival, wanted: &Wanted, peer: &dyn Peer) -> Result<(), ArrivalError> {
+fn give(arrival: &mut SnapshotDownload, wanted: &NextFetch, peer: &dyn Peer) -> Result<(), StateSyncError> {
     let store = peer.store();
     match *wanted {
-        Wanted::Nothing => Ok(()),
-        Wanted::Manifest => {
-            let manifest = Image::take(store).unwrap().unwrap().manifest().clone();
+        NextFetch::Nothing => Ok(()),
+        NextFetch::Manifest => {
+            let manifest = StateSnapshot::take(store).unwrap().unwrap().manifest().clone();
             arrival.add_manifest(peer.manifest(manifest.sign(&peer.key())), &peer.key().public())
         }
-        Wanted::Chunk(hash) => {
-            let chunk = Image::take(store).unwrap().unwrap().chunk(hash).unwrap();
+        NextFetch::Chunk(hash) => {
+            let chunk = StateSnapshot::take(store).unwrap().unwrap().chunk(hash).unwrap();
             arrival.add_chunk(hash, &peer.chunk(chunk.unwrap_or_default()))
         }
-        Wanted::Headers(first) => arrival.add_headers(peer.headers(store.header_run(first).unwrap().unwrap())),
-        Wanted::Blocks(first, last) => {
+        NextFetch::Headers(first) => arrival.add_headers(peer.headers(store.header_run(first).unwrap().unwrap())),
+        NextFetch::Blocks(first, last) => {
             arrival.add_blocks(peer.blocks(store.backfill_blocks(first, last, 60_000).unwrap()))
         }
     }
 }
 
 /// Closes the gap with what `peer` sends.
-fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), ArrivalError> {
-    let mut past = Past::new(store.clone());
+fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), StateSyncError> {
+    let mut past = Backfill::new(store.clone());
     while let Some((first, last)) = past.wanted() {
         past.add(peer.blocks(source().store.backfill_blocks(first, last, 30_000).unwrap()))?;
     }
@@ -238,7 +245,7 @@ fn assert_equal(store: &Store, families: &[Family]) {
     }
 }
 
-fn report(dir: &Path) -> verify::Report {
+fn report(dir: &Path) -> verify::VerifyReport {
     verify::run(dir, &source().filled.genesis, VerifyOptions::default(), &mut |_| ()).unwrap()
 }
 

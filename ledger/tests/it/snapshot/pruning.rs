@@ -50,7 +50,7 @@ fn what_belongs_to_an_image_is_not_pruned_while_it_is_offered() {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), Height(150), LAST);
     let store = Store::open_with(dir.path(), &small()).unwrap();
-    let image = Image::take(&store).unwrap().unwrap();
+    let image = StateSnapshot::take(&store).unwrap().unwrap();
     let mut executor = Executor::open(&store).unwrap();
     for block in &filled.blocks[151..] {
         executor.execute(block).unwrap();

@@ -8,28 +8,28 @@ use std::convert::Infallible;
 
 use quipu_crypto::hash::Hash;
 use quipu_ledger::block::Block;
-use quipu_ledger::execute::{Effects, Remembered, StateView, replay_boundary};
-use quipu_ledger::journal::{self, Current, Journal};
-use quipu_ledger::state::{Digesting, Held, StateKey, StoredValue};
+use quipu_ledger::execute::{Effects, ReplayKey, StateView, replay_boundary};
+use quipu_ledger::journal::{self, InMemoryEntries, Journal};
+use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
 
 /// A state in maps, changed by effects alone.
 #[derive(Default)]
 pub struct Maps {
     pub state: BTreeMap<StateKey, StoredValue>,
-    pub recent: BTreeSet<Remembered>,
-    places: Current,
+    pub recent: BTreeSet<ReplayKey>,
+    places: InMemoryEntries,
     journal: Journal,
 }
 
 impl StateView for Maps {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
         let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, Infallible> {
         Ok(ids.iter().map(|entry| self.recent.contains(entry)).collect())
     }
 }
@@ -63,6 +63,6 @@ impl Maps {
         self.recent.retain(|entry| entry.expires_at > boundary);
         let first = effects.first.iter().map(|position| usize::try_from(*position).unwrap());
         self.recent
-            .extend(first.map(|position| Remembered::of(&block.transactions()[position])));
+            .extend(first.map(|position| ReplayKey::of(&block.transactions()[position])));
     }
 }

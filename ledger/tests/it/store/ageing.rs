@@ -10,7 +10,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions, schema};
-use quipu_ledger::verify::{self, Report, VerifyError, VerifyOptions};
+use quipu_ledger::verify::{self, VerifyError, VerifyOptions, VerifyReport};
 
 use super::{open, small};
 use crate::aged;
@@ -30,7 +30,7 @@ fn has_file_limit(limit: u32, test: &str) -> bool {
     false
 }
 
-fn verify(dir: &Path, blocks: &[Block]) -> Result<Report, VerifyError> {
+fn verify(dir: &Path, blocks: &[Block]) -> Result<VerifyReport, VerifyError> {
     verify::run(dir, &blocks[0], VerifyOptions::default(), &mut |_| ())
 }
 
@@ -102,7 +102,7 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     let report = verify(old.path(), &blocks).unwrap();
     assert_eq!((report.findings, report.height), (vec![], Height(281)));
     assert!(report.unchecked[0].contains("stray keys"));
-    let exported = quipu_ledger::transfer::Chain::open(old.path()).unwrap();
+    let exported = quipu_ledger::transfer::ExportSource::open(old.path()).unwrap();
     assert!(
         exported
             .blocks()

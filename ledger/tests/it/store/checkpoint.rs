@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
-use quipu_ledger::store::schema::{Family, PromiseRecord, SignedRecord, VoteRecord, meta};
+use quipu_ledger::store::schema::{Family, PeerWatermarkRecord, SignedRecord, VoteRecord, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use super::crash::{chain, number, tiny};
@@ -75,7 +75,7 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
         executor.execute(block).unwrap();
     }
     let tip = store.tip();
-    let promise = PromiseRecord {
+    let promise = PeerWatermarkRecord {
         start: 3,
         vote: Term(9),
         accepted: tip,

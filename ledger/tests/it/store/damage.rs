@@ -5,7 +5,7 @@ use std::path::Path;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError, schema};
+use quipu_ledger::store::{BlockCorruption, Executor, LogChange, RecordCorruption, Store, StoreError, schema};
 
 use super::{append, create, open};
 use crate::model::{self, BlockPlan, TransactionPlan};
@@ -42,7 +42,7 @@ pub(crate) fn raw(dir: &Path) -> rocksdb::DB {
 }
 
 /// The damage of block 3 after `change` to the raw database.
-fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockDamage {
+fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockCorruption {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain();
     let store = create(dir.path(), &blocks[0]);
@@ -78,7 +78,7 @@ fn a_flipped_byte_anywhere_in_a_body_is_found() {
     let length = chain()[3].body_bytes().len();
     for at in [0, 1, 40, length / 2, length - 1] {
         let found = damage(|database| change(database, Family::Bodies, 3, |body| body[at] ^= 1));
-        assert!(matches!(found, BlockDamage::Block(_)), "{at}: {found}");
+        assert!(matches!(found, BlockCorruption::Block(_)), "{at}: {found}");
     }
 }
 
@@ -88,7 +88,7 @@ fn a_flipped_byte_anywhere_in_a_header_is_found() {
     for at in [0, 31, 99, 120, 160, 200, 300] {
         let found = damage(|database| change(database, Family::Headers, 3, |header| header[at] ^= 1));
         assert!(
-            matches!(found, BlockDamage::Hash | BlockDamage::Record(_)),
+            matches!(found, BlockCorruption::Hash | BlockCorruption::Record(_)),
             "{at}: {found}"
         );
     }
@@ -102,8 +102,8 @@ fn what_is_missing_or_elsewhere_is_found() {
             database.delete_cf(handle, schema::height_key(Height(3))).unwrap();
         }
     };
-    assert_eq!(damage(remove(Family::Bodies)), BlockDamage::NoBody);
-    assert_eq!(damage(remove(Family::Headers)), BlockDamage::NoHeader);
+    assert_eq!(damage(remove(Family::Bodies)), BlockCorruption::NoBody);
+    assert_eq!(damage(remove(Family::Headers)), BlockCorruption::NoHeader);
     let take = |family: Family| {
         move |database: &rocksdb::DB| {
             let handle = database.cf_handle(family.name()).unwrap();
@@ -111,8 +111,8 @@ fn what_is_missing_or_elsewhere_is_found() {
             change(database, family, 3, |value| *value = other);
         }
     };
-    assert!(matches!(damage(take(Family::Bodies)), BlockDamage::Block(_)));
-    assert_eq!(damage(take(Family::Headers)), BlockDamage::Height(Height(2)));
+    assert!(matches!(damage(take(Family::Bodies)), BlockCorruption::Block(_)));
+    assert_eq!(damage(take(Family::Headers)), BlockCorruption::Height(Height(2)));
 }
 
 /// A block of a branch that was cut off is sound in itself; the one above it tells.
@@ -157,7 +157,7 @@ fn a_block_left_from_before_is_found_at_every_height_below_the_tip() {
 
         let store = open(dir.path());
         let chain = |height| {
-            let damage = BlockDamage::Chain;
+            let damage = BlockCorruption::Chain;
             StoreError::DamagedBlock { height, damage }
         };
         // At the tip only the peers can tell: the log ends as it once did, on another block than it now has below.
@@ -188,7 +188,7 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
 }
 
 /// What is found damaged when a key is overwritten whose record in `family` was replaced, or taken away.
-fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'static str, RecordDamage)> {
+fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'static str, RecordCorruption)> {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain_in(format);
     let store = create(dir.path(), &blocks[0]);
@@ -217,7 +217,7 @@ fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'s
 fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
     for format in [1, 2] {
         let found = overwriting(format, Family::Places, None);
-        assert_eq!(found, Some(("places", RecordDamage::Missing)), "format {format}");
+        assert_eq!(found, Some(("places", RecordCorruption::Missing)), "format {format}");
     }
 }
 

@@ -3,11 +3,11 @@
 use proptest::prelude::*;
 use quipu_crypto::id::{Height, Incarnation, NetworkId};
 use quipu_ledger::block::Block;
-use quipu_ledger::execute::Remembered;
+use quipu_ledger::execute::ReplayKey;
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
-use quipu_ledger::store::{Executor, Store, StoreError, Workers, schema};
+use quipu_ledger::store::{ExecutionPool, Executor, Store, StoreError, schema};
 
 use super::{append, assert_equal, create, open, small};
 use crate::model::{self, Model};
@@ -68,11 +68,7 @@ fn assert_reads(store: &Store, model: &Model) {
 
 /// Of all transactions of a chain, executed or yet to be, the store knows those that the model's index has.
 fn assert_known(store: &Store, model: &Model, blocks: &[Block]) {
-    let all: Vec<_> = blocks
-        .iter()
-        .flat_map(Block::transactions)
-        .map(Remembered::of)
-        .collect();
+    let all: Vec<_> = blocks.iter().flat_map(Block::transactions).map(ReplayKey::of).collect();
     let expected: Vec<_> = all.iter().map(|entry| model.index.contains_key(&entry.id)).collect();
     assert_eq!(store.were_executed(&all).unwrap(), expected);
 }
@@ -177,7 +173,7 @@ fn any_number_of_threads_makes_the_same_store() {
         let dir = tempfile::tempdir().unwrap();
         let store = create(dir.path(), &blocks[0]);
         store.write_log(&append(&blocks[1..]), true).unwrap();
-        let workers = Workers::new(threads).unwrap();
+        let workers = ExecutionPool::new(threads).unwrap();
         let mut executor = Executor::open_with(&store, workers).unwrap();
         let mut model = Model::new(&blocks[0]);
         for block in &blocks[1..] {

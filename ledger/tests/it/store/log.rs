@@ -4,7 +4,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 
 use super::{append, create, open};
@@ -38,7 +38,7 @@ fn what_was_appended_and_promised_is_there_after_a_restart() {
         term: Term(9),
         voted_for: Some(Slot(2)),
     };
-    let promise = PromiseRecord {
+    let promise = PeerWatermarkRecord {
         start: 7,
         vote: Term(8),
         accepted: blocks[1].id(),

@@ -19,7 +19,7 @@ use std::path::Path;
 use model::Model;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
-use quipu_ledger::execute::Progress;
+use quipu_ledger::execute::ExecutionProgress;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{LogChange, Store, StoreOptions, schema};
@@ -146,10 +146,10 @@ fn a_new_store_has_executed_block_0() {
     let store = create(dir.path(), &blocks[0]);
     assert_eq!(store.view().unwrap().executed(), None);
     let executor = quipu_ledger::store::Executor::open(&store).unwrap();
-    assert_eq!(executor.executed(), Progress::genesis().executed);
+    assert_eq!(executor.executed(), ExecutionProgress::genesis().executed);
     assert_eq!(
         store.executed_at(Height::ZERO).unwrap(),
-        Some(Progress::genesis().executed)
+        Some(ExecutionProgress::genesis().executed)
     );
     assert_equal(&store, &Model::new(&blocks[0]));
 }

@@ -3,15 +3,15 @@
 use proptest::prelude::*;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs, TransactionId};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::codec;
-use quipu_ledger::execute::Remembered;
+use quipu_ledger::execute::ReplayKey;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::schema;
 use quipu_ledger::store::schema::{
-    HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
+    HeaderRecord, HistoryRecord, PeerWatermarkRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
 
 /// What each decoder makes of `bytes`, encoded again: must be nothing or `bytes`.
@@ -87,12 +87,12 @@ fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
     );
     let rest = (any::<(u64, u32, bool)>(), proptest::collection::vec(outcome(), 0..9));
     (key, rest).prop_map(|((key, version, bytes, hash), ((number, small, flag), outcomes))| {
-        let executed = Executed {
+        let executed = ExecutionCommitment {
             height: Height(number),
             state_digest: hash,
-            ..Executed::default()
+            ..ExecutionCommitment::default()
         };
-        let entry = Remembered {
+        let entry = ReplayKey {
             expires_at: TimeMs(number),
             id: TransactionId(hash),
         };
@@ -132,7 +132,7 @@ fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
                 view: Term(number),
                 block: accepted,
             }),
-            codec::encode(&PromiseRecord {
+            codec::encode(&PeerWatermarkRecord {
                 start: number,
                 vote: Term(number),
                 accepted,
@@ -189,7 +189,7 @@ proptest! {
 fn the_longest_records_are_within_their_caps() {
     let failed = Outcome::Failed(Reason::RequirementFailed { operation: u32::MAX });
     let hash = Hash::from_bytes([255; 32]);
-    let executed = Executed {
+    let executed = ExecutionCommitment {
         height: Height::MAX,
         state_digest: hash,
         results_chain: hash,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{BlockDamage, Executor, LogChange, OnDisk, Store, StoreError, schema};
+use quipu_ledger::store::{BlockCorruption, Executor, LogChange, OnDisk, Store, StoreError, schema};
 use rocksdb::DB;
 
 use super::damage::{change, raw};
@@ -136,7 +136,7 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
     // Sound by itself; the block above tells.
     let found = StoreError::DamagedBlock {
         height: Height(6),
-        damage: BlockDamage::Chain,
+        damage: BlockCorruption::Chain,
     };
     assert_eq!(store.block(Height(5)), Err(found));
     assert_eq!(store.to_restore(Height(5)), Some((Height(5), blocks[5].hash())));
@@ -231,7 +231,7 @@ fn what_the_database_itself_cannot_read_is_written_back() {
         flip(&file, 200);
         let store = open(dir.path());
         let error = (0..10).find_map(|height| store.block(Height(height)).err());
-        let unreadable = |damage: &BlockDamage| matches!(damage, BlockDamage::Unreadable(_));
+        let unreadable = |damage: &BlockCorruption| matches!(damage, BlockCorruption::Unreadable(_));
         assert!(
             matches!(&error, Some(StoreError::DamagedBlock { damage, .. }) if unreadable(damage)),
             "{extension}: {error:?}"

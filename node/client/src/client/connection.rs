@@ -20,9 +20,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::protocol::{Answer, Call, CloseCode, MAX_PENDING_REQUESTS, MAX_RESPONSE_BYTES, Response};
+use crate::protocol::{CloseCode, MAX_PENDING_REQUESTS, MAX_RESPONSE_BYTES, RequestBody, Response, ResponseBody};
 use crate::transport::close::close;
-use crate::transport::frame::{Batch, FrameError, FrameReader};
+use crate::transport::frame::{FrameBatch, FrameError, FrameReader};
 
 /// Maximum number of requests in flight. It is below the node's limit, because the node also counts requests that the
 /// client has abandoned.
@@ -44,7 +44,7 @@ const MAX_PROBES: u32 = 16;
 
 /// Why a request on a connection got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LinkError {
+pub(crate) enum NodeConnectionError {
     /// The connection is closed.
     Closed,
     /// The node has not responded to any request for this long.
@@ -55,7 +55,7 @@ pub(crate) enum LinkError {
 
 /// What a request does if [`MAX_IN_FLIGHT`] requests are already in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum OverloadPolicy {
     /// Wait for a free slot.
     Wait,
     /// Fail immediately.
@@ -66,10 +66,10 @@ pub(crate) enum Turn {
 
 /// A multiplexed connection to one node. Dropping it closes the connection.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct NodeConnection {
     pub(crate) connection: quinn::Connection,
     outgoing: mpsc::Sender<Bytes>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<InFlightRequests>,
     permits: Semaphore,
     next: AtomicU64,
     tasks: [JoinHandle<()>; 3],
@@ -77,20 +77,20 @@ pub(crate) struct Link {
 
 /// The requests that await a response, and the liveness counters that the connection's tasks share.
 #[derive(Debug)]
-struct Waiting {
+struct InFlightRequests {
     /// Number of liveness ticks so far, one every [`TICK`].
     ticks: AtomicU32,
     /// The tick at which a response, or a part of one, last arrived.
     last_progress_tick: AtomicU32,
     /// Response channels by request number. `None` once the connection is closed.
-    calls: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
+    calls: Mutex<Option<HashMap<u64, oneshot::Sender<ResponseBody>>>>,
     /// The node's protocol violation, if there was one.
     protocol_error: Mutex<Option<String>>,
     /// Unanswered probes. Invariant: at most [`MAX_PROBES`].
     probes: AtomicU32,
 }
 
-impl Link {
+impl NodeConnection {
     /// Wraps a connection on which the node has accepted the client's stream.
     ///
     /// The connection is closed if the node acknowledges nothing for about `silence` while requests are pending.
@@ -100,7 +100,7 @@ impl Link {
         receiving: RecvStream,
         silence: Duration,
     ) -> Self {
-        let waiting = Arc::new(Waiting {
+        let waiting = Arc::new(InFlightRequests {
             ticks: AtomicU32::new(0),
             last_progress_tick: AtomicU32::new(0),
             calls: Mutex::new(Some(HashMap::new())),
@@ -110,7 +110,7 @@ impl Link {
         let (outgoing, frames) = mpsc::channel(SEND_QUEUE_FRAMES);
         let writer = tokio::spawn(write_requests(sending, frames));
         let reader = tokio::spawn(read_responses(receiving, connection.clone(), Arc::clone(&waiting)));
-        let watcher = Watcher {
+        let watcher = LivenessMonitor {
             connection: connection.clone(),
             waiting: Arc::clone(&waiting),
             outgoing: outgoing.clone(),
@@ -149,23 +149,23 @@ impl Link {
     pub(crate) async fn call(
         &self,
         call: &[u8],
-        turn: Turn,
+        turn: OverloadPolicy,
         quiet: Option<Duration>,
         sent: &AtomicBool,
-    ) -> Result<Answer, LinkError> {
+    ) -> Result<ResponseBody, NodeConnectionError> {
         let _place = match turn {
-            Turn::Wait => Some(self.permits.acquire().await.map_err(|_| LinkError::Closed)?),
-            Turn::Reject => Some(self.permits.try_acquire().map_err(|_| LinkError::Full)?),
-            Turn::Bypass => None,
+            OverloadPolicy::Wait => Some(self.permits.acquire().await.map_err(|_| NodeConnectionError::Closed)?),
+            OverloadPolicy::Reject => Some(self.permits.try_acquire().map_err(|_| NodeConnectionError::Full)?),
+            OverloadPolicy::Bypass => None,
         };
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, mut answer) = oneshot::channel();
         self.waiting
             .lock()
             .as_mut()
-            .ok_or(LinkError::Closed)?
+            .ok_or(NodeConnectionError::Closed)?
             .insert(number, sender);
-        let _forget = Forget {
+        let _forget = InFlightGuard {
             waiting: &self.waiting,
             number,
         };
@@ -173,21 +173,24 @@ impl Link {
         let mut frame = codec::encode(&number);
         frame.extend_from_slice(call);
         sent.store(true, Ordering::Relaxed);
-        self.outgoing.send(frame.into()).await.map_err(|_| LinkError::Closed)?;
+        self.outgoing
+            .send(frame.into())
+            .await
+            .map_err(|_| NodeConnectionError::Closed)?;
         let Some(mut quiet) = quiet else {
-            return answer.await.map_err(|_| LinkError::Closed);
+            return answer.await.map_err(|_| NodeConnectionError::Closed);
         };
         let asked = self.waiting.ticks.load(Ordering::Relaxed);
         let (mut since, least) = (Duration::ZERO, quiet);
         loop {
             tokio::select! {
-                answer = &mut answer => return answer.map_err(|_| LinkError::Closed),
+                answer = &mut answer => return answer.map_err(|_| NodeConnectionError::Closed),
                 () = sleep(quiet.saturating_sub(since).max(TICK)) => {}
             }
             since = self.waiting.time_without_progress(asked);
             quiet = least.saturating_add(self.transit_time(call.len()));
             if since >= quiet {
-                return Err(LinkError::TimedOut(quiet));
+                return Err(NodeConnectionError::TimedOut(quiet));
             }
         }
     }
@@ -202,7 +205,7 @@ impl Link {
     }
 }
 
-impl Drop for Link {
+impl Drop for NodeConnection {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -211,8 +214,8 @@ impl Drop for Link {
     }
 }
 
-impl Waiting {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<Answer>>>> {
+impl InFlightRequests {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<ResponseBody>>>> {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -244,12 +247,12 @@ impl Waiting {
 }
 
 /// Removes a request from the pending set when it completes or is cancelled.
-struct Forget<'a> {
-    waiting: &'a Waiting,
+struct InFlightGuard<'a> {
+    waiting: &'a InFlightRequests,
     number: u64,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         if let Some(calls) = self.waiting.lock().as_mut() {
             calls.remove(&self.number);
@@ -259,7 +262,7 @@ impl Drop for Forget<'_> {
 
 /// Writes queued requests to the stream in batches.
 async fn write_requests(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
-    let mut batch = Batch::default();
+    let mut batch = FrameBatch::default();
     let mut taken = Vec::new();
     loop {
         let count = tokio::select! {
@@ -282,14 +285,14 @@ async fn write_requests(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes
 /// request timeout. If all requests have been acknowledged, the monitor sends a status request as a probe, so that
 /// there is something to acknowledge. It counts only ticks that fire on time: while this process is overloaded,
 /// acknowledgements may be sitting unread.
-struct Watcher {
+struct LivenessMonitor {
     connection: quinn::Connection,
-    waiting: Arc<Waiting>,
+    waiting: Arc<InFlightRequests>,
     outgoing: mpsc::Sender<Bytes>,
     silence: Duration,
 }
 
-impl Watcher {
+impl LivenessMonitor {
     async fn run(self) {
         let (mut heard, mut asked_then) = (0, 0);
         // Ticks since the last packet arrived, and those among them since the client sent something.
@@ -334,7 +337,7 @@ impl Watcher {
             return;
         }
         let mut frame = codec::encode(&PROBE_NUMBER);
-        frame.extend_from_slice(&codec::encode(&Call::Status));
+        frame.extend_from_slice(&codec::encode(&RequestBody::Status));
         // If the queue is full, the node has enough to acknowledge without a probe.
         if self.outgoing.try_send(frame.into()).is_ok() {
             self.waiting.probes.fetch_add(1, Ordering::Relaxed);
@@ -343,7 +346,7 @@ impl Watcher {
 }
 
 /// Delivers responses to their callers until the stream ends, then fails all pending requests.
-async fn read_responses(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Waiting>) {
+async fn read_responses(stream: RecvStream, connection: quinn::Connection, waiting: Arc<InFlightRequests>) {
     let mut reader = FrameReader::new(stream, MAX_RESPONSE_BYTES);
     let ended = loop {
         match reader.next_with_progress(|| waiting.on_progress()).await {

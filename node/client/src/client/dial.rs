@@ -7,30 +7,30 @@ use quinn::{ClientConfig, ConnectionError};
 use quipu_crypto::key::PublicKey;
 use tokio::time::timeout;
 
-use super::connection::Link;
-use super::remote_node::Failure;
+use super::connection::NodeConnection;
+use super::remote_node::AttemptError;
 use crate::ClientSettings;
 use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
-use crate::transport::connect::{Sockets, first_to_connect};
+use crate::transport::connect::{OutgoingSockets, first_to_connect};
 use crate::transport::quic;
-use crate::transport::quic::Times;
+use crate::transport::quic::ConnectionTimeouts;
 use crate::transport::resolve::resolve;
-use crate::transport::tls::{Identity, SERVER_NAME};
+use crate::transport::tls::{SERVER_NAME, TlsIdentity};
 
 /// What a client needs to connect to any node: its key, its sockets and its timeouts.
 #[derive(Debug)]
 pub(crate) struct Dialler {
     pub(crate) settings: ClientSettings,
-    identity: Identity,
-    sockets: Sockets,
+    identity: TlsIdentity,
+    sockets: OutgoingSockets,
 }
 
 impl Dialler {
-    pub(crate) fn new(settings: ClientSettings, identity: Identity) -> Self {
+    pub(crate) fn new(settings: ClientSettings, identity: TlsIdentity) -> Self {
         Self {
             settings,
             identity,
-            sockets: Sockets::default(),
+            sockets: OutgoingSockets::default(),
         }
     }
 
@@ -38,9 +38,9 @@ impl Dialler {
     ///
     /// The connect timeout applies separately to name resolution, to the handshake, and to the wait for the node to
     /// accept the client. A slower DNS lookup continues in the background, and a later attempt uses its result.
-    pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<Link, Failure> {
+    pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<NodeConnection, AttemptError> {
         let limit = self.settings.connect_timeout;
-        let too_slow = || Failure::Unreachable(format!("no connection within {limit:?}"));
+        let too_slow = || AttemptError::Unreachable(format!("no connection within {limit:?}"));
         let addresses = resolve(names, limit).await.map_err(unreachable)?;
         let handshake = |address| async move {
             let made = timeout(limit, self.handshake(address, key)).await;
@@ -48,7 +48,7 @@ impl Dialler {
         };
         let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
             // Prefer an error that came from a node: it explains more than an unreachable address.
-            let is_silent = |failure: &Failure| matches!(failure, Failure::Unreachable(_));
+            let is_silent = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
             failures.into_iter().min_by_key(is_silent).unwrap_or_else(too_slow)
         })?;
         // A node that does not know the client's key completes the handshake and then closes the connection.
@@ -56,14 +56,19 @@ impl Dialler {
         let (sending, receiving) = consent
             .map_err(|_| too_slow())?
             .map_err(|error| to_attempt_error(&error))?;
-        Ok(Link::new(connection, sending, receiving, self.settings.silence_timeout))
+        Ok(NodeConnection::new(
+            connection,
+            sending,
+            receiving,
+            self.settings.silence_timeout,
+        ))
     }
 
-    async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, Failure> {
+    async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
         let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
         let (crypto, other_key) = tls.map_err(unreachable)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(quic::client_config(Times {
+        config.transport_config(Arc::new(quic::client_config(ConnectionTimeouts {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         })));
@@ -71,7 +76,7 @@ impl Dialler {
         let socket = socket.map_err(|error| unreachable(format!("no socket for {address}: {error}")))?;
         let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(unreachable)?;
         connecting.await.map_err(|error| match other_key.get() {
-            Some(key) => Failure::KeyMismatch(address, *key),
+            Some(key) => AttemptError::KeyMismatch(address, *key),
             None => to_attempt_error(&error),
         })
     }
@@ -85,25 +90,27 @@ impl Dialler {
     }
 }
 
-fn unreachable(reason: impl std::fmt::Display) -> Failure {
-    Failure::Unreachable(reason.to_string())
+fn unreachable(reason: impl std::fmt::Display) -> AttemptError {
+    AttemptError::Unreachable(reason.to_string())
 }
 
 /// Converts the reason why a connection closed into an attempt error.
-pub(super) fn to_attempt_error(error: &ConnectionError) -> Failure {
+pub(super) fn to_attempt_error(error: &ConnectionError) -> AttemptError {
     match (CloseCode::from_error(error), error) {
         (Some(CloseCode::Protocol), _) => {
-            Failure::Protocol("the node reported a protocol violation by this client".to_owned())
+            AttemptError::Protocol("the node reported a protocol violation by this client".to_owned())
         }
-        (Some(code), _) => Failure::Closed(code),
+        (Some(code), _) => AttemptError::Closed(code),
         // While requests are pending, only the liveness monitor closes a connection locally.
         (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
-            Failure::Unreachable("the node stopped responding".to_owned())
+            AttemptError::Unreachable("the node stopped responding".to_owned())
         }
         (None, ConnectionError::Reset) => {
-            Failure::Unreachable("the connection was reset, probably by a restart".to_owned())
+            AttemptError::Unreachable("the connection was reset, probably by a restart".to_owned())
         }
-        (None, ConnectionError::VersionMismatch) => Failure::Protocol("the node uses another QUIC version".to_owned()),
-        (None, other) => Failure::Unreachable(other.to_string()),
+        (None, ConnectionError::VersionMismatch) => {
+            AttemptError::Protocol("the node uses another QUIC version".to_owned())
+        }
+        (None, other) => AttemptError::Unreachable(other.to_string()),
     }
 }

@@ -13,14 +13,14 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
-use quipu_ledger::receipt::{Certification, Certified};
+use quipu_ledger::receipt::{Certification, VerifiedCertification};
 use quipu_ledger::{codec, membership};
 
 use super::contacts::apply_contacts;
-use super::remote_node::Node;
-use super::router::Router;
-use crate::Contact;
-use crate::protocol::{Answer, AnyCall, Call, MEMBERSHIP_PROOF};
+use super::remote_node::RemoteNode;
+use super::router::RequestRouter;
+use crate::SeedNode;
+use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 
 /// Timeout for the membership proof. It is short because the node is not authenticated yet.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,14 +38,14 @@ pub struct KnownNetwork {
     membership: Block,
     /// Nodes to use instead of those in `membership`, until a key mismatch leads to a proof.
     reported: Option<Vec<membership::Node>>,
-    contacts: Vec<Contact>,
+    contacts: Vec<SeedNode>,
     cache: Option<PathBuf>,
-    selection: Selection,
+    selection: NodeSelection,
 }
 
 /// Which nodes the client sends requests to.
 #[derive(Clone, Debug)]
-enum Selection {
+enum NodeSelection {
     All,
     Only(String),
     Without(Incarnation),
@@ -61,13 +61,13 @@ impl KnownNetwork {
             reported: None,
             contacts: Vec::new(),
             cache: None,
-            selection: Selection::All,
+            selection: NodeSelection::All,
         }
     }
 
     /// Adds nodes to try first. A contact with the key of a known node gives that node an additional address.
     #[must_use]
-    pub fn with_contacts(mut self, contacts: &[Contact]) -> Self {
+    pub fn with_contacts(mut self, contacts: &[SeedNode]) -> Self {
         self.contacts.extend_from_slice(contacts);
         self
     }
@@ -97,7 +97,7 @@ impl KnownNetwork {
     /// Restricts the client to the node with this name.
     #[must_use]
     pub fn only(mut self, name: &str) -> Self {
-        self.selection = Selection::Only(name.to_owned());
+        self.selection = NodeSelection::Only(name.to_owned());
         self
     }
 
@@ -105,7 +105,7 @@ impl KnownNetwork {
     #[doc(hidden)] // For nodes, which must not ask themselves.
     #[must_use]
     pub fn without(mut self, own: Incarnation) -> Self {
-        self.selection = Selection::Without(own);
+        self.selection = NodeSelection::Without(own);
         self
     }
 
@@ -120,28 +120,28 @@ impl KnownNetwork {
     }
 
     /// The selected nodes, contacts first.
-    pub(super) fn nodes(&self) -> Vec<Node> {
+    pub(super) fn nodes(&self) -> Vec<RemoteNode> {
         let is_selected = |node: &&membership::Node| match &self.selection {
-            Selection::All => true,
-            Selection::Only(name) => node.name == *name,
-            Selection::Without(own) => node.incarnation != *own,
+            NodeSelection::All => true,
+            NodeSelection::Only(name) => node.name == *name,
+            NodeSelection::Without(own) => node.incarnation != *own,
         };
         let listed = self.membership.membership().map_or(&[][..], |known| &known.nodes);
         let listed = self.reported.as_deref().unwrap_or(listed);
-        let takes_seeds = self.reported.is_none() && !matches!(self.selection, Selection::Only(_));
-        let is_seed = |contact: &&Contact| {
+        let takes_seeds = self.reported.is_none() && !matches!(self.selection, NodeSelection::Only(_));
+        let is_seed = |contact: &&SeedNode| {
             let key = contact.endpoint().key;
             takes_seeds && listed.iter().all(|node| node.key != key)
         };
         let seeds = self.contacts.iter().filter(is_seed);
-        let seeds = seeds.map(|contact| Node::new(contact.endpoint(), Vec::new()));
+        let seeds = seeds.map(|contact| RemoteNode::new(contact.endpoint(), Vec::new()));
         let members = listed.iter().filter(is_selected).map(Into::into).collect();
         seeds.chain(apply_contacts(members, &self.contacts)).collect()
     }
 
     /// The request for a proof of the newest certified block, starting from the known membership.
-    pub(super) fn proof_request(&self) -> Call {
-        Call::Prove {
+    pub(super) fn proof_request(&self) -> RequestBody {
+        RequestBody::Prove {
             id: MEMBERSHIP_PROOF,
             newest: true,
             since: self.trusted_checkpoint().map(|(height, _)| height),
@@ -154,8 +154,8 @@ impl KnownNetwork {
     }
 
     /// Verifies the response to [`Self::proof_request`].
-    pub(super) fn verify(&self, answer: &Answer) -> Result<Certified, String> {
-        let Answer::Proof { receipt } = answer else {
+    pub(super) fn verify(&self, answer: &ResponseBody) -> Result<VerifiedCertification, String> {
+        let ResponseBody::Proof { receipt } = answer else {
             return Err("the node sent no proof of that key".to_owned());
         };
         let proof: Certification =
@@ -180,7 +180,7 @@ impl KnownNetwork {
     ///
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
-    pub(super) async fn update_membership(&mut self, stranger: &Router) -> Result<(), String> {
+    pub(super) async fn update_membership(&mut self, stranger: &RequestRouter) -> Result<(), String> {
         let in_force = self
             .verify(&request_from(stranger, self.proof_request(), PROOF_TIMEOUT).await?)?
             .in_force;
@@ -191,8 +191,8 @@ impl KnownNetwork {
                 .ok_or_else(|| "the node's chain contains no key change".to_owned());
         }
         let height = Some(in_force.height);
-        let block = match request_from(stranger, Call::Block { height }, BLOCK_TIMEOUT).await? {
-            Answer::Block { block: Some(block), .. } => Block::decode(&block).ok(),
+        let block = match request_from(stranger, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
+            ResponseBody::Block { block: Some(block), .. } => Block::decode(&block).ok(),
             _ => None,
         };
         let block = block.filter(|block| block.id() == in_force);
@@ -217,8 +217,8 @@ impl KnownNetwork {
     }
 }
 
-async fn request_from(stranger: &Router, call: Call, wait: Duration) -> Result<Answer, String> {
-    let answer = stranger.call_first(&AnyCall::Base(call), wait).await;
+async fn request_from(stranger: &RequestRouter, call: RequestBody, wait: Duration) -> Result<ResponseBody, String> {
+    let answer = stranger.call_first(&AnyRequestBody::Base(call), wait).await;
     answer.map_err(|error| format!("the node sent no proof of that key: {error}"))
 }
 

@@ -9,9 +9,10 @@ use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 
-use super::Request;
+use super::RoutedRequest;
 use crate::protocol::{
-    Answer, AnyCall, Call, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, Unavailable, VersionEntry,
+    AnyRequestBody, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, RequestBody, ResponseBody, Unavailable,
+    VersionEntry,
 };
 use crate::{Client, ClientError};
 
@@ -132,14 +133,14 @@ impl Client {
             let resumed_at = at.filter(|_| after.is_some());
             let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
             let (entries, next, height) = match (answer, at) {
-                (Answer::Entries { entries, next, height }, _) => (entries, next.map(ByteBuf::into_vec), height),
-                (Answer::NotFound { height: executed }, Some(wanted)) => {
+                (ResponseBody::Entries { entries, next, height }, _) => (entries, next.map(ByteBuf::into_vec), height),
+                (ResponseBody::NotFound { height: executed }, Some(wanted)) => {
                     return Err(ReadError::NotExecuted { wanted, executed });
                 }
-                (Answer::Unavailable(cause), Some(height)) if options.at.is_none() => {
+                (ResponseBody::Unavailable(cause), Some(height)) if options.at.is_none() => {
                     return Err(ReadError::HeightUnavailable { height, cause });
                 }
-                (Answer::Unavailable(cause), _) => return Err(cause.into()),
+                (ResponseBody::Unavailable(cause), _) => return Err(cause.into()),
                 _ => return Err(ReadError::Mismatch),
             };
             let cursors = next.as_ref().zip(after.as_ref());
@@ -175,7 +176,7 @@ impl Client {
         loop {
             let limit = options.page_size(items.len());
             let call = |consistency| {
-                AnyCall::Base(Call::History {
+                AnyRequestBody::Base(RequestBody::History {
                     namespace: namespace.clone(),
                     key: key.to_vec(),
                     after,
@@ -186,8 +187,8 @@ impl Client {
             let resumed_at = pinned.filter(|_| after.is_some());
             let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
             let (mut versions, next, executed) = match answer {
-                Answer::Versions { versions, next, height } => (versions, next, height),
-                Answer::Unavailable(cause) => return Err(cause.into()),
+                ResponseBody::Versions { versions, next, height } => (versions, next, height),
+                ResponseBody::Unavailable(cause) => return Err(cause.into()),
                 _ => return Err(ReadError::Mismatch),
             };
             let height = *pinned.get_or_insert(executed);
@@ -213,19 +214,19 @@ impl Client {
     /// linearizable read, for which that node catches up or another one responds.
     async fn read_page(
         &self,
-        call: impl Fn(Consistency) -> AnyCall,
+        call: impl Fn(Consistency) -> AnyRequestBody,
         consistency: Consistency,
         resumed_at: Option<Height>,
         timeout: Duration,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ResponseBody, ClientError> {
         match self
-            .run_request(Request::new(&call(consistency), None), timeout)
+            .run_request(RoutedRequest::new(&call(consistency), None), timeout)
             .await?
         {
-            Answer::NotFound { height } | Answer::Versions { height, .. }
+            ResponseBody::NotFound { height } | ResponseBody::Versions { height, .. }
                 if consistency == Consistency::Local && Some(height) < resumed_at =>
             {
-                self.run_request(Request::new(&call(Consistency::Linearizable), None), timeout)
+                self.run_request(RoutedRequest::new(&call(Consistency::Linearizable), None), timeout)
                     .await
             }
             answer => Ok(answer),
@@ -240,10 +241,10 @@ fn scan_request(
     at: Option<Height>,
     limit: u32,
     consistency: Consistency,
-) -> AnyCall {
+) -> AnyRequestBody {
     let (range, after) = (range.clone(), after.map(ByteBuf::from));
     if range.reverse || range.end.is_some() {
-        return AnyCall::Extended(ExtendedCall::ScanRange {
+        return AnyRequestBody::Extended(ExtendedRequestBody::ScanRange {
             range,
             after,
             at,
@@ -251,7 +252,7 @@ fn scan_request(
             consistency,
         });
     }
-    AnyCall::Base(Call::Scan {
+    AnyRequestBody::Base(RequestBody::Scan {
         namespace: range.namespace,
         prefix: range.prefix,
         after,

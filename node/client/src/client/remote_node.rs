@@ -11,16 +11,16 @@ use std::time::Duration;
 use quipu_crypto::key::PublicKey;
 use tokio::time::Instant;
 
-use super::connection::{Link, LinkError, Turn};
+use super::connection::{NodeConnection, NodeConnectionError, OverloadPolicy};
 use super::dial::{Dialler, to_attempt_error};
 use super::throttle::Throttle;
 use crate::Endpoint;
-use crate::protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, RETRY_AFTER_MS, Rejection};
+use crate::protocol::{AnyRequestBody, CLIENT_ALPN_2, CloseCode, RETRY_AFTER_MS, Rejection, RequestBody, ResponseBody};
 use crate::transport::tls::negotiated_protocol;
 
 /// Why an attempt at one node got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum AttemptError {
     /// The node closed the connection with this code.
     #[error("closed the connection: {}", .0.meaning())]
     Closed(CloseCode),
@@ -40,7 +40,7 @@ pub(crate) enum Failure {
 
 /// A request that is encoded once for all its attempts.
 #[derive(Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedRequest {
     bytes: Vec<u8>,
     /// Whether it is a long poll, to which the request timeout does not apply.
     is_long_poll: bool,
@@ -49,24 +49,24 @@ pub(crate) struct Encoded {
     /// Whether only a node that speaks `quipu-client/2` can decode it.
     is_extended: bool,
     /// What to do if too many requests to the node are in flight.
-    overload_policy: Turn,
+    overload_policy: OverloadPolicy,
     /// Multiplies the request timeout.
     timeout_multiplier: u32,
 }
 
-impl Encoded {
+impl EncodedRequest {
     /// If `takes_busy` is set, the request gets a *busy* response instead of waiting for a free slot.
-    pub(crate) fn new(call: &AnyCall, takes_busy: bool) -> Self {
+    pub(crate) fn new(call: &AnyRequestBody, takes_busy: bool) -> Self {
         Self {
             bytes: call.encode(),
             is_long_poll: call.is_long_poll(),
-            is_submission: matches!(call, AnyCall::Base(Call::Submit { .. })),
-            is_extended: matches!(call, AnyCall::Extended(_)),
+            is_submission: matches!(call, AnyRequestBody::Base(RequestBody::Submit { .. })),
+            is_extended: matches!(call, AnyRequestBody::Extended(_)),
             overload_policy: match call {
                 // Leader discovery must not queue behind the requests that it would redirect.
-                AnyCall::Base(Call::Status) => Turn::Bypass,
-                _ if takes_busy => Turn::Reject,
-                _ => Turn::Wait,
+                AnyRequestBody::Base(RequestBody::Status) => OverloadPolicy::Bypass,
+                _ if takes_busy => OverloadPolicy::Reject,
+                _ => OverloadPolicy::Wait,
             },
             timeout_multiplier: 1,
         }
@@ -80,18 +80,18 @@ impl Encoded {
 
 /// One node as the client sees it. It connects on demand.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct RemoteNode {
     pub(crate) endpoint: Endpoint,
     /// Every `host:port` to try, the endpoint's first.
     pub(super) names: Vec<String>,
     /// The address at which a connection attempt last found an unexpected key, and that key.
     pub(crate) other_key: Mutex<Option<(SocketAddr, PublicKey)>>,
-    link: RwLock<Option<Arc<Link>>>,
+    link: RwLock<Option<Arc<NodeConnection>>>,
     throttle: Throttle,
-    connecting: tokio::sync::Mutex<Option<(Instant, Failure)>>,
+    connecting: tokio::sync::Mutex<Option<(Instant, AttemptError)>>,
 }
 
-impl Node {
+impl RemoteNode {
     /// Creates a node that is dialled at `overrides` first, and then at the address of `endpoint`.
     pub(crate) fn new(mut endpoint: Endpoint, overrides: Vec<String>) -> Self {
         let mut names = overrides;
@@ -112,7 +112,12 @@ impl Node {
     /// Makes one attempt at this node. Sets `sent` once the node may have received the request.
     ///
     /// While the node is overloaded, the throttle answers some submissions locally with *busy*.
-    pub(crate) async fn call(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
+    pub(crate) async fn call(
+        &self,
+        dialler: &Dialler,
+        call: &EncodedRequest,
+        sent: &AtomicBool,
+    ) -> Result<ResponseBody, AttemptError> {
         if !call.is_submission {
             return self.send(dialler, call, sent).await;
         }
@@ -124,7 +129,12 @@ impl Node {
         Ok(answer)
     }
 
-    async fn send(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
+    async fn send(
+        &self,
+        dialler: &Dialler,
+        call: &EncodedRequest,
+        sent: &AtomicBool,
+    ) -> Result<ResponseBody, AttemptError> {
         let link = match self.open_connection() {
             Some(link) => link,
             // Boxed, so that the large connect future does not enlarge the future of every request.
@@ -132,26 +142,26 @@ impl Node {
         };
         if call.is_extended && negotiated_protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
             let detail = "it runs an older release, and this request needs quipu-client/2";
-            return Err(Failure::Protocol(detail.to_owned()));
+            return Err(AttemptError::Protocol(detail.to_owned()));
         }
         let quiet =
             (!call.is_long_poll).then(|| dialler.settings.request_timeout.saturating_mul(call.timeout_multiplier));
         match link.call(&call.bytes, call.overload_policy, quiet, sent).await {
             Ok(answer) => Ok(answer),
-            Err(LinkError::Full) => Ok(Answer::Rejected(Rejection::Busy {
+            Err(NodeConnectionError::Full) => Ok(ResponseBody::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             })),
-            Err(LinkError::TimedOut(quiet)) => Err(Failure::TimedOut(quiet)),
-            Err(LinkError::Closed) => Err(match (link.protocol_error(), link.connection.close_reason()) {
-                (Some(detail), _) => Failure::Protocol(detail),
+            Err(NodeConnectionError::TimedOut(quiet)) => Err(AttemptError::TimedOut(quiet)),
+            Err(NodeConnectionError::Closed) => Err(match (link.protocol_error(), link.connection.close_reason()) {
+                (Some(detail), _) => AttemptError::Protocol(detail),
                 (None, Some(reason)) => to_attempt_error(&reason),
-                (None, None) => Failure::Unreachable("the connection was closed".to_owned()),
+                (None, None) => AttemptError::Unreachable("the connection was closed".to_owned()),
             }),
         }
     }
 
     /// Returns the open connection, or makes a new one.
-    async fn link(&self, dialler: &Dialler) -> Result<Arc<Link>, Failure> {
+    async fn link(&self, dialler: &Dialler) -> Result<Arc<NodeConnection>, AttemptError> {
         if let Some(link) = self.open_connection() {
             return Ok(link);
         }
@@ -173,7 +183,7 @@ impl Node {
                 Ok(link)
             }
             Err(failure) => {
-                if let Failure::KeyMismatch(address, key) = failure {
+                if let AttemptError::KeyMismatch(address, key) = failure {
                     *self.other_key.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, key));
                 }
                 *last = Some((Instant::now(), failure.clone()));
@@ -204,7 +214,7 @@ impl Node {
         self.link(dialler).await.is_ok()
     }
 
-    fn open_connection(&self) -> Option<Arc<Link>> {
+    fn open_connection(&self) -> Option<Arc<NodeConnection>> {
         let link = self.link.read().unwrap_or_else(PoisonError::into_inner);
         link.as_ref().filter(|link| !link.is_closed()).cloned()
     }

@@ -8,14 +8,14 @@
 use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
 
-use super::remote_node::Failure;
-use crate::protocol::{Answer, CloseCode, Rejection, Unavailable};
+use super::remote_node::AttemptError;
+use crate::protocol::{CloseCode, Rejection, ResponseBody, Unavailable};
 use crate::transport::resolve::DnsError;
 use crate::{ClientError, Endpoint};
 
 /// The result of the latest attempt at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Note {
+enum NodeAttemptState {
     Untried,
     /// The node is unreachable or did not respond.
     Unreachable(String),
@@ -33,9 +33,9 @@ enum Note {
 
 /// What to do after an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum RetryAction {
     /// Return this response to the caller.
-    Return(Answer),
+    Return(ResponseBody),
     /// Try the next node.
     TryNextNode,
     /// Retry the same node after this many milliseconds.
@@ -44,22 +44,22 @@ pub(crate) enum Next {
 
 /// What the attempts of one request have shown so far.
 #[derive(Debug)]
-pub(crate) struct Attempts<'a> {
-    nodes: Vec<(&'a Endpoint, Note)>,
+pub(crate) struct RetryState<'a> {
+    nodes: Vec<(&'a Endpoint, NodeAttemptState)>,
     /// The transaction's id, if the request is a submission.
     transaction: Option<TransactionId>,
     /// Whether a node may have accepted the transaction.
     maybe_accepted: bool,
     /// The latest non-final response. It is returned if no node gives a better one.
-    last: Option<Answer>,
+    last: Option<ResponseBody>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
     returns_busy: bool,
 }
 
-impl<'a> Attempts<'a> {
+impl<'a> RetryState<'a> {
     pub(crate) fn new(nodes: impl Iterator<Item = &'a Endpoint>, transaction: Option<TransactionId>) -> Self {
         Self {
-            nodes: nodes.map(|node| (node, Note::Untried)).collect(),
+            nodes: nodes.map(|node| (node, NodeAttemptState::Untried)).collect(),
             transaction,
             maybe_accepted: false,
             last: None,
@@ -96,10 +96,14 @@ impl<'a> Attempts<'a> {
     /// `dns` is the error if the node's name has not been resolved.
     pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.maybe_accepted |= sent;
-        if self.nodes.get(node).is_some_and(|(_, note)| *note == Note::Untried) {
+        if self
+            .nodes
+            .get(node)
+            .is_some_and(|(_, note)| *note == NodeAttemptState::Untried)
+        {
             let what = if sent { "no response" } else { "no connection" };
             let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
-            self.set_node_state(node, Note::Unreachable(what));
+            self.set_node_state(node, NodeAttemptState::Unreachable(what));
         }
     }
 
@@ -107,82 +111,103 @@ impl<'a> Attempts<'a> {
     /// presented an unexpected key.
     pub(crate) fn explain_key_mismatches(&mut self, reason: &str) {
         for (_, note) in &mut self.nodes {
-            if let Note::KeyMismatch(detail) = note {
+            if let NodeAttemptState::KeyMismatch(detail) = note {
                 *detail = format!("{detail}, and {reason}");
             }
         }
     }
 
     /// Records the result of an attempt at `node` and decides what to do next. `sent` is whether the request was sent.
-    pub(crate) fn on_attempt_result(&mut self, node: usize, sent: bool, result: Result<Answer, Failure>) -> Next {
+    pub(crate) fn on_attempt_result(
+        &mut self,
+        node: usize,
+        sent: bool,
+        result: Result<ResponseBody, AttemptError>,
+    ) -> RetryAction {
         let failure = match result {
             Ok(answer) => return self.on_response(node, answer),
             Err(failure) => failure,
         };
         self.maybe_accepted |= sent;
         let note = match failure {
-            Failure::Closed(CloseCode::Stranger) => Note::UnknownClientKey,
-            Failure::Protocol(detail) => Note::Protocol(detail),
-            Failure::Closed(_) => Note::Unavailable(failure.to_string()),
-            Failure::KeyMismatch(..) => Note::KeyMismatch(failure.to_string()),
-            Failure::TimedOut(_) | Failure::Unreachable(_) => Note::Unreachable(failure.to_string()),
+            AttemptError::Closed(CloseCode::Stranger) => NodeAttemptState::UnknownClientKey,
+            AttemptError::Protocol(detail) => NodeAttemptState::Protocol(detail),
+            AttemptError::Closed(_) => NodeAttemptState::Unavailable(failure.to_string()),
+            AttemptError::KeyMismatch(..) => NodeAttemptState::KeyMismatch(failure.to_string()),
+            AttemptError::TimedOut(_) | AttemptError::Unreachable(_) => {
+                NodeAttemptState::Unreachable(failure.to_string())
+            }
         };
         self.set_node_state(node, note);
-        Next::TryNextNode
+        RetryAction::TryNextNode
     }
 
-    fn on_response(&mut self, node: usize, answer: Answer) -> Next {
+    fn on_response(&mut self, node: usize, answer: ResponseBody) -> RetryAction {
         match &answer {
-            Answer::Rejected(Rejection::Busy { .. }) | Answer::Unavailable(Unavailable::Busy)
+            ResponseBody::Rejected(Rejection::Busy { .. }) | ResponseBody::Unavailable(Unavailable::Busy)
                 if self.returns_busy && !self.maybe_accepted =>
             {
-                Next::Return(answer)
+                RetryAction::Return(answer)
             }
-            Answer::Unavailable(reason) => {
+            ResponseBody::Unavailable(reason) => {
                 // A node sends these two before it starts on the request. After any other, the effect is unknown.
                 self.maybe_accepted |= !matches!(reason, Unavailable::Busy | Unavailable::DiskFull { .. });
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
-                    return Next::Return(answer);
+                    return RetryAction::Return(answer);
                 }
-                self.set_node_state(node, Note::Unavailable(reason.to_string()));
+                self.set_node_state(node, NodeAttemptState::Unavailable(reason.to_string()));
                 self.last = Some(answer);
-                Next::TryNextNode
+                RetryAction::TryNextNode
             }
-            Answer::Rejected(Rejection::Busy { retry_after_ms }) => {
+            ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
                 let wait = *retry_after_ms;
-                self.set_node_state(node, Note::Unavailable("busy".to_owned()));
+                self.set_node_state(node, NodeAttemptState::Unavailable("busy".to_owned()));
                 self.last = Some(answer);
-                Next::RetryAfter(wait)
+                RetryAction::RetryAfter(wait)
             }
-            Answer::Rejected(rejection) if self.maybe_accepted && !is_stateless_rejection(rejection) => {
-                self.set_node_state(node, Note::Rejected(Box::new(rejection.clone())));
-                Next::TryNextNode
+            ResponseBody::Rejected(rejection) if self.maybe_accepted && !is_stateless_rejection(rejection) => {
+                self.set_node_state(node, NodeAttemptState::Rejected(Box::new(rejection.clone())));
+                RetryAction::TryNextNode
             }
-            Answer::Pending if self.transaction.is_some() => {
+            ResponseBody::Pending if self.transaction.is_some() => {
                 self.maybe_accepted = true;
-                self.set_node_state(node, Note::Unavailable("accepted, not executed yet".to_owned()));
+                self.set_node_state(
+                    node,
+                    NodeAttemptState::Unavailable("accepted, not executed yet".to_owned()),
+                );
                 self.last = Some(answer);
-                Next::TryNextNode
+                RetryAction::TryNextNode
             }
-            _ => Next::Return(answer),
+            _ => RetryAction::Return(answer),
         }
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
     /// the same, are unreachable or have an unexpected key. Called after each round over all nodes.
     pub(crate) fn should_give_up(&self) -> bool {
-        let final_word = |note: &Note| matches!(note, Note::UnknownClientKey | Note::Protocol(_) | Note::Rejected(_));
-        let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Unreachable(_) | Note::KeyMismatch(_));
+        let final_word = |note: &NodeAttemptState| {
+            matches!(
+                note,
+                NodeAttemptState::UnknownClientKey | NodeAttemptState::Protocol(_) | NodeAttemptState::Rejected(_)
+            )
+        };
+        let no_hope = |note: &NodeAttemptState| {
+            final_word(note)
+                || matches!(
+                    note,
+                    NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_)
+                )
+        };
         self.nodes.iter().all(|(_, note)| no_hope(note)) && self.nodes.iter().any(|(_, note)| final_word(note))
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.
-    pub(crate) fn give_up(self, key: PublicKey) -> Result<Answer, ClientError> {
+    pub(crate) fn give_up(self, key: PublicKey) -> Result<ResponseBody, ClientError> {
         if let Some(id) = self.transaction
             && self.maybe_accepted
         {
             return match self.last {
-                Some(Answer::Pending) => Ok(Answer::Pending),
+                Some(ResponseBody::Pending) => Ok(ResponseBody::Pending),
                 _ => Err(ClientError::Unresolved {
                     id,
                     rejection: self.rejection(),
@@ -190,7 +215,10 @@ impl<'a> Attempts<'a> {
                 }),
             };
         }
-        let refused = self.nodes.iter().find(|(_, note)| *note == Note::UnknownClientKey);
+        let refused = self
+            .nodes
+            .iter()
+            .find(|(_, note)| *note == NodeAttemptState::UnknownClientKey);
         if let Some((node, _)) = refused {
             return Err(ClientError::Refused {
                 node: node.name.clone(),
@@ -202,7 +230,7 @@ impl<'a> Attempts<'a> {
             return Ok(last);
         }
         for (node, note) in &self.nodes {
-            if let Note::Protocol(detail) = note {
+            if let NodeAttemptState::Protocol(detail) = note {
                 return Err(ClientError::Protocol {
                     node: node.name.clone(),
                     detail: detail.clone(),
@@ -216,26 +244,28 @@ impl<'a> Attempts<'a> {
 
     fn rejection(&self) -> Option<Box<Rejection>> {
         self.nodes.iter().find_map(|(_, note)| match note {
-            Note::Rejected(rejection) => Some(rejection.clone()),
+            NodeAttemptState::Rejected(rejection) => Some(rejection.clone()),
             _ => None,
         })
     }
 
     fn describe_attempts(&self) -> Vec<String> {
-        let said = |(node, note): &(&Endpoint, Note)| {
+        let said = |(node, note): &(&Endpoint, NodeAttemptState)| {
             let what = match note {
-                Note::Untried => "not tried before the deadline".to_owned(),
-                Note::Unreachable(detail) | Note::KeyMismatch(detail) | Note::Unavailable(detail) => detail.clone(),
-                Note::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
-                Note::Protocol(detail) => format!("protocol error: {detail}"),
-                Note::Rejected(rejection) => rejection.to_string(),
+                NodeAttemptState::Untried => "not tried before the deadline".to_owned(),
+                NodeAttemptState::Unreachable(detail)
+                | NodeAttemptState::KeyMismatch(detail)
+                | NodeAttemptState::Unavailable(detail) => detail.clone(),
+                NodeAttemptState::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
+                NodeAttemptState::Protocol(detail) => format!("protocol error: {detail}"),
+                NodeAttemptState::Rejected(rejection) => rejection.to_string(),
             };
             format!("{} ({}): {what}", node.name, node.address)
         };
         self.nodes.iter().map(said).collect()
     }
 
-    fn set_node_state(&mut self, node: usize, note: Note) {
+    fn set_node_state(&mut self, node: usize, note: NodeAttemptState) {
         if let Some((_, last)) = self.nodes.get_mut(node) {
             *last = note;
         }

@@ -12,10 +12,10 @@ use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::dial::Dialler;
-use super::remote_node::{Encoded, Failure, Node};
-use super::retry::{Attempts, Next};
+use super::remote_node::{AttemptError, EncodedRequest, RemoteNode};
+use super::retry::{RetryAction, RetryState};
 use crate::ClientError;
-use crate::protocol::{Answer, AnyCall, Call};
+use crate::protocol::{AnyRequestBody, RequestBody, ResponseBody};
 use crate::transport::connect::jittered;
 use crate::transport::resolve::pending_error;
 
@@ -36,9 +36,9 @@ const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The nodes of one membership, and the connections to them.
 #[derive(Debug)]
-pub(super) struct Router {
+pub(super) struct RequestRouter {
     /// Never empty.
-    pub(super) nodes: Vec<Node>,
+    pub(super) nodes: Vec<RemoteNode>,
     pub(super) dialler: Arc<Dialler>,
     /// The client's own key.
     pub(super) key: PublicKey,
@@ -51,15 +51,15 @@ pub(super) struct Router {
 
 /// Why routing ended without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unanswered {
+pub(super) enum RoutingError {
     /// The deadline has passed, or retrying is pointless.
     GaveUp,
     /// A node presented an unexpected key, and the caller asked to be told.
     KeysChanged,
 }
 
-impl Router {
-    pub(super) fn new(nodes: Vec<Node>, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
+impl RequestRouter {
+    pub(super) fn new(nodes: Vec<RemoteNode>, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
         if nodes.is_empty() {
             return Err(ClientError::Setup("the client has no nodes to connect to".to_owned()));
         }
@@ -73,10 +73,14 @@ impl Router {
     }
 
     /// Sends the request to the first node, and returns its first response.
-    pub(super) async fn call_first(&self, call: &AnyCall, deadline: Duration) -> Result<Answer, ClientError> {
+    pub(super) async fn call_first(
+        &self,
+        call: &AnyRequestBody,
+        deadline: Duration,
+    ) -> Result<ResponseBody, ClientError> {
         let node = self.nodes.first();
         let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
-        let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
+        let mut attempts = RetryState::new(std::iter::once(&node.endpoint), None);
         let answer = self
             .call_single_node(node, call, &mut attempts, instant_after(deadline), None)
             .await;
@@ -86,13 +90,13 @@ impl Router {
     /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
     /// `from` has been reached.
     fn should_follow_key_rotation(&self, from: Option<Instant>) -> bool {
-        let has = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        let has = |node: &RemoteNode| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
     }
 
     /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
     pub(super) fn take_key_mismatches(&self) -> Vec<(SocketAddr, PublicKey)> {
-        let take = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = |node: &RemoteNode| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.nodes.iter().filter_map(take).collect()
     }
 
@@ -102,42 +106,44 @@ impl Router {
     /// says nothing about which node is best now.
     pub(super) async fn call_with_failover(
         &self,
-        call: &AnyCall,
-        attempts: &mut Attempts<'_>,
+        call: &AnyRequestBody,
+        attempts: &mut RetryState<'_>,
         until: Instant,
         follow_from: Option<Instant>,
-    ) -> Result<Answer, Unanswered> {
-        let mut call = Encoded::new(call, attempts.returns_busy());
+    ) -> Result<ResponseBody, RoutingError> {
+        let mut call = EncodedRequest::new(call, attempts.returns_busy());
         let mut was_quiet = false;
         let mut pause = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
-        if !self.nodes.get(index).is_none_or(Node::is_connected) {
+        if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
             let nearest = Box::pin(self.connect_fastest(index, until)).await;
             if nearest != index {
                 self.fail_over(index, nearest);
             }
             index = nearest;
             if self.should_follow_key_rotation(follow_from) {
-                return Err(Unanswered::KeysChanged);
+                return Err(RoutingError::KeysChanged);
             }
         }
         let mut asked = 0_usize;
         loop {
             let node = self.nodes.get(index).or_else(|| self.nodes.first());
-            let node = node.ok_or(Unanswered::GaveUp)?;
+            let node = node.ok_or(RoutingError::GaveUp)?;
             let (sent, result) = self.attempt(node, &call, until).await;
             let Some(result) = result else {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
-                return Err(Unanswered::GaveUp);
+                return Err(RoutingError::GaveUp);
             };
-            was_quiet |= matches!(result, Err(Failure::TimedOut(_)));
+            was_quiet |= matches!(result, Err(AttemptError::TimedOut(_)));
             match attempts.on_attempt_result(index, sent, result) {
-                Next::Return(answer) => return Ok(answer),
-                Next::TryNextNode if self.should_follow_key_rotation(follow_from) => {
-                    return Err(Unanswered::KeysChanged);
+                RetryAction::Return(answer) => return Ok(answer),
+                RetryAction::TryNextNode if self.should_follow_key_rotation(follow_from) => {
+                    return Err(RoutingError::KeysChanged);
                 }
-                Next::RetryAfter(wait) => back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?,
-                Next::TryNextNode => {
+                RetryAction::RetryAfter(wait) => {
+                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?
+                }
+                RetryAction::TryNextNode => {
                     let other = index
                         .saturating_add(1)
                         .checked_rem(self.nodes.len())
@@ -147,7 +153,7 @@ impl Router {
                     asked = asked.saturating_add(1);
                     if asked.is_multiple_of(self.nodes.len()) {
                         if attempts.should_give_up() {
-                            return Err(Unanswered::GaveUp);
+                            return Err(RoutingError::GaveUp);
                         }
                         if std::mem::take(&mut was_quiet) {
                             call.double_timeout();
@@ -198,13 +204,13 @@ impl Router {
     /// Retries one node until it responds.
     pub(super) async fn call_single_node(
         &self,
-        node: &Node,
-        call: &AnyCall,
-        attempts: &mut Attempts<'_>,
+        node: &RemoteNode,
+        call: &AnyRequestBody,
+        attempts: &mut RetryState<'_>,
         until: Instant,
         follow_from: Option<Instant>,
-    ) -> Result<Answer, Unanswered> {
-        let mut call = Encoded::new(call, false);
+    ) -> Result<ResponseBody, RoutingError> {
+        let mut call = EncodedRequest::new(call, false);
         let mut pause = INITIAL_BACKOFF;
         loop {
             let (sent, result) = self.attempt(node, &call, until).await;
@@ -213,19 +219,19 @@ impl Router {
                 Some(Err(failure)) => failure,
                 None => {
                     attempts.on_deadline(0, sent, pending_error(&node.endpoint.address));
-                    return Err(Unanswered::GaveUp);
+                    return Err(RoutingError::GaveUp);
                 }
             };
             match failure {
-                Failure::KeyMismatch(..) if self.should_follow_key_rotation(follow_from) => {
-                    return Err(Unanswered::KeysChanged);
+                AttemptError::KeyMismatch(..) if self.should_follow_key_rotation(follow_from) => {
+                    return Err(RoutingError::KeysChanged);
                 }
-                Failure::TimedOut(_) => call.double_timeout(),
+                AttemptError::TimedOut(_) => call.double_timeout(),
                 _ => {}
             }
             attempts.on_attempt_result(0, sent, Err(failure));
             if attempts.should_give_up() {
-                return Err(Unanswered::GaveUp);
+                return Err(RoutingError::GaveUp);
             }
             back_off(pause, until).await?;
             pause = pause.saturating_mul(2).min(MAX_BACKOFF);
@@ -233,7 +239,12 @@ impl Router {
     }
 
     /// Makes one attempt. Returns whether the request was sent, and the result, which is `None` if the deadline passed.
-    async fn attempt(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
+    async fn attempt(
+        &self,
+        node: &RemoteNode,
+        call: &EncodedRequest,
+        until: Instant,
+    ) -> (bool, Option<Result<ResponseBody, AttemptError>>) {
         let sent = AtomicBool::new(false);
         let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
         (sent.load(Ordering::Relaxed), result)
@@ -257,17 +268,19 @@ impl Router {
     /// Finds the leader, connects to it and makes it the preferred node. Other requests do not wait for this. Returns
     /// `None` if it must be retried.
     async fn return_to_leader(&self) -> Option<()> {
-        let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
+        let mut attempts = RetryState::new(self.nodes.iter().map(|node| &node.endpoint), None);
         let answer = self
             .call_with_failover(
-                &AnyCall::Base(Call::Status),
+                &AnyRequestBody::Base(RequestBody::Status),
                 &mut attempts,
                 instant_after(LEADER_SEARCH_TIMEOUT),
                 None,
             )
             .await
             .ok()?;
-        let Answer::Status(status) = answer else { return None };
+        let ResponseBody::Status(status) = answer else {
+            return None;
+        };
         // The leader may not be among this client's nodes.
         if let Some(leader) = self.position(status.leader?) {
             let connected = self.nodes.get(leader)?.connect(&self.dialler).await;
@@ -281,7 +294,7 @@ impl Router {
 ///
 /// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
 /// distant leader stayed on followers, the network would do that work twice.
-pub(super) async fn return_to_leader_later(router: Weak<Router>) {
+pub(super) async fn return_to_leader_later(router: Weak<RequestRouter>) {
     sleep(LEADER_SEARCH_DELAY).await;
     if let Some(router) = router.upgrade()
         && router.return_to_leader().await.is_none()
@@ -299,8 +312,8 @@ pub(super) fn instant_after(deadline: Duration) -> Instant {
 }
 
 /// Sleeps for `pause` with jitter. Fails if the deadline comes first.
-async fn back_off(pause: Duration, until: Instant) -> Result<(), Unanswered> {
+async fn back_off(pause: Duration, until: Instant) -> Result<(), RoutingError> {
     timeout_at(until, sleep(jittered(pause)))
         .await
-        .map_err(|_| Unanswered::GaveUp)
+        .map_err(|_| RoutingError::GaveUp)
 }

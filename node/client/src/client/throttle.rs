@@ -12,7 +12,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::protocol::{Answer, RETRY_AFTER_MS, Rejection};
+use crate::protocol::{RETRY_AFTER_MS, Rejection, ResponseBody};
 
 /// Throttling ends when the node has not responded with *busy* for this long.
 const COOLDOWN: Duration = Duration::from_secs(1);
@@ -27,11 +27,11 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(RETRY_AFTER_MS);
 
 /// The throttle for one node. It holds `None` while the node is not overloaded.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(Mutex<Option<Busy>>);
+pub(super) struct Throttle(Mutex<Option<ThrottleState>>);
 
 /// The state for a node that has recently responded with *busy*.
 #[derive(Debug)]
-struct Busy {
+struct ThrottleState {
     /// When the node last responded with *busy*.
     last_busy: Instant,
     /// The retry delay that the node asked for.
@@ -46,12 +46,12 @@ struct Busy {
 
 impl Throttle {
     /// Takes permission to send one submission, or returns the *busy* response to give instead.
-    pub(super) fn try_acquire(&self, now: Instant) -> Result<(), Answer> {
+    pub(super) fn try_acquire(&self, now: Instant) -> Result<(), ResponseBody> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(busy) = &mut *state else { return Ok(()) };
         if busy.should_reject(now) {
             let retry_after_ms = busy.retry_after_ms;
-            return Err(Answer::Rejected(Rejection::Busy { retry_after_ms }));
+            return Err(ResponseBody::Rejected(Rejection::Busy { retry_after_ms }));
         }
         if busy.has_cooled_down(now) {
             *state = None;
@@ -71,15 +71,15 @@ impl Throttle {
     }
 
     /// Records the node's response to a submission.
-    pub(super) fn on_response(&self, answer: &Answer, now: Instant) {
+    pub(super) fn on_response(&self, answer: &ResponseBody, now: Instant) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (answer, &mut *state) {
-            (Answer::Rejected(Rejection::Busy { retry_after_ms }), Some(busy)) => {
+            (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), Some(busy)) => {
                 busy.last_busy = now;
                 busy.retry_after_ms = *retry_after_ms;
             }
-            (Answer::Rejected(Rejection::Busy { retry_after_ms }), calm) => {
-                *calm = Some(Busy {
+            (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), calm) => {
+                *calm = Some(ThrottleState {
                     last_busy: now,
                     retry_after_ms: *retry_after_ms,
                     credits: INITIAL_CREDITS,
@@ -93,7 +93,7 @@ impl Throttle {
     }
 }
 
-impl Busy {
+impl ThrottleState {
     fn has_cooled_down(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.last_busy) >= COOLDOWN
     }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    const BUSY: Answer = Answer::Rejected(Rejection::Busy { retry_after_ms: 70 });
+    const BUSY: ResponseBody = ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 70 });
 
     /// Simulates `ms` milliseconds of a node that completes `rate` transactions per ms and queues up to `queue`, while
     /// the client offers `offered` per ms. Returns how many were sent, completed and rejected by the node.
@@ -150,7 +150,7 @@ mod tests {
             for _ in 0..rate.min(waiting.len()) {
                 waiting.pop_front();
                 finished += 1;
-                throttle.on_response(&Answer::Pending, now);
+                throttle.on_response(&ResponseBody::Pending, now);
             }
         }
         [sent, finished, refused]

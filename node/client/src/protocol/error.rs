@@ -88,7 +88,7 @@ impl Rejection {
 
 /// Why a membership change did not begin. Each variant has a stable [code](Self::code).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ChangeRefusal {
+pub enum ChangeRejection {
     /// Only the leader can start a change.
     #[error("this node is not the leader")]
     NotLeader,
@@ -124,7 +124,7 @@ pub enum ChangeRefusal {
     },
 }
 
-impl ChangeRefusal {
+impl ChangeRejection {
     /// The stable code of this error, as the CLI prints it.
     #[must_use]
     pub const fn code(&self) -> &'static str {

@@ -12,7 +12,7 @@ use quipu_ledger::range::KeyRange;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Call, Consistency, MAX_REQUEST_BYTES, Request};
+use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody};
 
 /// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
@@ -22,7 +22,7 @@ const EXTENSION_TAG: u8 = 0x7f;
 /// A request that needs [`CLIENT_ALPN_2`]. Like every request, it is safe to send twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum ExtendedCall {
+pub enum ExtendedRequestBody {
     /// Like [`RequestBody::Scan`] and with the same responses, but with an end key and in either direction.
     ScanRange {
         /// The keys to list, and their order.
@@ -40,14 +40,14 @@ pub enum ExtendedCall {
 
 /// A request body of either protocol version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AnyCall {
+pub enum AnyRequestBody {
     /// A call of `quipu-client/1`.
-    Base(Call),
+    Base(RequestBody),
     /// A call that needs `quipu-client/2`.
-    Extended(ExtendedCall),
+    Extended(ExtendedRequestBody),
 }
 
-impl AnyCall {
+impl AnyRequestBody {
     /// The bytes that follow the number in a request.
     pub fn encode(&self) -> Vec<u8> {
         match self {
@@ -60,7 +60,7 @@ impl AnyCall {
     pub fn decode_request(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         match codec::decode(bytes, MAX_REQUEST_BYTES) {
             Ok(Request { number, call }) => Ok((number, Self::Base(call))),
-            Err(error) => match codec::decode::<(u64, u8, ExtendedCall)>(bytes, MAX_REQUEST_BYTES) {
+            Err(error) => match codec::decode::<(u64, u8, ExtendedRequestBody)>(bytes, MAX_REQUEST_BYTES) {
                 Ok((number, EXTENSION_TAG, call)) => Ok((number, Self::Extended(call))),
                 _ => Err(error),
             },
@@ -80,10 +80,10 @@ mod tests {
 
     use super::*;
 
-    fn request(number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>) -> (AnyCall, Vec<u8>) {
+    fn request(number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>) -> (AnyRequestBody, Vec<u8>) {
         let mut range = KeyRange::new(Namespace::new("n").unwrap(), prefix);
         (range.end, range.reverse) = (end, true);
-        let call = AnyCall::Extended(ExtendedCall::ScanRange {
+        let call = AnyRequestBody::Extended(ExtendedRequestBody::ScanRange {
             range,
             after: None,
             at: Some(Height(9)),
@@ -106,9 +106,9 @@ mod tests {
             number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>, index: prop::sample::Index, byte: u8,
         ) {
             let (call, mut bytes) = request(number, prefix, end);
-            prop_assert_eq!(AnyCall::decode_request(&bytes), Ok((number, call)));
+            prop_assert_eq!(AnyRequestBody::decode_request(&bytes), Ok((number, call)));
             *index.get_mut(&mut bytes) = byte;
-            if let Ok((number, call)) = AnyCall::decode_request(&bytes) {
+            if let Ok((number, call)) = AnyRequestBody::decode_request(&bytes) {
                 prop_assert_eq!([codec::encode(&number), call.encode()].concat(), bytes);
             }
         }

@@ -16,13 +16,13 @@ const SUB_BITS: u32 = 3;
 
 /// A sample of one stage's counters, cumulative since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StageRead {
+pub struct StageLatencySample {
     /// The name of the stage.
     pub name: String,
     /// The time spent waiting for the stage.
-    pub queue: TimesRead,
+    pub queue: LatencyHistogramSample,
     /// The time spent in the stage.
-    pub service: TimesRead,
+    pub service: LatencyHistogramSample,
     /// The number of batches that the stage has processed.
     pub batches: u64,
     /// The total time spent on those batches, in nanoseconds.
@@ -31,16 +31,16 @@ pub struct StageRead {
 
 /// A sample of a latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TimesRead {
+pub struct LatencyHistogramSample {
     /// The number of observations.
     pub count: u64,
     /// The sum of all observations, in nanoseconds.
     pub nanos: u64,
     /// The count in each bucket, indexed as by [`bucket_index`]. Trailing empty buckets are omitted.
-    pub buckets: Capped<u64, BUCKETS>,
+    pub buckets: BoundedVec<u64, BUCKETS>,
 }
 
-impl TimesRead {
+impl LatencyHistogramSample {
     /// Returns the observations added since the earlier sample `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
@@ -49,7 +49,7 @@ impl TimesRead {
         Self {
             count: self.count.saturating_sub(before.count),
             nanos: self.nanos.saturating_sub(before.nanos),
-            buckets: Capped(added.map(|(now, before)| now.saturating_sub(before)).collect()),
+            buckets: BoundedVec(added.map(|(now, before)| now.saturating_sub(before)).collect()),
         }
     }
 
@@ -114,15 +114,15 @@ pub fn bucket_upper_bound(bucket: usize) -> u64 {
 /// A list of at most `MAX` entries. Deserialisation fails as soon as it reads more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Capped<T, const MAX: usize>(Vec<T>);
+pub struct BoundedVec<T, const MAX: usize>(Vec<T>);
 
-impl<T, const MAX: usize> Default for Capped<T, MAX> {
+impl<T, const MAX: usize> Default for BoundedVec<T, MAX> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<T, const MAX: usize> Capped<T, MAX> {
+impl<T, const MAX: usize> BoundedVec<T, MAX> {
     /// Creates a list from the first `MAX` of `items`.
     #[must_use]
     pub fn of(mut items: Vec<T>) -> Self {
@@ -137,11 +137,11 @@ impl<T, const MAX: usize> Capped<T, MAX> {
     }
 }
 
-impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Capped<T, MAX> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for BoundedVec<T, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Items<T, const MAX: usize>(std::marker::PhantomData<T>);
         impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Items<T, MAX> {
-            type Value = Capped<T, MAX>;
+            type Value = BoundedVec<T, MAX>;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, "at most {MAX} entries")
             }
@@ -153,7 +153,7 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Capped<T, 
                     }
                     items.push(item);
                 }
-                Ok(Capped(items))
+                Ok(BoundedVec(items))
             }
         }
         deserializer.deserialize_seq(Items(std::marker::PhantomData))
@@ -165,7 +165,7 @@ pub const MAX_THREADS: usize = 64;
 
 /// The resources that a process has used since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// CPU time in user mode, in milliseconds.
     pub user_ms: u64,
     /// CPU time in kernel mode, in milliseconds.
@@ -177,7 +177,7 @@ pub struct Usage {
     /// The peak resident memory, in bytes.
     pub resident_peak: u64,
     /// The usage of the live threads, grouped by name.
-    pub threads: Capped<ThreadUsage, MAX_THREADS>,
+    pub threads: BoundedVec<ThreadUsage, MAX_THREADS>,
 }
 
 /// The combined usage of all threads with the same name.

@@ -4,12 +4,12 @@
 
 use quipu_crypto::hash::{HASH_LENGTH, Hash};
 use quipu_crypto::id::Height;
-use quipu_ledger::sync::{HeaderRun, PastBlock, SignedManifest};
+use quipu_ledger::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 use serde::{Deserialize, Serialize};
 
 /// A request for state-sync or backfill data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SupplyCall {
+pub enum SyncRequest {
     /// Requests the manifest of a state snapshot. The node takes a snapshot if it has none.
     Image,
     /// Requests one chunk of that snapshot.
@@ -33,20 +33,20 @@ pub enum SupplyCall {
 
 /// The response to a [`SyncRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Supply {
+pub enum SyncResponse {
     /// Response to `Image`: the signed manifest of the snapshot.
     Image(Box<SignedManifest>),
     /// Response to `Chunk`. `None` if the snapshot has since been replaced.
     Chunk(Option<serde_bytes::ByteBuf>),
     /// Response to `Headers`. `None` if none of the following headers is final yet.
-    Headers(Option<Box<HeaderRun>>),
+    Headers(Option<Box<HeaderBatch>>),
     /// Response to `Blocks`, highest block first.
-    Blocks(Vec<PastBlock>),
+    Blocks(Vec<BackfillBlock>),
     /// The data is not ready yet. Retry later.
     Later,
 }
 
-impl Supply {
+impl SyncResponse {
     /// The size of the payload, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {

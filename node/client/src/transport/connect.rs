@@ -16,12 +16,12 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// Sockets for outgoing connections only, bound when first needed.
 #[derive(Debug, Default)]
-pub struct Sockets {
+pub struct OutgoingSockets {
     ipv4: Mutex<Option<quinn::Endpoint>>,
     ipv6: Mutex<Option<quinn::Endpoint>>,
 }
 
-impl Sockets {
+impl OutgoingSockets {
     /// The socket that can reach `address`.
     pub fn socket_for(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
         let (slot, any) = match address {

@@ -47,7 +47,7 @@ impl FrameError {
 
 /// Encodes a value with its length prefix.
 pub fn framed<T: Serialize>(value: &T) -> Bytes {
-    let mut batch = Batch::default();
+    let mut batch = FrameBatch::default();
     batch.push(&codec::encode(value).into());
     batch.small.freeze()
 }
@@ -128,12 +128,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 /// A batch of frames to write to a stream. Small frames are coalesced, so that many need only one write.
 #[derive(Debug, Default)]
-pub struct Batch {
+pub struct FrameBatch {
     chunks: Vec<Bytes>,
     small: BytesMut,
 }
 
-impl Batch {
+impl FrameBatch {
     /// Appends a frame and its length prefix.
     pub fn push(&mut self, frame: &Bytes) {
         // Callers limit frames to far less than 4 GiB. The receiver would reject a longer one.

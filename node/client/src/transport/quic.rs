@@ -50,14 +50,14 @@ const _: () = assert!(2 * (STREAM_WINDOW as u64) < SEND_WINDOW);
 
 /// The timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Times {
+pub struct ConnectionTimeouts {
     /// The connection is closed if nothing is received for this long.
     pub idle: Duration,
     /// The keep-alive interval. `None` leaves keep-alives to the other side.
     pub keep_alive: Option<Duration>,
 }
 
-fn base(times: Times) -> TransportConfig {
+fn base(times: ConnectionTimeouts) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MAX_PACKET_BYTES);
     let mut congestion = CubicConfig::default();
@@ -78,14 +78,14 @@ fn base(times: Times) -> TransportConfig {
 }
 
 /// The parameters of accepted connections: no streams and a small window, until the key is authorised.
-pub fn accept_config(times: Times) -> TransportConfig {
+pub fn accept_config(times: ConnectionTimeouts) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(UNAUTHORISED_WINDOW));
     config
 }
 
 /// The parameters of connections that this node dials to a peer.
-pub fn dial_config(times: Times) -> TransportConfig {
+pub fn dial_config(times: ConnectionTimeouts) -> TransportConfig {
     let mut config = base(times);
     config
         .receive_window(VarInt::from_u32(PEER_WINDOW))
@@ -94,7 +94,7 @@ pub fn dial_config(times: Times) -> TransportConfig {
 }
 
 /// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
-pub fn client_config(times: Times) -> TransportConfig {
+pub fn client_config(times: ConnectionTimeouts) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
     config

@@ -22,11 +22,11 @@ const MAX_ADDRESSES: usize = 16;
 const MAX_NAMES: usize = 4_096;
 
 /// The cache, keyed by `host:port`.
-static NAMES: LazyLock<Mutex<HashMap<String, watch::Sender<Name>>>> = LazyLock::new(Mutex::default);
+static NAMES: LazyLock<Mutex<HashMap<String, watch::Sender<DnsEntry>>>> = LazyLock::new(Mutex::default);
 
 /// The cache entry of one name.
 #[derive(Clone, Debug, Default)]
-struct Name {
+struct DnsEntry {
     /// The last good answer.
     addresses: Vec<SocketAddr>,
     /// Why the last look-up failed.
@@ -48,7 +48,7 @@ pub enum DnsError {
 /// `patience`; otherwise waits only briefly for fresh answers.
 pub async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
     let literal = |name: &String| name.parse::<SocketAddr>().ok();
-    let known: Vec<watch::Receiver<Name>> = names.iter().map(|name| refresh(name, literal(name))).collect();
+    let known: Vec<watch::Receiver<DnsEntry>> = names.iter().map(|name| refresh(name, literal(name))).collect();
     let has_address = known.iter().any(|name| !name.borrow().addresses.is_empty());
     let wait = if has_address { FRESH_ANSWER_WAIT } else { patience };
     let begun = Instant::now();
@@ -85,7 +85,7 @@ pub fn pending_error(name: &str) -> Option<DnsError> {
     names.get(name)?.borrow().error_for(name)
 }
 
-impl Name {
+impl DnsEntry {
     fn error_for(&self, name: &str) -> Option<DnsError> {
         let name = name.rsplit_once(':').map_or(name, |(host, _)| host).to_owned();
         self.addresses.is_empty().then(|| match self.error.clone() {
@@ -105,12 +105,12 @@ impl Name {
 }
 
 /// Starts a look-up of `name`, unless it is a `literal` address or one is running.
-fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<Name> {
+fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry> {
     if let Some(address) = literal {
         let addresses = vec![address];
-        return watch::channel(Name {
+        return watch::channel(DnsEntry {
             addresses,
-            ..Name::default()
+            ..DnsEntry::default()
         })
         .1;
     }

@@ -27,22 +27,22 @@ use rustls::{
 pub const SERVER_NAME: &str = "node.quipu";
 
 /// Set if a dialled node presented an unexpected key. The node has not proven that it holds this key.
-pub type OtherKey = Arc<OnceLock<PublicKey>>;
+pub type UnexpectedKey = Arc<OnceLock<PublicKey>>;
 
 /// The key of this node or client, in the form that rustls signs with.
 #[derive(Clone)]
-pub struct Identity {
+pub struct TlsIdentity {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
 }
 
-impl fmt::Debug for Identity {
+impl fmt::Debug for TlsIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Identity")
     }
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Converts a secret key for use with rustls.
     pub fn new(secret: &SecretKey) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -69,13 +69,17 @@ impl Identity {
     }
 
     /// The TLS configuration of the dialling side, which accepts only the key `expected` and the protocol `alpn`.
-    pub fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
+    pub fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, UnexpectedKey), Error> {
         self.client_offering(expected, &[alpn])
     }
 
     /// Like [`Self::client`], but the other side chooses one of several protocols.
-    pub fn client_offering(&self, expected: PublicKey, alpns: &[&[u8]]) -> Result<(QuicClientConfig, OtherKey), Error> {
-        let other = OtherKey::default();
+    pub fn client_offering(
+        &self,
+        expected: PublicKey,
+        alpns: &[&[u8]],
+    ) -> Result<(QuicClientConfig, UnexpectedKey), Error> {
+        let other = UnexpectedKey::default();
         let mut config = self.client_tls(expected, &[], Arc::clone(&other))?;
         config.alpn_protocols = alpns.iter().map(|name| name.to_vec()).collect();
         let config = QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))?;
@@ -83,7 +87,7 @@ impl Identity {
     }
 
     /// The underlying rustls configuration, exposed so that tests can build a misbehaving client from it.
-    pub fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: OtherKey) -> Result<ClientConfig, Error> {
+    pub fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: UnexpectedKey) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
             other,
             expected,
@@ -191,7 +195,7 @@ impl ClientCertVerifier for AnyKey {
 #[derive(Debug)]
 struct PinnedKey {
     expected: PublicKey,
-    other: OtherKey,
+    other: UnexpectedKey,
     algorithms: WebPkiSupportedAlgorithms,
 }
 

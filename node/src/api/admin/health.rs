@@ -14,13 +14,13 @@ use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::Store;
 use tokio::sync::{Mutex, oneshot};
 
-use crate::inbox::RunEvent;
-use crate::membership::Members;
-use crate::mempool::ingress::DoorLoad;
+use crate::inbox::LoopEvent;
+use crate::membership::CurrentMembership;
+use crate::mempool::ingress::IngressGauge;
 use crate::network::{ClientCount, Peers};
-use crate::telemetry::latency::Stages;
+use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
-use crate::validation::signature_cache::VerifiedMemory;
+use crate::validation::signature_cache::SignatureCache;
 
 /// The event loop is considered stuck after this long without an iteration. It normally runs at least every 10 ms.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,30 +33,30 @@ const READINESS_CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Handles to an active node's components, for health checks and metrics.
 #[derive(Clone)]
-pub struct Running {
+pub struct NodeHandles {
     /// The node's store.
     pub store: Store,
     /// The status that the event loop publishes.
     pub status: Arc<SharedStatus>,
     /// The latency histograms of the pipeline stages.
-    pub stages: Arc<Stages>,
+    pub stages: Arc<PipelineLatencies>,
     /// The signature cache, which also counts verifications.
-    pub verified: Arc<VerifiedMemory>,
+    pub verified: Arc<SignatureCache>,
     /// The current membership.
-    pub members: Members,
+    pub members: CurrentMembership,
     /// The peer sessions.
     pub peers: Peers,
     /// The number of client connections.
     pub clients: ClientCount,
     /// The occupancy of the ingress queue.
-    pub door: DoorLoad,
+    pub door: IngressGauge,
     /// The event loop's queue, for the lag check.
-    pub events: Sender<RunEvent>,
+    pub events: Sender<LoopEvent>,
 }
 
 /// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailedCheck {
     /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock` or
     /// `chain_time`.
     pub part: &'static str,
@@ -64,7 +64,7 @@ pub struct Failing {
     pub reason: String,
 }
 
-impl Failing {
+impl FailedCheck {
     fn new(part: &'static str, reason: impl Into<String>) -> Self {
         let reason = reason.into();
         Self { part, reason }
@@ -78,20 +78,20 @@ pub struct Health(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     /// Unset while the node is starting.
-    running: OnceLock<Running>,
+    running: OnceLock<NodeHandles>,
     /// The time and result of the last lag check.
-    last_lag_check: Mutex<Option<(Instant, Result<(), Failing>)>>,
+    last_lag_check: Mutex<Option<(Instant, Result<(), FailedCheck>)>>,
 }
 
 impl Health {
     /// Marks startup as complete. Later calls have no effect.
-    pub fn set_running(&self, running: Running) {
+    pub fn set_running(&self, running: NodeHandles) {
         let _first = self.0.running.set(running);
     }
 
     /// The node's handles, or `None` while it is starting.
     #[must_use]
-    pub fn running(&self) -> Option<&Running> {
+    pub fn running(&self) -> Option<&NodeHandles> {
         self.0.running.get()
     }
 
@@ -99,18 +99,18 @@ impl Health {
     ///
     /// # Errors
     /// If the event loop is stuck, so that the node needs a restart.
-    pub fn alive(&self) -> Result<(), Failing> {
+    pub fn alive(&self) -> Result<(), FailedCheck> {
         let stuck = self.running().map(|running| running.status.since_last_tick());
         stuck.filter(|since| *since >= STALL_TIMEOUT).map_or(Ok(()), |since| {
             let text = format!("the event loop has made no progress for {} s", since.as_secs());
-            Err(Failing::new("loop", text))
+            Err(FailedCheck::new("loop", text))
         })
     }
 
     /// Problems that do not stop the node from serving clients. The chain's time is the same on every node, so failing
     /// readiness for it would only take the whole network out of a load balancer.
-    pub(crate) fn warnings(&self) -> Vec<Failing> {
-        let Some(Running { status, .. }) = self.running() else {
+    pub(crate) fn warnings(&self) -> Vec<FailedCheck> {
+        let Some(NodeHandles { status, .. }) = self.running() else {
             return Vec::new();
         };
         let (chain_ahead_ms, clock) = (status.chain_ahead_ms(), status.get().clock);
@@ -118,12 +118,12 @@ impl Health {
             let seconds = chain_ahead_ms / 1_000;
             let text =
                 format!("the chain's time is {seconds} s ahead of the clock; see \"Clocks\" in docs/deployment.md");
-            Failing::new("chain_time", text)
+            FailedCheck::new("chain_time", text)
         });
         let clock = clock.wrong.then(|| {
             let side = if clock.ahead_ms < 0 { "behind" } else { "ahead of" };
             let seconds = clock.ahead_ms.unsigned_abs() / 1_000;
-            Failing::new(
+            FailedCheck::new(
                 "clock",
                 format!("this node's clock is {seconds} s {side} the other voters'"),
             )
@@ -135,17 +135,20 @@ impl Health {
     ///
     /// # Errors
     /// The first check that fails, in the order startup, event loop, membership, disk, leader and lag.
-    pub async fn ready(&self) -> Result<(), Failing> {
+    pub async fn ready(&self) -> Result<(), FailedCheck> {
         let Some(running) = self.running() else {
             let text = "the node is starting: it is opening its store, waiting to be added to the network, or syncing \
                  state; see its log";
-            return Err(Failing::new("start", text));
+            return Err(FailedCheck::new("start", text));
         };
         self.alive()?;
         let status = running.status.get();
         let membership = running.members.now();
         if !membership.nodes.iter().any(|node| node.slot == status.slot) {
-            return Err(Failing::new("membership", "this node is not a member of the network"));
+            return Err(FailedCheck::new(
+                "membership",
+                "this node is not a member of the network",
+            ));
         }
         check_status(&status)?;
         let mut told = self.0.last_lag_check.lock().await;
@@ -161,41 +164,44 @@ impl Health {
 }
 
 /// Checks the node's status for a full disk or a missing leader.
-fn check_status(status: &NodeStatus) -> Result<(), Failing> {
+fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
     if status.disk.full {
         let (free, floor) = (status.disk.free >> 20, status.disk.floor >> 20);
         let text = format!("the store's disk has {free} MiB free, less than the minimum of {floor} MiB");
-        return Err(Failing::new("disk", text));
+        return Err(FailedCheck::new("disk", text));
     }
     if status.leader.is_none() {
         let text = format!(
             "no leader is known in term {}; this node is {}",
             status.term, status.role
         );
-        return Err(Failing::new("leader", text));
+        return Err(FailedCheck::new("leader", text));
     }
     Ok(())
 }
 
 /// Checks that the node executes up to the leader's current commit height within [`MAX_READY_LAG`].
-async fn check_lag(events: &Sender<RunEvent>) -> Result<(), Failing> {
+async fn check_lag(events: &Sender<LoopEvent>) -> Result<(), FailedCheck> {
     let (answer, answered) = oneshot::channel();
-    if events.try_send(RunEvent::Read(answer)).is_err() {
-        return Err(Failing::new(
+    if events.try_send(LoopEvent::Read(answer)).is_err() {
+        return Err(FailedCheck::new(
             "loop",
             "the event loop is not accepting events at the moment",
         ));
     }
     match tokio::time::timeout(MAX_READY_LAG, answered).await {
         Ok(Ok(true)) => Ok(()),
-        Ok(Ok(false)) => Err(Failing::new("leader", "the leader did not confirm its commit height")),
-        Ok(Err(_)) => Err(Failing::new("loop", "the node is shutting down")),
+        Ok(Ok(false)) => Err(FailedCheck::new(
+            "leader",
+            "the leader did not confirm its commit height",
+        )),
+        Ok(Err(_)) => Err(FailedCheck::new("loop", "the node is shutting down")),
         Err(_) => {
             let text = format!(
                 "blocks committed {} s ago have not been executed on this node yet",
                 MAX_READY_LAG.as_secs()
             );
-            Err(Failing::new("lag", text))
+            Err(FailedCheck::new("lag", text))
         }
     }
 }

@@ -13,11 +13,11 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use quipu_client::protocol::metrics::{TimesRead, bucket_upper_bound};
+use quipu_client::protocol::metrics::{LatencyHistogramSample, bucket_upper_bound};
 
 pub use self::catalogue::CATALOGUE;
-use self::sample::Reading;
-use super::health::{Failing, Health};
+use self::sample::Scrape;
+use super::health::{FailedCheck, Health};
 
 /// The HTTP content type of the metrics response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -27,7 +27,7 @@ const FIRST_BOUND_MICROS: u64 = 128;
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum MetricKind {
     /// A value that only increases, until the process exits.
     Counter,
     /// A value that can increase and decrease.
@@ -36,7 +36,7 @@ pub enum Kind {
     Histogram,
 }
 
-impl Kind {
+impl MetricKind {
     /// The type's name in lower case, as used in the documentation.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -54,38 +54,38 @@ pub struct Metric {
     /// The exported name. The names of counters end in `_total`.
     pub name: &'static str,
     /// The metric's type.
-    pub kind: Kind,
+    pub kind: MetricKind,
     /// The names of the metric's labels.
     pub labels: &'static [&'static str],
     /// The help text.
     pub help: &'static str,
-    read: fn(&Reading) -> Vec<Sample>,
+    read: fn(&Scrape) -> Vec<MetricSample>,
 }
 
 /// One value of a metric, with its label values in the order of the metric's label names.
 #[derive(Debug)]
-struct Sample {
+struct MetricSample {
     labels: Vec<String>,
-    value: Value,
+    value: MetricValue,
 }
 
 #[derive(Debug)]
-enum Value {
+enum MetricValue {
     Integer(u64),
     Float(f64),
-    Histogram(TimesRead),
+    Histogram(LatencyHistogramSample),
 }
 
 /// Samples all metrics and encodes them as OpenMetrics text.
-pub(super) fn render(health: &Health, ready: &Result<(), Failing>) -> Result<String, fmt::Error> {
+pub(super) fn render(health: &Health, ready: &Result<(), FailedCheck>) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Reading::now(health, ready)));
+    registry.register_collector(Box::new(Scrape::now(health, ready)));
     let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)
 }
 
-impl Collector for Reading {
+impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         for metric in CATALOGUE {
             let samples = (metric.read)(self);
@@ -95,9 +95,9 @@ impl Collector for Reading {
             // The encoder appends the suffix to counters itself.
             let name = metric.name.strip_suffix("_total").unwrap_or(metric.name);
             let kind = match metric.kind {
-                Kind::Counter => MetricType::Counter,
-                Kind::Gauge => MetricType::Gauge,
-                Kind::Histogram => MetricType::Histogram,
+                MetricKind::Counter => MetricType::Counter,
+                MetricKind::Gauge => MetricType::Gauge,
+                MetricKind::Histogram => MetricType::Histogram,
             };
             let mut family = encoder.encode_descriptor(name, metric.help, None, kind)?;
             for sample in samples {
@@ -113,13 +113,13 @@ impl Collector for Reading {
     }
 }
 
-fn write_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Result<(), fmt::Error> {
+fn write_value(encoder: &mut MetricEncoder<'_>, kind: MetricKind, value: &MetricValue) -> Result<(), fmt::Error> {
     match (kind, value) {
-        (Kind::Counter, Value::Integer(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (Kind::Counter, Value::Float(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (_, Value::Integer(value)) => encoder.encode_gauge(value),
-        (_, Value::Float(value)) => encoder.encode_gauge(value),
-        (_, Value::Histogram(times)) => {
+        (MetricKind::Counter, MetricValue::Integer(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+        (MetricKind::Counter, MetricValue::Float(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+        (_, MetricValue::Integer(value)) => encoder.encode_gauge(value),
+        (_, MetricValue::Float(value)) => encoder.encode_gauge(value),
+        (_, MetricValue::Histogram(times)) => {
             let buckets = buckets(times);
             encoder.encode_histogram::<NoLabelSet>(seconds(times.nanos), times.count, &buckets, None)
         }
@@ -127,7 +127,7 @@ fn write_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Re
 }
 
 /// The upper bound in seconds and the non-cumulative count of each bucket. The last bound is infinite.
-fn buckets(times: &TimesRead) -> Vec<(f64, u64)> {
+fn buckets(times: &LatencyHistogramSample) -> Vec<(f64, u64)> {
     let mut counts = times.buckets.as_slice().iter().enumerate().peekable();
     let mut buckets = Vec::new();
     for doubled in 0..BUCKET_COUNT {
@@ -153,11 +153,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::telemetry::latency::Stages;
+    use crate::telemetry::latency::PipelineLatencies;
 
     #[test]
     fn every_time_is_in_one_bucket_and_below_its_bound() {
-        let stages = Stages::default();
+        let stages = PipelineLatencies::default();
         let micros = [0, 1, 127, 128, 129, 255, 256, 1_000, 16_777_215, 16_777_216, 90_000_000];
         for micros in micros {
             stages.log.queue.record(Duration::from_micros(micros), 1);
@@ -183,9 +183,12 @@ mod tests {
             let name = metric.name;
             assert!(names.insert(name), "{name} is there twice");
             assert!(name.starts_with("quipu_"), "{name}");
-            assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
+            assert_eq!(name.ends_with("_total"), metric.kind == MetricKind::Counter, "{name}");
             assert!(metric.help.ends_with('.') && !metric.help.contains('\n'), "{name}");
-            assert!(metric.kind != Kind::Histogram || name.ends_with("_seconds"), "{name}");
+            assert!(
+                metric.kind != MetricKind::Histogram || name.ends_with("_seconds"),
+                "{name}"
+            );
         }
     }
 }

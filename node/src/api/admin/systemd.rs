@@ -11,9 +11,9 @@ use tokio::task::JoinHandle;
 use super::health::Health;
 
 /// Sends watchdog keep-alives to the service manager until it is dropped.
-pub struct Supervised(Option<JoinHandle<()>>);
+pub struct SystemdNotifier(Option<JoinHandle<()>>);
 
-impl Supervised {
+impl SystemdNotifier {
     /// Starts sending keep-alives at a third of the watchdog timeout, if the watchdog is enabled.
     #[must_use]
     pub fn begin(health: Health) -> Self {
@@ -32,7 +32,7 @@ impl Supervised {
     }
 }
 
-impl Drop for Supervised {
+impl Drop for SystemdNotifier {
     fn drop(&mut self) {
         if let Some(feeding) = self.0.take() {
             feeding.abort();

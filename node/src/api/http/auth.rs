@@ -19,11 +19,11 @@ use quipu_crypto::random;
 use ring::digest::{SHA256, digest};
 
 use super::Api;
-use super::credentials::{Credentials, Grant};
+use super::credentials::{AccessGrant, Credentials};
 use super::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
-use super::rate_limit::Visitor;
+use super::rate_limit::ClientAddr;
 use super::routes::explorer;
-use crate::config::http::Settings;
+use crate::config::http::HttpSettings;
 
 /// The name of the session cookie.
 pub(super) const SESSION_COOKIE: &str = "quipu_session";
@@ -51,24 +51,24 @@ const SECURITY_HEADERS: [(HeaderName, &str); 6] = [
 type Fingerprint = [u8; 32];
 
 /// Decides which requests a listener serves.
-pub(crate) struct Guard {
+pub(crate) struct AccessControl {
     has_tls: bool,
     hosts: Vec<String>,
     origins: Vec<String>,
     credentials: Credentials,
     /// Newest first.
-    sessions: Mutex<VecDeque<Session>>,
+    sessions: Mutex<VecDeque<LoginSession>>,
 }
 
 /// A login. It ends early if the token that it was made with is revoked.
-struct Session {
+struct LoginSession {
     cookie: Fingerprint,
     expires: Instant,
-    grant: Grant,
+    grant: AccessGrant,
 }
 
-impl Guard {
-    pub(crate) fn new(settings: &Settings, credentials: Credentials) -> Self {
+impl AccessControl {
+    pub(crate) fn new(settings: &HttpSettings, credentials: Credentials) -> Self {
         Self {
             has_tls: settings.tls.is_some(),
             hosts: settings.hosts.clone(),
@@ -136,7 +136,7 @@ impl Guard {
     }
 
     /// Checks the caller's bearer token or session cookie.
-    fn check_token(&self, headers: &HeaderMap) -> Result<Grant, Problem> {
+    fn check_token(&self, headers: &HeaderMap) -> Result<AccessGrant, Problem> {
         if let Some(grant) = self.credentials.anonymous() {
             return Ok(grant);
         }
@@ -148,14 +148,14 @@ impl Guard {
         }
     }
 
-    fn authenticate_token(&self, token: &[u8]) -> Result<(String, Grant), Problem> {
+    fn authenticate_token(&self, token: &[u8]) -> Result<(String, AccessGrant), Problem> {
         self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
     }
 
     /// Authorises a write on a listener where reads are public, and returns the caller's name for the log.
     ///
     /// The caller needs a valid token, or must connect from loopback and pass the Host and Origin checks.
-    pub(crate) fn authorise_write(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
+    pub(crate) fn authorise_write(&self, visitor: ClientAddr, request: &Parts) -> Result<String, Problem> {
         if let Some(token) = bearer_token(&request.headers)? {
             return self.authenticate_token(token).map(|(name, _)| name);
         }
@@ -167,7 +167,7 @@ impl Guard {
             .map(|()| "a program on this machine".to_owned())
     }
 
-    fn find_session(&self, headers: &HeaderMap) -> Option<Grant> {
+    fn find_session(&self, headers: &HeaderMap) -> Option<AccessGrant> {
         let (shown, now) = (session_cookies(headers), Instant::now());
         let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let mut matching = sessions.iter().filter(|session| shown.contains(&session.cookie));
@@ -185,7 +185,7 @@ impl Guard {
         let secret = hex::encode(drawn);
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
-        sessions.push_front(Session {
+        sessions.push_front(LoginSession {
             cookie: fingerprint(secret.as_bytes()),
             expires: Instant::now()
                 .checked_add(SESSION_LIFETIME)
@@ -263,7 +263,12 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
 }
 
 /// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
-pub(super) async fn check_request(State(api): State<Api>, visitor: Visitor, request: Request, next: Next) -> Response {
+pub(super) async fn check_request(
+    State(api): State<Api>,
+    visitor: ClientAddr,
+    request: Request,
+    next: Next,
+) -> Response {
     let (parts, body) = request.into_parts();
     let checked = api
         .limits
@@ -300,17 +305,17 @@ mod tests {
     use super::*;
     use crate::config::http::Token;
 
-    fn guard() -> Guard {
-        let settings = Settings {
+    fn guard() -> AccessControl {
+        let settings = HttpSettings {
             hosts: vec!["node1.example.org".to_owned()],
             origins: vec!["https://app.example.org".to_owned()],
             tokens: vec![Token {
                 name: "one".to_owned(),
                 sha256: fingerprint(b"secret"),
             }],
-            ..Settings::local(7400)
+            ..HttpSettings::local(7400)
         };
-        Guard::new(&settings, Credentials::load(".".as_ref(), &settings).unwrap())
+        AccessControl::new(&settings, Credentials::load(".".as_ref(), &settings).unwrap())
     }
 
     fn request(headers: &[(HeaderName, &str)]) -> Parts {
@@ -400,7 +405,7 @@ mod tests {
     fn what_all_may_see_is_changed_from_this_machine_or_with_a_token_and_by_no_web_page() {
         let guard = guard();
         let who = |from: &str, headers: &[(HeaderName, &str)]| {
-            let visitor = Visitor::from(from.parse::<IpAddr>().unwrap());
+            let visitor = ClientAddr::from(from.parse::<IpAddr>().unwrap());
             guard.authorise_write(visitor, &request(headers)).ok()
         };
         let named = |from: &str, host: &str| who(from, &[(header::HOST, host)]).is_some();

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
-use quipu_ledger::block::{Block, Kind};
+use quipu_ledger::block::{self, Block};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
@@ -18,7 +18,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::json::{Digest, Number, Text};
-use super::memberships::Memberships;
+use super::memberships::MembershipCache;
 use super::operation::{self, KeyView, OperationView};
 use super::problem::Problem;
 use crate::api::service::ClientService;
@@ -27,17 +27,17 @@ use crate::api::service::ClientService;
 const CACHED_BLOCKS: usize = 16;
 
 /// An LRU cache of decoded, executed blocks.
-pub(super) struct Chain {
+pub(super) struct BlockCache {
     service: Arc<ClientService>,
-    pub(super) memberships: Memberships,
+    pub(super) memberships: MembershipCache,
     /// Most recently used first.
-    recent: Mutex<VecDeque<Arc<Seen>>>,
+    recent: Mutex<VecDeque<Arc<CachedBlock>>>,
     /// The newest certified block that was looked up, and the height up to which its header commits to results.
     certified: Mutex<(Height, Height)>,
 }
 
 /// A decoded, executed block with its outcomes.
-pub(super) struct Seen {
+pub(super) struct CachedBlock {
     pub(super) block: Block,
     pub(super) outcomes: Vec<Outcome>,
     /// The membership in force at this block.
@@ -182,10 +182,10 @@ pub(super) struct MerklePath {
     path: Vec<Digest>,
 }
 
-impl Chain {
+impl BlockCache {
     pub(super) fn new(service: Arc<ClientService>) -> Self {
         Self {
-            memberships: Memberships::new(Arc::clone(&service)),
+            memberships: MembershipCache::new(Arc::clone(&service)),
             service,
             recent: Mutex::default(),
             certified: Mutex::default(),
@@ -193,7 +193,7 @@ impl Chain {
     }
 
     /// Returns a block through the cache, or `None` if this node has not executed it.
-    pub(super) fn block(&self, height: Height) -> Result<Option<Arc<Seen>>, Problem> {
+    pub(super) fn block(&self, height: Height) -> Result<Option<Arc<CachedBlock>>, Problem> {
         if let Some(seen) = self.get_cached(height) {
             return Ok(Some(seen));
         }
@@ -207,12 +207,12 @@ impl Chain {
     }
 
     /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
-    pub(super) fn read_uncached(&self, height: Height) -> Result<Option<Seen>, Unavailable> {
+    pub(super) fn read_uncached(&self, height: Height) -> Result<Option<CachedBlock>, Unavailable> {
         let Some((block, outcomes)) = self.service.executed_block(height)? else {
             return Ok(None);
         };
         let members = self.memberships.get(block.header().membership)?;
-        Ok(Some(Seen::new(block, outcomes, members)))
+        Ok(Some(CachedBlock::new(block, outcomes, members)))
     }
 
     /// Whether a majority has signed a header that commits to the results of the block at `height`.
@@ -231,7 +231,7 @@ impl Chain {
         Ok(height <= covered)
     }
 
-    fn get_cached(&self, height: Height) -> Option<Arc<Seen>> {
+    fn get_cached(&self, height: Height) -> Option<Arc<CachedBlock>> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let place = recent.iter().position(|seen| seen.height() == height)?;
         let seen = recent.remove(place)?;
@@ -240,7 +240,7 @@ impl Chain {
     }
 }
 
-impl Seen {
+impl CachedBlock {
     fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>) -> Self {
         let told = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self {
@@ -267,9 +267,9 @@ impl Seen {
             term: header.term.into(),
             time: header.time.into(),
             kind: match header.kind {
-                Kind::Opening => BlockKind::Opening,
-                Kind::Transactions => BlockKind::Transactions,
-                Kind::Membership => BlockKind::Membership,
+                block::BlockKind::Opening => BlockKind::Opening,
+                block::BlockKind::Transactions => BlockKind::Transactions,
+                block::BlockKind::Membership => BlockKind::Membership,
             },
             proposer: header.proposer.into(),
             leader: node_name(&self.members, header.proposer),

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::problem::{Problem, SLOW_REQUEST, TOO_LARGE, WRONG_MEDIA_TYPE};
-use super::rate_limit::Room;
+use super::rate_limit::MemoryReservation;
 
 /// Maximum time between two bytes of the body. A slow upload may take longer in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,7 +19,7 @@ const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// The media type of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum BodyFormat {
     /// `application/json`.
     Json,
     /// `application/octet-stream`.
@@ -27,14 +27,14 @@ pub(super) enum Kind {
 }
 
 /// Parses the `Content-Type` header, and rejects unsupported types.
-pub(super) fn body_format(headers: &HeaderMap) -> Result<Kind, Problem> {
+pub(super) fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
     let named = headers
         .get(header::CONTENT_TYPE)
         .map(|kind| kind.to_str().unwrap_or("?"));
     let essence = named.map(|kind| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
     match essence.as_deref() {
-        Some("application/json") => Ok(Kind::Json),
-        Some("application/octet-stream") => Ok(Kind::Bytes),
+        Some("application/json") => Ok(BodyFormat::Json),
+        Some("application/octet-stream") => Ok(BodyFormat::Bytes),
         _ => {
             let named = named.unwrap_or("missing");
             Err(Problem::new(
@@ -46,7 +46,7 @@ pub(super) fn body_format(headers: &HeaderMap) -> Result<Kind, Problem> {
 }
 
 /// Reads a body of at most `most` bytes. The reservation `room` grows as bytes arrive, so a slow sender holds little.
-pub(super) async fn read(body: Body, most: usize, room: &mut Room) -> Result<Vec<u8>, Problem> {
+pub(super) async fn read(body: Body, most: usize, room: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
     read_with(body, most, |bytes| room.resize(bytes)).await
 }
 

@@ -7,14 +7,14 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::{HttpError, load_tls_acceptor};
-use crate::config::http::{Settings, Token};
+use crate::config::http::{HttpSettings, Token};
 
 /// A listener's current certificate and tokens. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Credentials(Arc<RwLock<Current>>);
+pub(crate) struct Credentials(Arc<RwLock<CredentialSet>>);
 
 /// Dropping one of the senders revokes the [`AccessGrant`]s that were made from it.
-struct Current {
+struct CredentialSet {
     tls: Option<TlsAcceptor>,
     tokens: Vec<(Token, watch::Sender<()>)>,
     /// Present as long as the listener has never had a token. Removing the last token does not bring it back, because
@@ -24,9 +24,9 @@ struct Current {
 
 /// A caller's permission to use the API. Logins and event streams hold one, and end when it is revoked.
 #[derive(Clone)]
-pub(super) struct Grant(watch::Receiver<()>);
+pub(super) struct AccessGrant(watch::Receiver<()>);
 
-impl Grant {
+impl AccessGrant {
     pub(super) fn is_valid(&self) -> bool {
         self.0.has_changed().is_ok()
     }
@@ -38,13 +38,13 @@ impl Grant {
 }
 
 impl Credentials {
-    pub(crate) fn load(dir: &Path, settings: &Settings) -> Result<Self, HttpError> {
+    pub(crate) fn load(dir: &Path, settings: &HttpSettings) -> Result<Self, HttpError> {
         let tls = settings
             .tls
             .as_ref()
             .map(|tls| load_tls_acceptor(dir, tls))
             .transpose()?;
-        let credentials = Self(Arc::new(RwLock::new(Current {
+        let credentials = Self(Arc::new(RwLock::new(CredentialSet {
             tls: None,
             tokens: Vec::new(),
             anonymous: Some(watch::Sender::new(())),
@@ -79,18 +79,21 @@ impl Credentials {
     }
 
     /// A grant for any caller, if the listener requires no token.
-    pub(super) fn anonymous(&self) -> Option<Grant> {
-        self.read().anonymous.as_ref().map(|sender| Grant(sender.subscribe()))
+    pub(super) fn anonymous(&self) -> Option<AccessGrant> {
+        self.read()
+            .anonymous
+            .as_ref()
+            .map(|sender| AccessGrant(sender.subscribe()))
     }
 
     /// The name of the token with this SHA-256, and a grant for its holder.
-    pub(super) fn find(&self, sha256: &[u8; 32]) -> Option<(String, Grant)> {
+    pub(super) fn find(&self, sha256: &[u8; 32]) -> Option<(String, AccessGrant)> {
         let current = self.read();
         let (token, sender) = current.tokens.iter().find(|(token, _)| token.sha256 == *sha256)?;
-        Some((token.name.clone(), Grant(sender.subscribe())))
+        Some((token.name.clone(), AccessGrant(sender.subscribe())))
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Current> {
+    fn read(&self) -> RwLockReadGuard<'_, CredentialSet> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

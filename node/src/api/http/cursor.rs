@@ -7,11 +7,11 @@ use quipu_client::protocol::Consistency;
 use quipu_crypto::id::Height;
 
 use super::Api;
-use super::params::Asked;
+use super::params::Params;
 use super::problem::Problem;
 
 /// The parameters `after` and `at` of a request. `after` is `POSITION` or `POSITION-HEIGHT`.
-pub(super) struct Cursor<P> {
+pub(super) struct PageCursor<P> {
     /// The last key or version of the previous page.
     pub(super) after: Option<P>,
     /// The height to read at: `at` if it is given, otherwise the height in `after`.
@@ -20,9 +20,9 @@ pub(super) struct Cursor<P> {
     has_at_parameter: bool,
 }
 
-impl<P> Cursor<P> {
+impl<P> PageCursor<P> {
     /// Takes both parameters from the query. `read` parses the position.
-    pub(super) fn from_params(asked: &mut Asked, read: impl Fn(&[u8]) -> Option<P>) -> Result<Self, Problem> {
+    pub(super) fn from_params(asked: &mut Params, read: impl Fn(&[u8]) -> Option<P>) -> Result<Self, Problem> {
         let at = asked.take_parsed("at")?;
         let invalid = || Problem::invalid("'after' must be the `next` of the previous page");
         let after = asked.take_bytes("after")?;
@@ -76,7 +76,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_cursor_round_trips(key: Vec<u8>, height: u64, has_at_parameter: bool) {
-            let cursor = Cursor::<Vec<u8>> { after: None, at: None, has_at_parameter };
+            let cursor = PageCursor::<Vec<u8>> { after: None, at: None, has_at_parameter };
             let next = cursor.next(hex::encode(&key), Height(height));
             let pinned = (!has_at_parameter).then_some(Height(height));
             prop_assert_eq!(parse(next.as_bytes(), read_key), Some((key, pinned)));

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, Unavailable};
+use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 
 use super::Api;
-use super::params::Asked;
+use super::params::Params;
 use super::problem::{NOT_CERTIFIED, Problem};
 
 /// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_AGE_LIMIT: u32 = 31_536_000;
 
 /// Removes and validates the `max_age` parameter.
-pub(super) fn take_max_age(asked: &mut Asked) -> Result<Option<u32>, Problem> {
+pub(super) fn take_max_age(asked: &mut Params) -> Result<Option<u32>, Problem> {
     match asked.take_parsed("max_age")? {
         Some(age) if age > MAX_AGE_LIMIT => Err(Problem::invalid(format!(
             "'max_age' must be 0 to {MAX_AGE_LIMIT} seconds"
@@ -39,15 +39,15 @@ impl Api {
                 return Err(Problem::new(NOT_CERTIFIED, detail).with_retry_after(1000));
             }
             // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
-            let lookup = Call::Lookup {
+            let lookup = RequestBody::Lookup {
                 id: TransactionId(Hash::ZERO),
                 expires_at: Some(now),
             };
             match self.service.handle_request(lookup).await {
                 // A node that lacks old blocks returns this when the new block exists and only its certificate is
                 // missing.
-                Answer::Unavailable(Unavailable::NotKnownHere { .. }) => {}
-                Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+                ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }) => {}
+                ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
                 _ => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -19,16 +19,16 @@ const READ_BATCH: u64 = 1000;
 
 /// Finds the newest blocks by hash.
 #[derive(Default)]
-pub(super) struct Hashes(Mutex<Run>);
+pub(super) struct BlockHashIndex(Mutex<HashWindow>);
 
 /// The hashes of consecutive blocks, starting at height `first`.
 #[derive(Default)]
-struct Run {
+struct HashWindow {
     first: u64,
     hashes: VecDeque<Hash>,
 }
 
-impl Hashes {
+impl BlockHashIndex {
     /// Returns the height of the block with `hash`, if it is in the index. `newest` is the last executed height.
     pub(super) async fn find(
         &self,
@@ -53,7 +53,7 @@ impl Hashes {
     }
 }
 
-impl Run {
+impl HashWindow {
     /// Evicts the hashes below height `first`.
     fn evict_below(&mut self, first: u64) {
         while self.first < first && self.hashes.pop_front().is_some() {
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_run_goes_with_the_chain_and_has_no_gap() {
-        let mut run = Run::default();
+        let mut run = HashWindow::default();
         run.hashes.extend((0..10).map(|byte| Hash::from_bytes([byte; 32])));
         run.evict_below(4);
         assert_eq!(

@@ -27,7 +27,7 @@ use tokio_io_timeout::TimeoutStream;
 use tower::ServiceExt as _;
 
 use super::credentials::Credentials;
-use super::rate_limit::{Seat, Visitor, Visitors};
+use super::rate_limit::{ClientAddr, ClientLimits, ConnectionPermit};
 use crate::config::Proxy;
 
 /// How long a TLS handshake may take.
@@ -49,15 +49,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The routes, credentials and limits of a listener.
-pub(crate) struct Site {
+pub(crate) struct ListenerContext {
     pub(crate) credentials: Credentials,
     pub(crate) proxy: Proxy,
-    pub(crate) visitors: Arc<Visitors>,
+    pub(crate) visitors: Arc<ClientLimits>,
     pub(crate) router: Router,
 }
 
 /// Accepts and serves connections until `stop` changes.
-pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn serve(listener: TcpListener, site: ListenerContext, mut stop: watch::Receiver<bool>) {
     let site = Arc::new(site);
     let connections = GracefulShutdown::new();
     loop {
@@ -67,7 +67,7 @@ pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Re
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(seat) = site.visitors.acquire_connection(Visitor::from(from.ip())) else {
+                let Some(seat) = site.visitors.acquire_connection(ClientAddr::from(from.ip())) else {
                     tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };
@@ -89,7 +89,13 @@ pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Re
     let _whoever_is_slow_is_cut_off = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
 }
 
-async fn on_connection(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>, watcher: Watcher) {
+async fn on_connection(
+    stream: TcpStream,
+    from: SocketAddr,
+    seat: ConnectionPermit,
+    site: Arc<ListenerContext>,
+    watcher: Watcher,
+) {
     // Responses are written whole, so Nagle's algorithm would only add latency.
     let _as_fast_as_it_goes = stream.set_nodelay(true);
     let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
@@ -113,13 +119,13 @@ async fn on_connection(stream: TcpStream, from: SocketAddr, seat: Seat, site: Ar
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: IpAddr,
-    seat: Seat,
-    site: Arc<Site>,
+    seat: ConnectionPermit,
+    site: Arc<ListenerContext>,
     watcher: Watcher,
 ) -> Result<(), String> {
     let seat = Mutex::new(seat);
     let service = service_fn(move |request: Request<Incoming>| {
-        let visitor = Visitor::from(site.proxy.client_address(peer, request.headers()));
+        let visitor = ClientAddr::from(site.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
         let seated = seat.lock().unwrap_or_else(PoisonError::into_inner).transfer(visitor);
         let router = site.router.clone();

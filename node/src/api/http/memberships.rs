@@ -17,12 +17,12 @@ use crate::api::service::ClientService;
 const CAPACITY: usize = 8;
 
 /// The memberships that were loaded last, by the height of their block.
-pub(super) struct Memberships {
+pub(super) struct MembershipCache {
     service: Arc<ClientService>,
     cached: Mutex<VecDeque<(Height, Arc<Membership>)>>,
 }
 
-impl Memberships {
+impl MembershipCache {
     pub(super) fn new(service: Arc<ClientService>) -> Self {
         let cached = Mutex::default();
         Self { service, cached }

@@ -52,14 +52,14 @@ const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown
         login::log_in, login::log_out,
     ),
     components(schemas(Problem)),
-    modifiers(&Refusals),
+    modifiers(&SecurityAndErrors),
     security(("token" = []), ("session" = [])),
 )]
-struct Described;
+struct ApiDoc;
 
-struct Refusals;
+struct SecurityAndErrors;
 
-impl Modify for Refusals {
+impl Modify for SecurityAndErrors {
     fn modify(&self, document: &mut Document) {
         let components = document.components.get_or_insert_default();
         let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build();
@@ -96,7 +96,7 @@ impl Modify for Refusals {
 
 /// Generates the API description.
 pub(super) fn document() -> Document {
-    Described::openapi()
+    ApiDoc::openapi()
 }
 
 /// `GET /openapi.json`

@@ -18,14 +18,14 @@ use super::problem::Problem;
 const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The percent-decoded path segments and query parameters of a request.
-pub(super) struct Asked {
+pub(super) struct Params {
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
     /// Whether the `Accept` header asks for raw bytes instead of JSON.
     pub(super) raw: bool,
 }
 
-impl<S: Sync> FromRequestParts<S> for Asked {
+impl<S: Sync> FromRequestParts<S> for Params {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
@@ -71,7 +71,7 @@ fn percent_decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
     Ok(decoded)
 }
 
-impl Asked {
+impl Params {
     /// Returns the path segment at index `place`. `what` names it in error messages.
     pub(super) fn segment(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(place).filter(|name| !name.is_empty());
@@ -166,13 +166,13 @@ mod tests {
 
     use super::*;
 
-    async fn asked(uri: &str) -> Result<Asked, Problem> {
+    async fn asked(uri: &str) -> Result<Params, Problem> {
         let (mut parts, ()) = Request::builder()
             .uri(uri.parse::<Uri>().unwrap())
             .body(())
             .unwrap()
             .into_parts();
-        Asked::from_request_parts(&mut parts, &()).await
+        Params::from_request_parts(&mut parts, &()).await
     }
 
     #[tokio::test]

@@ -37,127 +37,127 @@ pub(crate) struct Problem {
 }
 
 /// The code, status, title and hint of a problem type.
-pub(crate) type Kind = (&'static str, StatusCode, &'static str, &'static str);
+pub(crate) type ProblemType = (&'static str, StatusCode, &'static str, &'static str);
 
 const SIGN_AGAIN_HINT: &str = "correct the transaction and sign it again";
 
-pub(super) const INVALID_REQUEST: Kind = (
+pub(super) const INVALID_REQUEST: ProblemType = (
     "invalid_request",
     StatusCode::BAD_REQUEST,
     "The request is not valid",
     "see /openapi.json for the parameters and body of this route",
 );
-pub(super) const UNAUTHORISED: Kind = (
+pub(super) const UNAUTHORISED: ProblemType = (
     "unauthorized",
     StatusCode::UNAUTHORIZED,
     "A valid token is required",
     "send `Authorization: Bearer TOKEN`, or log in through the explorer; tokens are set in the node's \
          configuration",
 );
-pub(super) const FOREIGN_ORIGIN: Kind = (
+pub(super) const FOREIGN_ORIGIN: ProblemType = (
     "foreign_origin",
     StatusCode::FORBIDDEN,
     "The origin is not allowed",
     "if you trust the site, add it to `origins` in [http] of the node's configuration",
 );
-pub(super) const WRONG_HOST: Kind = (
+pub(super) const WRONG_HOST: ProblemType = (
     "wrong_host",
     StatusCode::MISDIRECTED_REQUEST,
     "The host name is not allowed",
     "use the node's IP address; the HTTP API also accepts the names under `hosts` in [http] of its \
          configuration",
 );
-pub(super) const NO_ROUTE: Kind = (
+pub(super) const NO_ROUTE: ProblemType = (
     "no_route",
     StatusCode::NOT_FOUND,
     "The route does not exist",
     "see /openapi.json for the available routes",
 );
-pub(super) const NOT_FOUND: Kind = (
+pub(super) const NOT_FOUND: ProblemType = (
     "not_found",
     StatusCode::NOT_FOUND,
     "Not found",
     "check the request, try another height, or retry after the data is committed",
 );
-pub(super) const WRONG_METHOD: Kind = (
+pub(super) const WRONG_METHOD: ProblemType = (
     "wrong_method",
     StatusCode::METHOD_NOT_ALLOWED,
     "The method is not allowed for this path",
     "the Allow header lists the supported methods",
 );
-pub(crate) const SLOW_REQUEST: Kind = (
+pub(crate) const SLOW_REQUEST: ProblemType = (
     "slow_request",
     StatusCode::REQUEST_TIMEOUT,
     "The request did not arrive in time",
     "send the request again without pauses",
 );
-pub(super) const NOT_CERTIFIED: Kind = (
+pub(super) const NOT_CERTIFIED: ProblemType = (
     "not_certified",
     StatusCode::CONFLICT,
     "Not certified yet",
     "retry in a moment, when a majority of the voters has signed the block",
 );
-pub(crate) const TOO_LARGE: Kind = (
+pub(crate) const TOO_LARGE: ProblemType = (
     "too_large",
     StatusCode::PAYLOAD_TOO_LARGE,
     "The request is too large",
     "send a smaller request",
 );
-pub(super) const WRONG_MEDIA_TYPE: Kind = (
+pub(super) const WRONG_MEDIA_TYPE: ProblemType = (
     "wrong_media_type",
     StatusCode::UNSUPPORTED_MEDIA_TYPE,
     "The content type is not supported",
     "see /openapi.json for the content types of this route",
 );
-pub(super) const TOO_MANY_REQUESTS: Kind = (
+pub(super) const TOO_MANY_REQUESTS: ProblemType = (
     "too_many_requests",
     StatusCode::TOO_MANY_REQUESTS,
     "Too many requests from this address",
     "reduce the request rate, or raise `requests_per_second` in [http] of the node's configuration",
 );
-const MALFORMED: Kind = (
+const MALFORMED: ProblemType = (
     "malformed",
     StatusCode::BAD_REQUEST,
     "The body is not a signed transaction",
     "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
-const REJECTED: Kind = (
+const REJECTED: ProblemType = (
     "",
     StatusCode::UNPROCESSABLE_ENTITY,
     "The transaction was rejected",
     SIGN_AGAIN_HINT,
 );
-const NOT_ALLOWED: Kind = (
+const NOT_ALLOWED: ProblemType = (
     "",
     StatusCode::FORBIDDEN,
     "The sender does not have permission",
     "ask an administrator for access; /v1/network lists the members and the writers of each namespace",
 );
-const BUSY: Kind = (
+const BUSY: ProblemType = (
     "busy",
     StatusCode::SERVICE_UNAVAILABLE,
     "The node is busy",
     "retry the same request after the time in Retry-After",
 );
-const UNAVAILABLE: Kind = (
+const UNAVAILABLE: ProblemType = (
     "",
     StatusCode::SERVICE_UNAVAILABLE,
     "The node is temporarily unavailable",
     "retry in a moment, or try another node",
 );
-const NOT_KNOWN_HERE: Kind = (
+const NOT_KNOWN_HERE: ProblemType = (
     "not_known_here",
     StatusCode::NOT_FOUND,
     "This node does not have that part of the chain",
     "try a node that joined earlier or prunes less",
 );
-pub(crate) const INTERNAL: Kind = (
+pub(crate) const INTERNAL: ProblemType = (
     "internal",
     StatusCode::INTERNAL_SERVER_ERROR,
     "Internal error",
     "see the node's log; try another node in the meantime",
 );
-const STORE_ERROR: Kind = (
+const STORE_ERROR: ProblemType = (
     "store",
     StatusCode::INTERNAL_SERVER_ERROR,
     "The node could not read its store",
@@ -165,7 +165,7 @@ const STORE_ERROR: Kind = (
 );
 
 impl Problem {
-    pub(crate) fn new((code, status, title, hint): Kind, detail: impl Into<String>) -> Self {
+    pub(crate) fn new((code, status, title, hint): ProblemType, detail: impl Into<String>) -> Self {
         Self {
             kind: format!("urn:quipu:problem:{code}").into(),
             title,
@@ -189,7 +189,7 @@ impl Problem {
         self
     }
 
-    fn with_code(code: &'static str, (_, status, title, hint): Kind, detail: String) -> Self {
+    fn with_code(code: &'static str, (_, status, title, hint): ProblemType, detail: String) -> Self {
         Self::new((code, status, title, hint), detail)
     }
 

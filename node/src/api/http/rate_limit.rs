@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use super::Api;
 use super::problem::{self, Problem};
-use crate::queue::fair::{Room as Limit, Shares};
+use crate::queue::fair::{Capacity as Limit, Quotas};
 
 /// The memory limit for all bodies larger than [`SMALL_BODY_BYTES`] together.
 const MEMORY_LIMIT: Limit = Limit {
@@ -38,9 +38,9 @@ const EVICTION_THRESHOLD: usize = 1024;
 
 /// The address that quotas apply to: an IPv4 address, or an IPv6 /64, which is usually assigned to one customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Visitor(IpAddr);
+pub(crate) struct ClientAddr(IpAddr);
 
-impl From<IpAddr> for Visitor {
+impl From<IpAddr> for ClientAddr {
     fn from(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
             IpAddr::V6(address) if !address.is_loopback() => {
@@ -52,63 +52,63 @@ impl From<IpAddr> for Visitor {
     }
 }
 
-impl Visitor {
+impl ClientAddr {
     pub(crate) const fn address(self) -> IpAddr {
         self.0
     }
 }
 
 /// The connection, memory and rate limits of one listener.
-pub(crate) struct Visitors {
-    connections: Mutex<Shares<Visitor>>,
-    memory: Mutex<Shares<Visitor>>,
-    rate_limiter: Mutex<Pace>,
+pub(crate) struct ClientLimits {
+    connections: Mutex<Quotas<ClientAddr>>,
+    memory: Mutex<Quotas<ClientAddr>>,
+    rate_limiter: Mutex<RequestRateLimiter>,
 }
 
 /// A rate limiter (GCRA). For each client, it stores the time at which the client's past requests are paid off.
-struct Pace {
+struct RequestRateLimiter {
     /// The time that one request costs, or `None` if there is no limit.
     cost: Option<Duration>,
-    until: HashMap<Visitor, Instant>,
+    until: HashMap<ClientAddr, Instant>,
 }
 
 /// One connection, counted against a client's quota until it is dropped.
-pub(super) struct Seat {
-    visitors: Arc<Visitors>,
-    visitor: Visitor,
+pub(super) struct ConnectionPermit {
+    visitors: Arc<ClientLimits>,
+    visitor: ClientAddr,
 }
 
 /// Memory for a request and its response, reserved from a client's quota until it is dropped. Routes build every
 /// response that can be large through this type.
-pub(super) struct Room {
-    visitors: Arc<Visitors>,
-    visitor: Visitor,
+pub(super) struct MemoryReservation {
+    visitors: Arc<ClientLimits>,
+    visitor: ClientAddr,
     /// The reserved bytes; 0 while the body is small.
     bytes: usize,
 }
 
 /// A response body that holds its memory reservation until it has been sent.
-struct Sent {
+struct ReservedBody {
     bytes: Vec<u8>,
-    _room: Room,
+    _room: MemoryReservation,
 }
 
-impl AsRef<[u8]> for Sent {
+impl AsRef<[u8]> for ReservedBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Visitors {
+impl ClientLimits {
     pub(crate) fn new(connections: usize, requests_per_second: u32) -> Self {
         let limit = Limit {
             items: connections,
             bytes: 0,
         };
         Self {
-            connections: Mutex::new(Shares::new(limit)),
-            memory: Mutex::new(Shares::new(MEMORY_LIMIT)),
-            rate_limiter: Mutex::new(Pace {
+            connections: Mutex::new(Quotas::new(limit)),
+            memory: Mutex::new(Quotas::new(MEMORY_LIMIT)),
+            rate_limiter: Mutex::new(RequestRateLimiter {
                 cost: Duration::from_secs(1).checked_div(requests_per_second),
                 until: HashMap::new(),
             }),
@@ -116,11 +116,11 @@ impl Visitors {
     }
 
     /// Counts a new connection, or returns `None` if the client's quota is exhausted.
-    pub(super) fn acquire_connection(self: &Arc<Self>, visitor: Visitor) -> Option<Seat> {
+    pub(super) fn acquire_connection(self: &Arc<Self>, visitor: ClientAddr) -> Option<ConnectionPermit> {
         let mut shares = lock(&self.connections);
         shares.has_room(&visitor, 0).then(|| {
             shares.acquire(visitor, 0);
-            Seat {
+            ConnectionPermit {
                 visitors: Arc::clone(self),
                 visitor,
             }
@@ -128,7 +128,7 @@ impl Visitors {
     }
 
     /// Counts a request, and fails with 429 if the client exceeds its rate limit.
-    pub(crate) fn check_rate(&self, visitor: Visitor) -> Result<(), Problem> {
+    pub(crate) fn check_rate(&self, visitor: ClientAddr) -> Result<(), Problem> {
         let wait = lock(&self.rate_limiter).check(visitor, Instant::now());
         let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
         match wait {
@@ -141,14 +141,14 @@ impl Visitors {
     }
 
     /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
-    pub(super) fn reserve_chunk(self: &Arc<Self>, visitor: Visitor, bytes: Vec<u8>) -> Option<Bytes> {
+    pub(super) fn reserve_chunk(self: &Arc<Self>, visitor: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
         let mut room = self.new_reservation(visitor);
         room.resize(bytes.len()).ok()?;
-        Some(Bytes::from_owner(Sent { bytes, _room: room }))
+        Some(Bytes::from_owner(ReservedBody { bytes, _room: room }))
     }
 
-    fn new_reservation(self: &Arc<Self>, visitor: Visitor) -> Room {
-        Room {
+    fn new_reservation(self: &Arc<Self>, visitor: ClientAddr) -> MemoryReservation {
+        MemoryReservation {
             visitors: Arc::clone(self),
             visitor,
             bytes: 0,
@@ -156,9 +156,9 @@ impl Visitors {
     }
 }
 
-impl Pace {
+impl RequestRateLimiter {
     /// Counts a request. If the client is over its limit, returns how long it must wait instead.
-    fn check(&mut self, visitor: Visitor, now: Instant) -> Option<Duration> {
+    fn check(&mut self, visitor: ClientAddr, now: Instant) -> Option<Duration> {
         let cost = self.cost?;
         if self.until.len() >= EVICTION_THRESHOLD {
             self.until.retain(|_, until| *until > now);
@@ -173,7 +173,7 @@ impl Pace {
     }
 }
 
-impl Drop for Room {
+impl Drop for MemoryReservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
             lock(&self.visitors.memory).release(&self.visitor, self.bytes);
@@ -181,9 +181,9 @@ impl Drop for Room {
     }
 }
 
-impl Seat {
+impl ConnectionPermit {
     /// Counts the connection against `visitor` from now on, unless that would exceed its share.
-    pub(super) fn transfer(&mut self, visitor: Visitor) -> Result<(), Problem> {
+    pub(super) fn transfer(&mut self, visitor: ClientAddr) -> Result<(), Problem> {
         if visitor != self.visitor {
             let mut shares = lock(&self.visitors.connections);
             shares.release(&self.visitor, 0);
@@ -204,22 +204,22 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         lock(&self.visitors.connections).release(&self.visitor, 0);
     }
 }
 
-impl FromRequestParts<Api> for Room {
+impl FromRequestParts<Api> for MemoryReservation {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-        let visitor = Visitor::from_request_parts(parts, api).await?;
+        let visitor = ClientAddr::from_request_parts(parts, api).await?;
         Ok(api.limits.new_reservation(visitor))
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Visitor {
+impl<S: Sync> FromRequestParts<S> for ClientAddr {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
@@ -232,7 +232,7 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
     }
 }
 
-impl Room {
+impl MemoryReservation {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
     pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
@@ -274,7 +274,7 @@ impl Room {
 
     fn into_response_with(mut self, bytes: Vec<u8>, kind: &'static str) -> Result<Response, Problem> {
         self.resize(bytes.len())?;
-        let bytes = Bytes::from_owner(Sent { bytes, _room: self });
+        let bytes = Bytes::from_owner(ReservedBody { bytes, _room: self });
         Ok(([(header::CONTENT_TYPE, kind)], Body::from(bytes)).into_response())
     }
 }
@@ -288,7 +288,7 @@ fn lock<T>(shares: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    fn visitor(address: &str) -> Visitor {
+    fn visitor(address: &str) -> ClientAddr {
         address.parse::<IpAddr>().unwrap().into()
     }
 
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn whoever_takes_all_that_it_gets_leaves_room_for_others() {
-        let visitors = Arc::new(Visitors::new(8, 0));
+        let visitors = Arc::new(ClientLimits::new(8, 0));
         let (greedy, modest) = (visitor("10.0.0.1"), visitor("10.0.0.2"));
         let seats: Vec<_> = std::iter::from_fn(|| visitors.acquire_connection(greedy)).collect();
         assert_eq!(seats.len(), 4);
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn who_is_too_fast_hears_when_to_come_again_and_others_do_not_suffer() {
-        let mut pace = Pace {
+        let mut pace = RequestRateLimiter {
             cost: Some(Duration::from_millis(100)),
             until: HashMap::new(),
         };

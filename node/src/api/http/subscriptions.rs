@@ -15,7 +15,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use tokio::sync::broadcast;
 
 use super::Api;
-use super::block_cache::Seen;
+use super::block_cache::CachedBlock;
 
 /// Heights that a group's channel buffers. A subscriber that lags further must scan the blocks itself.
 const CHANNEL_CAPACITY: usize = 64;
@@ -27,7 +27,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Selects transactions for a subscriber. The default matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(super) struct EventFilter {
     /// Matches only transactions from this sender.
     pub(super) member: Option<PublicKey>,
     /// Matches only transactions with an operation in this namespace.
@@ -35,16 +35,16 @@ pub(super) struct Filter {
 }
 
 /// The registry of event subscribers.
-pub(super) struct Feed(Mutex<Groups>);
+pub(super) struct Subscriptions(Mutex<SubscriberGroups>);
 
-struct Groups {
+struct SubscriberGroups {
     /// The height of the next block to announce.
     next: Height,
     /// Groups by sender and namespace. The empty string, which is not a valid namespace, stands for any namespace.
-    all: HashMap<Option<PublicKey>, HashMap<String, Group>>,
+    all: HashMap<Option<PublicKey>, HashMap<String, SubscriberGroup>>,
 }
 
-struct Group {
+struct SubscriberGroup {
     heights: broadcast::Sender<Height>,
     subscribers: usize,
     /// The last height that was sent to the group.
@@ -53,12 +53,12 @@ struct Group {
 
 /// One subscriber's registration and its channel of heights. Dropping it unsubscribes.
 pub(super) struct Subscription {
-    feed: Arc<Feed>,
-    filter: Filter,
+    feed: Arc<Subscriptions>,
+    filter: EventFilter,
     heights: broadcast::Receiver<Height>,
 }
 
-impl Filter {
+impl EventFilter {
     pub(super) fn matches_all(&self) -> bool {
         *self == Self::default()
     }
@@ -74,22 +74,22 @@ impl Filter {
     }
 }
 
-impl Feed {
+impl Subscriptions {
     /// Creates a registry that announces the blocks above `executed`.
     pub(super) fn new(executed: Height) -> Self {
-        Self(Mutex::new(Groups {
+        Self(Mutex::new(SubscriberGroups {
             next: executed.next(),
             all: HashMap::new(),
         }))
     }
 
     /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
-    pub(super) fn subscribe(self: &Arc<Self>, filter: &Filter) -> (Subscription, Height) {
+    pub(super) fn subscribe(self: &Arc<Self>, filter: &EventFilter) -> (Subscription, Height) {
         let mut groups = self.lock();
         let of_sender = groups.all.entry(filter.member).or_default();
         let group = of_sender
             .entry(filter.namespace_key().to_owned())
-            .or_insert_with(|| Group {
+            .or_insert_with(|| SubscriberGroup {
                 heights: broadcast::Sender::new(CHANNEL_CAPACITY),
                 subscribers: 0,
                 last_notified: Height::ZERO,
@@ -142,13 +142,13 @@ impl Feed {
         self.lock().all.clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Groups> {
+    fn lock(&self) -> MutexGuard<'_, SubscriberGroups> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Groups {
-    fn announce_block(&mut self, seen: &Seen) {
+impl SubscriberGroups {
+    fn announce_block(&mut self, seen: &CachedBlock) {
         let height = seen.height();
         self.next = height.next();
         if let Some(all) = self.all.get_mut(&None).and_then(|groups| groups.get_mut("")) {
@@ -168,7 +168,7 @@ impl Groups {
         }
     }
 
-    fn unsubscribe(&mut self, filter: &Filter) {
+    fn unsubscribe(&mut self, filter: &EventFilter) {
         let Some(groups) = self.all.get_mut(&filter.member) else {
             return;
         };
@@ -182,7 +182,7 @@ impl Groups {
     }
 }
 
-fn notify_namespaces(groups: &mut HashMap<String, Group>, operations: &[Operation], height: Height) {
+fn notify_namespaces(groups: &mut HashMap<String, SubscriberGroup>, operations: &[Operation], height: Height) {
     for operation in operations {
         if let Some(group) = groups.get_mut(operation.namespace().as_str()) {
             group.notify(height);
@@ -190,7 +190,7 @@ fn notify_namespaces(groups: &mut HashMap<String, Group>, operations: &[Operatio
     }
 }
 
-impl Group {
+impl SubscriberGroup {
     fn notify(&mut self, height: Height) {
         if self.last_notified < height {
             self.last_notified = height;

@@ -2,11 +2,11 @@
 //!
 //! Invariant: a proof is sent only if it fits into a response.
 
-use quipu_client::protocol::{Answer, MEMBERSHIP_PROOF, Unavailable};
+use quipu_client::protocol::{MEMBERSHIP_PROOF, ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
-use quipu_ledger::proof::Question;
-use quipu_ledger::prover::{Assembled, AssembledProof, Reach};
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::prover::{AssembledProof, AssembledReceipt, ReceiptOptions};
 use quipu_ledger::store::StoreError;
 
 use super::{ClientService, clamp_page_size};
@@ -16,48 +16,48 @@ const NO_JOURNAL: &str = "this network keeps no state journal: `state_proofs` is
 const TOO_LONG_AGO: &str = "neighbouring keys have changed too often since that block; request a later height";
 
 impl ClientService {
-    pub(super) fn prove(&self, id: TransactionId, reach: Reach) -> Result<Answer, StoreError> {
+    pub(super) fn prove(&self, id: TransactionId, reach: ReceiptOptions) -> Result<ResponseBody, StoreError> {
         if id == MEMBERSHIP_PROOF {
             return self.prove_membership(reach.since);
         }
         Ok(match self.store.receipt(id, reach)? {
-            Assembled::Receipt(receipt) => match receipt.encode() {
+            AssembledReceipt::Receipt(receipt) => match receipt.encode() {
                 receipt if receipt.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
-                receipt => Answer::Proof {
+                receipt => ResponseBody::Proof {
                     receipt: receipt.into(),
                 },
             },
-            Assembled::NotCertified => Answer::NotCertified,
-            Assembled::Unknown => Answer::NotFound {
+            AssembledReceipt::NotCertified => ResponseBody::NotCertified,
+            AssembledReceipt::Unknown => ResponseBody::NotFound {
                 height: self.store.view()?.height(),
             },
         })
     }
 
-    fn prove_membership(&self, since: Option<Height>) -> Result<Answer, StoreError> {
+    fn prove_membership(&self, since: Option<Height>) -> Result<ResponseBody, StoreError> {
         let proof = self.store.newest_certification(since)?;
         Ok(match proof.as_ref().map(quipu_ledger::codec::encode) {
             Some(proof) if proof.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
-            Some(proof) => Answer::Proof { receipt: proof.into() },
-            None => Answer::NotCertified,
+            Some(proof) => ResponseBody::Proof { receipt: proof.into() },
+            None => ResponseBody::NotCertified,
         })
     }
 
     pub(super) fn prove_state(
         &self,
-        question: Question,
+        question: StateQuery,
         at: Option<Height>,
         since: Option<Height>,
         limit: u32,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ResponseBody, StoreError> {
         Ok(
             match self.store.prove_state(question, at, since, clamp_page_size(limit))? {
                 AssembledProof::Proof(proof) => match proof.encode() {
                     proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
-                    proof => Answer::StateProof { proof: proof.into() },
+                    proof => ResponseBody::StateProof { proof: proof.into() },
                 },
-                AssembledProof::NotCertified => Answer::NotCertified,
-                AssembledProof::NotExecuted(height) => Answer::NotFound { height },
+                AssembledProof::NotCertified => ResponseBody::NotCertified,
+                AssembledProof::NotExecuted(height) => ResponseBody::NotFound { height },
                 AssembledProof::NoJournal => invalid(NO_JOURNAL),
                 AssembledProof::TooLongAgo => invalid(TOO_LONG_AGO),
             },
@@ -65,6 +65,6 @@ impl ClientService {
     }
 }
 
-fn invalid(why: &str) -> Answer {
-    Answer::Unavailable(Unavailable::Invalid(why.to_owned()))
+fn invalid(why: &str) -> ResponseBody {
+    ResponseBody::Unavailable(Unavailable::Invalid(why.to_owned()))
 }

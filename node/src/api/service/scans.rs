@@ -1,9 +1,9 @@
 //! Scans of the state. Those at an earlier height are answered from the key history, or from the state journal if this
 //! node lacks that part of the history.
 
-use quipu_client::protocol::{Answer, Entry, ExtendedCall, Unavailable};
+use quipu_client::protocol::{Entry, ExtendedRequestBody, ResponseBody, Unavailable};
 use quipu_crypto::id::Height;
-use quipu_ledger::prover::PastPage;
+use quipu_ledger::prover::HistoricalPage;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::state;
 use quipu_ledger::store::{Page, StoreError};
@@ -13,11 +13,11 @@ use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
 
 impl ClientService {
     /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
-    pub(crate) async fn handle_extended_request(&self, call: ExtendedCall) -> Answer {
+    pub(crate) async fn handle_extended_request(&self, call: ExtendedRequestBody) -> ResponseBody {
         if let Some(unavailable) = self.not_a_member_error() {
-            return Answer::Unavailable(unavailable);
+            return ResponseBody::Unavailable(unavailable);
         }
-        let ExtendedCall::ScanRange {
+        let ExtendedRequestBody::ScanRange {
             range,
             after,
             at,
@@ -25,7 +25,7 @@ impl ClientService {
             consistency,
         } = call
         else {
-            return Answer::Unavailable(Unavailable::Invalid(
+            return ResponseBody::Unavailable(Unavailable::Invalid(
                 "this node does not support the request".to_owned(),
             ));
         };
@@ -39,7 +39,7 @@ impl ClientService {
         after: Option<&ByteBuf>,
         at: Option<Height>,
         limit: u32,
-    ) -> Result<Answer, StoreError> {
+    ) -> Result<ResponseBody, StoreError> {
         let (store, limit) = (&self.store, clamp_page_size(limit));
         let after = after.map(|key| key.as_slice());
         let view = store.view()?;
@@ -52,20 +52,20 @@ impl ClientService {
         };
         let missing = match store.scan_range_history(range, after, at, limit, MAX_PAGE_BYTES) {
             Ok(Some(page)) => return Ok(entries_response(page, at)),
-            Ok(None) => return Ok(Answer::NotFound { height: executed }),
+            Ok(None) => return Ok(ResponseBody::NotFound { height: executed }),
             Err(missing @ StoreError::NotHere { .. }) => missing,
             Err(error) => return Err(error),
         };
         // A node that joined from a snapshot has the whole journal, which can show that a range has not changed.
         match store.scan_range_at(range, after, at, limit, MAX_PAGE_BYTES)? {
-            PastPage::Page(page) => Ok(entries_response(page, at)),
-            PastPage::NoJournal | PastPage::TooLongAgo => Err(missing),
+            HistoricalPage::Page(page) => Ok(entries_response(page, at)),
+            HistoricalPage::NoJournal | HistoricalPage::TooLongAgo => Err(missing),
         }
     }
 }
 
-fn entries_response(page: Page<state::Entry, Vec<u8>>, height: Height) -> Answer {
-    Answer::Entries {
+fn entries_response(page: Page<state::StateEntry, Vec<u8>>, height: Height) -> ResponseBody {
+    ResponseBody::Entries {
         entries: page.items.into_iter().map(Entry::from).collect(),
         next: page.next.map(ByteBuf::from),
         height,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::{
-    Answer, CLIENT_ALPN, Call, CloseCode, MAX_REQUEST_BYTES, Rejection, Request, Response, Unavailable,
+    CLIENT_ALPN, CloseCode, MAX_REQUEST_BYTES, Rejection, Request, RequestBody, Response, ResponseBody, Unavailable,
 };
 use quipu_client::transport::frame::{FrameReader, framed};
-use quipu_client::transport::tls::{Identity, SERVER_NAME};
-use quipu_consensus::output::Class;
+use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, Slot};
 use rustls::client::Resumption;
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Echo, Node, Raw, clock, key, loopback, network_id, pair};
 use crate::network::tests::{Held, directory_of};
-use crate::network::{Directory, NetworkSettings, PeerAddress};
+use crate::network::{ConnectionDirectory, NetworkSettings, PeerAddress};
 use crate::protocol::peer::{
     BULK_ALPN, MAX_PEER_FRAME_BYTES, PEER_ALPN, PEER_VERSION, PeerFrame, Preamble, encode_frame,
 };
@@ -30,13 +30,13 @@ fn node() -> Node {
     Node::start_at(loopback(), 5, directory(), Arc::new(Echo))
 }
 
-fn directory() -> Directory {
+fn directory() -> ConnectionDirectory {
     let peer = |slot| PeerAddress {
         slot: Slot(slot),
         key: key(slot).public(),
         address: "127.0.0.1:9".to_owned(),
     };
-    Directory {
+    ConnectionDirectory {
         peers: vec![peer(1), peer(9)],
         members: BTreeSet::from([key(MEMBER).public()]),
     }
@@ -86,7 +86,7 @@ async fn members_are_no_peers_and_peers_no_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_protocol_or_another_key_ends_in_the_handshake() {
     let node = node();
-    let identity = Identity::new(&key(MEMBER)).unwrap();
+    let identity = TlsIdentity::new(&key(MEMBER)).unwrap();
     for (expected, alpn) in [(5, b"quipu-client/9".as_slice()), (6, CLIENT_ALPN)] {
         let tls = identity
             .client_tls(key(expected).public(), alpn, Default::default())
@@ -167,9 +167,9 @@ async fn who_leaves_the_directory_is_closed() {
     let mut changed = two.address();
     changed.key = key(77).public();
     let peers = vec![changed];
-    one.directory.send_replace(Arc::new(Directory {
+    one.directory.send_replace(Arc::new(ConnectionDirectory {
         peers,
-        ..Directory::default()
+        ..ConnectionDirectory::default()
     }));
     one.down(first).await;
     two.down(second).await;
@@ -180,7 +180,7 @@ async fn who_leaves_the_directory_is_closed() {
     stream
         .write_all(&framed(&Request {
             number: 1,
-            call: Call::Status,
+            call: RequestBody::Status,
         }))
         .await
         .unwrap();
@@ -191,7 +191,7 @@ async fn who_leaves_the_directory_is_closed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_early_data_for_a_client_that_tries() {
     let node = node();
-    let mut tls = Identity::new(&key(MEMBER))
+    let mut tls = TlsIdentity::new(&key(MEMBER))
         .unwrap()
         .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
         .unwrap();
@@ -210,7 +210,7 @@ async fn no_early_data_for_a_client_that_tries() {
         sending
             .write_all(&framed(&Request {
                 number: 1,
-                call: Call::Status,
+                call: RequestBody::Status,
             }))
             .await
             .unwrap();
@@ -225,16 +225,16 @@ async fn no_early_data_for_a_client_that_tries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_beyond_the_cap_are_answered_busy() {
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn crate::network::CallHandler> = Arc::<Held>::clone(&held);
+    let calls: Arc<dyn crate::network::RequestHandler> = Arc::<Held>::clone(&held);
     let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
     let cap = u64::try_from(quipu_client::protocol::MAX_PENDING_REQUESTS).unwrap();
     for number in 0..cap + 10 {
         let call = if number % 2 == 0 {
-            Call::Status
+            RequestBody::Status
         } else {
-            Call::Submit { transaction: vec![1] }
+            RequestBody::Submit { transaction: vec![1] }
         };
         sending.write_all(&framed(&Request { number, call })).await.unwrap();
     }
@@ -243,8 +243,8 @@ async fn requests_beyond_the_cap_are_answered_busy() {
         let response = answers.next_value::<Response>().await.unwrap().unwrap();
         assert!(response.number >= cap);
         match response.answer {
-            Answer::Unavailable(Unavailable::Busy) => assert_eq!(response.number % 2, 0),
-            Answer::Rejected(Rejection::Busy { retry_after_ms }) => {
+            ResponseBody::Unavailable(Unavailable::Busy) => assert_eq!(response.number % 2, 0),
+            ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
                 assert!(response.number % 2 == 1 && retry_after_ms > 0, "when to come again");
             }
             other => panic!("{other:?}"),
@@ -254,7 +254,7 @@ async fn requests_beyond_the_cap_are_answered_busy() {
     let mut answered = BTreeSet::new();
     for _ in 0..cap {
         let response = answers.next_value::<Response>().await.unwrap().unwrap();
-        assert_eq!(response.answer, Answer::Pending);
+        assert_eq!(response.answer, ResponseBody::Pending);
         answered.insert(response.number);
     }
     assert_eq!(answered.len() as u64, cap);
@@ -300,14 +300,14 @@ async fn clients_are_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_calls_are_answered_while_the_node_stops() {
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn crate::network::CallHandler> = Arc::<Held>::clone(&held);
+    let calls: Arc<dyn crate::network::RequestHandler> = Arc::<Held>::clone(&held);
     let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
     sending
         .write_all(&framed(&Request {
             number: 4,
-            call: Call::Status,
+            call: RequestBody::Status,
         }))
         .await
         .unwrap();
@@ -347,7 +347,7 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
         let sent = node
             .network
             .peers()
-            .send(Slot(1), session, Class::Bulk, encode_frame(&clock(100 + number)));
+            .send(Slot(1), session, StreamClass::Bulk, encode_frame(&clock(100 + number)));
         assert!(sent);
         assert_eq!(
             answers.next_value::<PeerFrame>().await.unwrap(),
@@ -376,7 +376,7 @@ async fn a_flood_of_handshakes_passes() {
     let address = node.network.local_addr();
     let flood: Vec<_> = (0..40)
         .map(|_| {
-            let tls = Identity::new(&key(STRANGER))
+            let tls = TlsIdentity::new(&key(STRANGER))
                 .unwrap()
                 .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
                 .unwrap();

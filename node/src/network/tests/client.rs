@@ -10,33 +10,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, CloseCode, Receipt, Rejection, Unavailable};
+use quipu_client::protocol::{CloseCode, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
 use crate::network::tests::{Echo, Held, Node, key, loopback, network_id};
-use crate::network::{CallHandler, Directory};
-use crate::protocol::responder::Reply;
+use crate::network::{ConnectionDirectory, RequestHandler};
+use crate::protocol::responder::Responder;
 use crate::sync::peer_set::tests::status;
 
 /// The seed of the member that calls.
 const MEMBER: u32 = 100;
 const LONG: Duration = Duration::from_secs(10);
 
-fn members() -> Directory {
-    Directory {
+fn members() -> ConnectionDirectory {
+    ConnectionDirectory {
         peers: vec![],
         members: BTreeSet::from([key(MEMBER).public()]),
     }
 }
 
-fn node(slot: u32, calls: Arc<dyn CallHandler>) -> Node {
+fn node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
     Node::start_at(loopback(), slot, members(), calls)
 }
 
@@ -55,8 +55,8 @@ fn client(nodes: &[&Node]) -> Client {
     Client::new(endpoints, &key(MEMBER), ClientSettings::default()).unwrap()
 }
 
-fn numbered(number: u64) -> Call {
-    Call::Await { after: Height(number) }
+fn numbered(number: u64) -> RequestBody {
+    RequestBody::Await { after: Height(number) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,12 +69,12 @@ async fn a_thousand_calls_share_a_connection() {
             tokio::spawn(async move {
                 // `Await` is bounded, so half of them look a transaction up instead.
                 let id = TransactionId(Hash::from_bytes([1; 32]));
-                let call = Call::Lookup { id, expires_at: None };
+                let call = RequestBody::Lookup { id, expires_at: None };
                 let call = if number % 16 == 0 { numbered(number) } else { call };
                 let expected = if number % 16 == 0 {
-                    Answer::NotFound { height: Height(number) }
+                    ResponseBody::NotFound { height: Height(number) }
                 } else {
-                    Answer::Pending
+                    ResponseBody::Pending
                 };
                 assert_eq!(client.call(call, LONG).await.unwrap(), expected);
             })
@@ -92,7 +92,7 @@ async fn a_stranger_is_told_so_and_gets_no_stream() {
     let node = node(1, Arc::new(Echo));
     let stranger = Client::new(vec![endpoint(&node)], &key(9), ClientSettings::default()).unwrap();
     let begun = Instant::now();
-    let error = stranger.call(Call::Status, LONG).await.unwrap_err();
+    let error = stranger.call(RequestBody::Status, LONG).await.unwrap_err();
     assert!(begun.elapsed() < Duration::from_secs(1), "at once");
     let ClientError::Refused { code, key: shown, .. } = error else {
         panic!("{error:?}");
@@ -104,23 +104,23 @@ async fn a_stranger_is_told_so_and_gets_no_stream() {
 async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
     let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     assert_eq!((one.network.clients(), two.network.clients()), (1, 0));
     one.kill().await;
     let begun = Instant::now();
     let calls: Vec<_> = (0..100)
         .map(|_| {
             let client = client.clone();
-            tokio::spawn(async move { client.call(Call::Status, LONG).await.unwrap() })
+            tokio::spawn(async move { client.call(RequestBody::Status, LONG).await.unwrap() })
         })
         .collect();
     for call in calls {
-        assert_eq!(call.await.unwrap(), Answer::Pending);
+        assert_eq!(call.await.unwrap(), ResponseBody::Pending);
     }
     println!("100 calls were answered elsewhere after {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(3));
     let begun = Instant::now();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     assert!(
         begun.elapsed() < Duration::from_millis(200),
         "the next call goes to the good node at once"
@@ -136,10 +136,10 @@ async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_l
         ..ClientSettings::default()
     };
     let client = Client::new(vec![endpoint(&one), endpoint(&two)], &key(MEMBER), settings).unwrap();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     one.kill().await;
     let begun = Instant::now();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     println!("answered elsewhere after {:?}", begun.elapsed());
     // The end of the connection, which the node's own settings bring, comes after three seconds.
     assert!(begun.elapsed() < Duration::from_millis(2_500));
@@ -147,7 +147,7 @@ async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_l
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_with_a_call_that_it_acknowledged_is_left() {
-    let held: Arc<dyn CallHandler> = Arc::new(Held::default());
+    let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
     let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
     // Nothing else than the link itself asks whether the node is still there.
     let settings = ClientSettings {
@@ -181,10 +181,10 @@ async fn a_node_that_swallows_packets_is_left() {
     };
     let client = Client::new(vec![dead, endpoint(&two)], &key(MEMBER), ClientSettings::default()).unwrap();
     let begun = Instant::now();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     assert!(begun.elapsed() < Duration::from_secs(2), "took {:?}", begun.elapsed());
     let error = client
-        .call_node(Slot(1), Call::Status, Duration::from_millis(1500))
+        .call_node(Slot(1), RequestBody::Status, Duration::from_millis(1500))
         .await
         .unwrap_err();
     assert!(
@@ -195,11 +195,14 @@ async fn a_node_that_swallows_packets_is_left() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_answers_nobody_is_left() {
-    let held: Arc<dyn CallHandler> = Arc::new(Held::default());
+    let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
     let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
     let begun = Instant::now();
-    assert_eq!(client.call(Call::Status, LONG).await.unwrap(), Answer::Pending);
+    assert_eq!(
+        client.call(RequestBody::Status, LONG).await.unwrap(),
+        ResponseBody::Pending
+    );
     assert!(begun.elapsed() >= Duration::from_secs(1));
     assert!(begun.elapsed() < Duration::from_secs(2));
 }
@@ -212,15 +215,16 @@ fn a_node_is_not_left_because_this_process_stood_still() {
     };
     // The nodes go on while the client stands still.
     let (nodes, clients) = (runtime(), runtime());
-    let (one, two) = nodes.block_on(async { (scripted(1, vec![executed()]), scripted(2, vec![Answer::Pending])) });
+    let (one, two) =
+        nodes.block_on(async { (scripted(1, vec![executed()]), scripted(2, vec![ResponseBody::Pending])) });
     let client = client(&[&one, &two]);
     clients.block_on(async {
-        client.call(Call::Status, LONG).await.unwrap();
+        client.call(RequestBody::Status, LONG).await.unwrap();
         for _ in 0..8 {
             let calls: Vec<_> = (0..50)
                 .map(|_| {
                     let client = client.clone();
-                    tokio::spawn(async move { client.call(Call::Status, LONG).await })
+                    tokio::spawn(async move { client.call(RequestBody::Status, LONG).await })
                 })
                 .collect();
             tokio::spawn(async { std::thread::sleep(Duration::from_millis(1200)) });
@@ -239,16 +243,19 @@ async fn another_key_than_named_is_not_spoken_to() {
         ..endpoint(&one)
     };
     let client = Client::new(vec![wrong], &key(MEMBER), ClientSettings::default()).unwrap();
-    let error = client.call(Call::Status, Duration::from_millis(500)).await.unwrap_err();
+    let error = client
+        .call(RequestBody::Status, Duration::from_millis(500))
+        .await
+        .unwrap_err();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     assert_eq!(one.network.clients(), 0);
 }
 
 /// Answers each submission with the next of a list; the last one stays.
-struct Scripted(std::sync::Mutex<Vec<Answer>>);
+struct Scripted(std::sync::Mutex<Vec<ResponseBody>>);
 
 impl Scripted {
-    fn next(&self) -> Answer {
+    fn next(&self) -> ResponseBody {
         let mut answers = self.0.lock().unwrap();
         if answers.len() > 1 {
             answers.remove(0)
@@ -258,17 +265,17 @@ impl Scripted {
     }
 }
 
-impl CallHandler for Scripted {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
+impl RequestHandler for Scripted {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
         reply.respond(self.next());
     }
 
-    fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         Box::pin(std::future::ready(self.next()))
     }
 }
 
-fn scripted(slot: u32, answers: Vec<Answer>) -> Node {
+fn scripted(slot: u32, answers: Vec<ResponseBody>) -> Node {
     node(slot, Arc::new(Scripted(std::sync::Mutex::new(answers))))
 }
 
@@ -289,8 +296,8 @@ fn transaction() -> SignedTransaction {
     SignedTransaction::sign(body, &key(MEMBER)).unwrap()
 }
 
-fn executed() -> Answer {
-    Answer::Executed(Receipt {
+fn executed() -> ResponseBody {
+    ResponseBody::Executed(TransactionStatus {
         id: transaction().id(),
         version: Version {
             height: Height(3),
@@ -303,21 +310,21 @@ fn executed() -> Answer {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_submission_is_repeated_until_its_fate_is_known() {
-    let busy = Answer::Rejected(Rejection::Busy { retry_after_ms: 30 });
-    let no_leader = Answer::Unavailable(Unavailable::NoLeader);
-    let one = scripted(1, vec![busy.clone(), busy, Answer::Pending, no_leader.clone()]);
-    let two = scripted(2, vec![no_leader, Answer::Pending, executed()]);
+    let busy = ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 30 });
+    let no_leader = ResponseBody::Unavailable(Unavailable::NoLeader);
+    let one = scripted(1, vec![busy.clone(), busy, ResponseBody::Pending, no_leader.clone()]);
+    let two = scripted(2, vec![no_leader, ResponseBody::Pending, executed()]);
     let client = client(&[&one, &two]);
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
 }
 
-fn led_by(leader: Slot) -> Answer {
-    Answer::Status(Box::new(status(Slot(2), Executed::default(), Some(leader))))
+fn led_by(leader: Slot) -> ResponseBody {
+    ResponseBody::Status(Box::new(status(Slot(2), ExecutionCommitment::default(), Some(leader))))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
-    let leader = scripted(1, vec![Answer::Unavailable(Unavailable::NoLeader)]);
+    let leader = scripted(1, vec![ResponseBody::Unavailable(Unavailable::NoLeader)]);
     let other = scripted(2, vec![executed(), led_by(Slot(1)), executed()]);
     let client = client(&[&leader, &other]);
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
@@ -331,15 +338,15 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
 /// Takes its time to execute what it gets, and says that the first node leads.
 struct Slow;
 
-impl CallHandler for Slow {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
+impl RequestHandler for Slow {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
         tokio::spawn(async {
             tokio::time::sleep(Duration::from_millis(100)).await;
             reply.respond(executed());
         });
     }
 
-    fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         Box::pin(std::future::ready(led_by(Slot(1))))
     }
 }
@@ -385,7 +392,7 @@ async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connect
         ..endpoint(&leader)
     };
     let client = Client::new(vec![endpoint(&other), far], &key(MEMBER), ClientSettings::default()).unwrap();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     let callers: Vec<_> = (0..20_u64)
         .map(|number| {
             let client = client.clone();
@@ -409,10 +416,10 @@ async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connect
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offer_takes_busy_for_an_answer_unless_a_node_may_have_taken_it() {
     for busy in [
-        Answer::Rejected(Rejection::Busy { retry_after_ms: 30 }),
-        Answer::Unavailable(Unavailable::Busy),
+        ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 30 }),
+        ResponseBody::Unavailable(Unavailable::Busy),
     ] {
-        let one = scripted(1, vec![busy.clone(), Answer::Pending, busy.clone(), executed()]);
+        let one = scripted(1, vec![busy.clone(), ResponseBody::Pending, busy.clone(), executed()]);
         let client = client(&[&one]);
         assert_eq!(client.offer(&transaction(), LONG).await.unwrap(), busy);
         assert_eq!(client.offer(&transaction(), LONG).await.unwrap(), executed());
@@ -425,15 +432,15 @@ async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
         expires_at: TimeMs(1),
         now: TimeMs(2),
     };
-    let one = scripted(1, vec![Answer::Rejected(expired.clone())]);
+    let one = scripted(1, vec![ResponseBody::Rejected(expired.clone())]);
     let answer = client(&[&one]).submit(&transaction(), LONG).await.unwrap();
-    assert_eq!(answer, Answer::Rejected(expired.clone()));
+    assert_eq!(answer, ResponseBody::Rejected(expired.clone()));
 
     // The first node takes it and is then gone; the second has not heard of it and calls it expired.
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn CallHandler> = Arc::<Held>::clone(&held);
+    let calls: Arc<dyn RequestHandler> = Arc::<Held>::clone(&held);
     let one = node(1, calls);
-    let two = scripted(2, vec![Answer::Rejected(expired.clone())]);
+    let two = scripted(2, vec![ResponseBody::Rejected(expired.clone())]);
     let client = client(&[&one, &two]);
     let submission = tokio::spawn(async move { client.submit(&transaction(), LONG).await });
     while held.waiting() == 0 {
@@ -471,7 +478,7 @@ async fn a_first_node_that_is_away_costs_a_fresh_client_a_moment() {
     let client = client(&[&one, &two]);
     one.kill().await;
     let begun = Instant::now();
-    client.call(Call::Status, LONG).await.unwrap();
+    client.call(RequestBody::Status, LONG).await.unwrap();
     assert!(begun.elapsed() < Duration::from_millis(600), "{:?}", begun.elapsed());
     client.close().await;
 }
@@ -480,15 +487,15 @@ async fn a_first_node_that_is_away_costs_a_fresh_client_a_moment() {
 #[derive(Default)]
 struct Counting(AtomicU64);
 
-impl CallHandler for Counting {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
+impl RequestHandler for Counting {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
         self.0.fetch_add(1, Ordering::Relaxed);
-        reply.respond(Answer::Pending);
+        reply.respond(ResponseBody::Pending);
     }
 
-    fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Box::pin(std::future::ready(Answer::Pending))
+        Box::pin(std::future::ready(ResponseBody::Pending))
     }
 }
 
@@ -508,7 +515,10 @@ async fn round_trips(client: &Client, window: u32, each: u32) -> f64 {
             let client = client.clone();
             tokio::spawn(async move {
                 for _ in 0..each {
-                    assert_eq!(client.call(Call::Status, LONG).await.unwrap(), Answer::Pending);
+                    assert_eq!(
+                        client.call(RequestBody::Status, LONG).await.unwrap(),
+                        ResponseBody::Pending
+                    );
                 }
             })
         })
@@ -522,7 +532,7 @@ async fn round_trips(client: &Client, window: u32, each: u32) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_calls_are_cheap() {
     let counting = Arc::new(Counting::default());
-    let calls: Arc<dyn CallHandler> = Arc::<Counting>::clone(&counting);
+    let calls: Arc<dyn RequestHandler> = Arc::<Counting>::clone(&counting);
     let one = node(1, calls);
     let client = client(&[&one]);
     // QUIPU_MEASURE=20 makes a measurement of it; run it in a process of its own then.

@@ -1,8 +1,12 @@
 //! Whatever bytes come: no panic, no more memory than has arrived, and nothing is read that would not be written so.
 
 use proptest::prelude::*;
-use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, ThreadUsage, TimesRead, Usage};
-use quipu_client::protocol::{Answer, Call, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, Measures, Request, Response};
+use quipu_client::protocol::metrics::{
+    BUCKETS, BoundedVec, LatencyHistogramSample, MAX_STAGES, ProcessUsage, StageLatencySample, ThreadUsage,
+};
+use quipu_client::protocol::{
+    MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, NodeMetrics, Request, RequestBody, Response, ResponseBody,
+};
 use quipu_client::transport::frame::{FrameError, FrameReader, framed};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
@@ -51,24 +55,24 @@ proptest! {
         threads in prop::collection::vec("[a-z:/-]{0,15}", 0..5),
         version in any::<u16>(),
     ) {
-        let times = |buckets| TimesRead { count: 1, nanos: 2, buckets };
-        let stage = StageRead {
+        let times = |buckets| LatencyHistogramSample { count: 1, nanos: 2, buckets };
+        let stage = StageLatencySample {
             name: "log".to_owned(),
-            queue: times(Capped::of(counts.clone())),
-            service: TimesRead::default(),
+            queue: times(BoundedVec::of(counts.clone())),
+            service: LatencyHistogramSample::default(),
             batches: 3,
             busy_nanos: u64::MAX,
         };
         let named = |name: &String| ThreadUsage { name: name.clone(), ..ThreadUsage::default() };
-        let usage = Usage {
+        let usage = ProcessUsage {
             written: 7,
-            threads: Capped::of(threads.iter().map(named).collect()),
-            ..Usage::default()
+            threads: BoundedVec::of(threads.iter().map(named).collect()),
+            ..ProcessUsage::default()
         };
-        let stages = Capped::of(vec![stage; stages]);
-        let measures = Measures { version, slot: Default::default(), now: Default::default(), usage, stages };
+        let stages = BoundedVec::of(vec![stage; stages]);
+        let measures = NodeMetrics { version, slot: Default::default(), now: Default::default(), usage, stages };
         prop_assert!(measures.stages.as_slice().len() <= MAX_STAGES);
-        let response = Response { number: 9, answer: Answer::Measures(Box::new(measures)) };
+        let response = Response { number: 9, answer: ResponseBody::Measures(Box::new(measures)) };
         let bytes = codec::encode(&response);
         prop_assert_eq!(codec::decode::<Response>(&bytes, MAX_RESPONSE_BYTES).unwrap(), response);
     }
@@ -149,7 +153,7 @@ fn a_number_and_a_call_make_a_request() {
     // The client encodes a call once and puts the number of each attempt before it.
     let request = Request {
         number: 300,
-        call: Call::Status,
+        call: RequestBody::Status,
     };
     let parts = [codec::encode(&request.number), codec::encode(&request.call)].concat();
     assert_eq!(codec::encode(&request), parts);

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use quipu_client::protocol::CloseCode;
 use quipu_consensus::input::SessionId;
-use quipu_consensus::output::Class;
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
 
 use super::{Echo, Node, clock, pair, read_height};
-use crate::network::{Directory, PeerEvent};
+use crate::network::{ConnectionDirectory, PeerEvent};
 use crate::protocol::peer::{PeerFrame, TransactionBytes, encode_frame};
 
 /// Bytes that begin with a number.
@@ -25,10 +25,10 @@ async fn exchange(from: &Node, session: SessionId, to: &mut Node, at: SessionId,
     let (slot, own) = (to.slot, from.slot);
     let sender = std::thread::spawn(move || {
         for number in 0..count {
-            assert!(peers.send(slot, session, Class::Control, encode_frame(&clock(number))));
-            assert!(peers.send(slot, session, Class::Log, encode_frame(&read_height(number))));
+            assert!(peers.send(slot, session, StreamClass::Control, encode_frame(&clock(number))));
+            assert!(peers.send(slot, session, StreamClass::Log, encode_frame(&read_height(number))));
             let big = PeerFrame::Forward(vec![numbered(number, 20_000)]);
-            assert!(peers.send(slot, session, Class::Bulk, encode_frame(&big)));
+            assert!(peers.send(slot, session, StreamClass::Bulk, encode_frame(&big)));
         }
     });
     let mut next = [0_u64; 3];
@@ -53,13 +53,13 @@ async fn frames_arrive_in_order_for_each_class() {
     assert!(
         !one.network
             .peers()
-            .send(Slot(2), second, Class::Log, encode_frame(&clock(1))),
+            .send(Slot(2), second, StreamClass::Log, encode_frame(&clock(1))),
         "another session"
     );
     assert!(
         !one.network
             .peers()
-            .send(Slot(3), first, Class::Log, encode_frame(&clock(1))),
+            .send(Slot(3), first, StreamClass::Log, encode_frame(&clock(1))),
         "another slot"
     );
 }
@@ -69,9 +69,9 @@ async fn restart(mut stays: Node, session: SessionId, goes: Node) {
     let (slot, peer) = (goes.slot.0, stays.address());
     let address = goes.kill().await;
     let begun = Instant::now();
-    let directory = Directory {
+    let directory = ConnectionDirectory {
         peers: vec![peer],
-        ..Directory::default()
+        ..ConnectionDirectory::default()
     };
     let mut back = Node::start_at(address, slot, directory, Arc::new(Echo));
     stays.down(session).await;
@@ -112,7 +112,11 @@ async fn a_peer_that_takes_nothing_fills_bounded_queues_and_loses_no_order() {
     let mut accepted = 0;
     let mut refused_since = None;
     while refused_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
-        if one.network.peers().send(Slot(2), first, Class::Log, big(accepted)) {
+        if one
+            .network
+            .peers()
+            .send(Slot(2), first, StreamClass::Log, big(accepted))
+        {
             accepted += 1;
             refused_since = None;
         } else {
@@ -129,7 +133,9 @@ async fn a_peer_that_takes_nothing_fills_bounded_queues_and_loses_no_order() {
         assert_eq!(items[0].as_slice().first_chunk(), Some(&number.to_be_bytes()));
     }
     assert!(
-        one.network.peers().send(Slot(2), first, Class::Log, big(accepted)),
+        one.network
+            .peers()
+            .send(Slot(2), first, StreamClass::Log, big(accepted)),
         "and on it goes"
     );
     two.frame(second).await;
@@ -143,8 +149,8 @@ async fn a_burst_of_large_frames_on_a_fresh_connection_arrives_both_ways() {
         let (mut one, first, mut two, second) = pair().await;
         for number in 0..BURST {
             let big = encode_frame(&PeerFrame::Forward(vec![numbered(number, 600_000)]));
-            assert!(one.network.peers().send(Slot(2), first, Class::Log, big.clone()));
-            assert!(two.network.peers().send(Slot(1), second, Class::Log, big));
+            assert!(one.network.peers().send(Slot(2), first, StreamClass::Log, big.clone()));
+            assert!(two.network.peers().send(Slot(1), second, StreamClass::Log, big));
         }
         for (node, session) in [(&mut one, first), (&mut two, second)] {
             for number in 0..BURST {

@@ -3,10 +3,10 @@
 
 use std::cell::Cell;
 
-use quipu_client::protocol::Answer;
+use quipu_client::protocol::ResponseBody;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Slot, TimeMs};
-use quipu_ledger::block::{Executed, Header};
+use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::codec;
 use quipu_ledger::limits::FULL_CHUNK_BYTES;
 use quipu_ledger::result::{Outcome, Reason};
@@ -30,8 +30,8 @@ struct Joined {
 }
 
 /// That of a node in `dir`.
-fn job(dir: &Path) -> Job {
-    Job {
+fn job(dir: &Path) -> StateSyncJob {
+    StateSyncJob {
         dir: dir.join(STATE_SYNC_DIR),
         data: dir.join(DATA_DIR),
         settings: small(),
@@ -39,7 +39,7 @@ fn job(dir: &Path) -> Job {
         min_lag: 50,
         has_certificates: true,
         status: Arc::new(SharedStatus::new(
-            status(Slot(4), Executed::default(), None),
+            status(Slot(4), ExecutionCommitment::default(), None),
             TimeMs::ZERO,
         )),
         stop: Arc::default(),
@@ -55,7 +55,7 @@ fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
     let mut world = World::new(&chain.store, &place, peers);
     world.disk = disk;
     let mut suppliers = world.suppliers();
-    let arrival = Arrival::open(&place, &own, &small()).unwrap();
+    let arrival = SnapshotDownload::open(&place, &own, &small()).unwrap();
     let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers).unwrap();
     if let Some(arrival) = &arrival {
         assert_eq!(arrival.tip(), chain.store.tip());
@@ -95,11 +95,11 @@ fn who_takes_over_for_a_silent_liar_does_not_answer_for_what_that_has_sent() {
     let lied = Cell::new(false);
     let liar: Manner<'_> = Box::new(|wanted, answer| match (wanted, answer) {
         _ if lied.get() => (None, SECOND),
-        (SupplyCall::Blocks { last, .. }, Answer::Supply(Supply::Blocks(mut blocks))) if *last < LAST => {
+        (SyncRequest::Blocks { last, .. }, ResponseBody::Supply(SyncResponse::Blocks(mut blocks))) if *last < LAST => {
             lied.set(true);
             blocks.truncate(1);
             blocks[0].outcomes = vec![Outcome::Failed(Reason::Expired)];
-            (Some(Answer::Supply(Supply::Blocks(blocks))), SECOND)
+            (Some(ResponseBody::Supply(SyncResponse::Blocks(blocks))), SECOND)
         }
         (_, answer) => (Some(answer), SECOND),
     });
@@ -113,14 +113,14 @@ fn an_answer_to_another_question_ends_no_join() {
     let chain = Chain::new();
     let headers = chain.store.header_run(Height(1)).unwrap().map(Box::new);
     for odd in [
-        Supply::Chunk(None),
-        Supply::Chunk(Some(serde_bytes::ByteBuf::new())),
-        Supply::Headers(None),
-        Supply::Headers(headers),
-        Supply::Blocks(Vec::new()),
-        Supply::Later,
+        SyncResponse::Chunk(None),
+        SyncResponse::Chunk(Some(serde_bytes::ByteBuf::new())),
+        SyncResponse::Headers(None),
+        SyncResponse::Headers(headers),
+        SyncResponse::Blocks(Vec::new()),
+        SyncResponse::Later,
     ] {
-        let peer: Manner<'_> = Box::new(|_, _| (Some(Answer::Supply(odd.clone())), SECOND));
+        let peer: Manner<'_> = Box::new(|_, _| (Some(ResponseBody::Supply(odd.clone())), SECOND));
         let joined = join_with(&chain, u64::MAX, vec![peer, honest()]);
         assert!(joined.whole && !joined.left_out.contains(&Slot(3)), "{odd:?}");
     }
@@ -135,7 +135,7 @@ fn unready<'w>(until: Duration) -> Manner<'w> {
         let answer = if is_ready {
             answer
         } else {
-            Answer::Supply(Supply::Later)
+            ResponseBody::Supply(SyncResponse::Later)
         };
         (Some(answer), 5 * SECOND)
     })
@@ -164,19 +164,19 @@ fn one_that_sends_tiny_pieces_as_slowly_as_it_may_holds_nobody_up_for_long() {
     let certificates = chain.store.clone();
     let slow: Manner<'_> = Box::new(move |_, answer| {
         let piece = match answer {
-            Answer::Supply(Supply::Headers(Some(mut run))) => {
+            ResponseBody::Supply(SyncResponse::Headers(Some(mut run))) => {
                 run.links.truncate(1);
                 let header = codec::decode::<Header>(&run.links[0].header, 512).unwrap();
                 run.certificate = certificates.certificate(header.height).unwrap().unwrap();
-                Supply::Headers(Some(run))
+                SyncResponse::Headers(Some(run))
             }
-            Answer::Supply(Supply::Blocks(mut blocks)) => {
+            ResponseBody::Supply(SyncResponse::Blocks(mut blocks)) => {
                 blocks.truncate(1);
-                Supply::Blocks(blocks)
+                SyncResponse::Blocks(blocks)
             }
             answer => return (Some(answer), 14 * SECOND),
         };
-        (Some(Answer::Supply(piece)), 14 * SECOND)
+        (Some(ResponseBody::Supply(piece)), 14 * SECOND)
     });
     let joined = join_with(&chain, u64::MAX, vec![slow, honest()]);
     assert!(joined.whole && joined.took < 120 * SECOND, "{:?}", joined.took);
@@ -190,15 +190,15 @@ fn junk<'w>(count: u8) -> Manner<'w> {
     let listed: Vec<Hash> = chunks.iter().map(hash).collect();
     Box::new(move |wanted, answer| {
         let answer = match (wanted, answer) {
-            (_, Answer::Supply(Supply::Image(signed))) => {
+            (_, ResponseBody::Supply(SyncResponse::Image(signed))) => {
                 let mut manifest = signed.manifest;
                 manifest.chunks.clone_from(&listed);
-                Answer::Supply(Supply::Image(Box::new(manifest.sign(&key(2)))))
+                ResponseBody::Supply(SyncResponse::Image(Box::new(manifest.sign(&key(2)))))
             }
-            (SupplyCall::Chunk { hash }, _) => {
+            (SyncRequest::Chunk { hash }, _) => {
                 let at = listed.iter().position(|listed| listed == hash);
                 let chunk = at.map(|at| chunks[at].clone().into());
-                Answer::Supply(Supply::Chunk(chunk))
+                ResponseBody::Supply(SyncResponse::Chunk(chunk))
             }
             (_, answer) => answer,
         };

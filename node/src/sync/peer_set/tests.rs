@@ -8,18 +8,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quipu_client::Endpoint;
-use quipu_client::protocol::{Answer, Call, ClockStatus, DiskStatus, NodeStatus, Supply, SupplyCall, Unavailable};
+use quipu_client::protocol::{
+    ClockStatus, DiskStatus, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable,
+};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::limits::BLOCK_BATCH_BYTES;
-use quipu_ledger::snapshot::{Arrival, Image};
+use quipu_ledger::snapshot::{SnapshotDownload, StateSnapshot};
 use quipu_ledger::store::{Store, StoreError};
 
-use super::{Outside, Suppliers};
+use super::{SyncEnvironment, SyncPeers};
 use crate::network::tests::{key, network_id};
 
 /// What a peer makes of an honest answer, and how long that takes. None where it is silent.
-pub(crate) type Manner<'w> = Box<dyn Fn(&SupplyCall, Answer) -> (Option<Answer>, Duration) + 'w>;
+pub(crate) type Manner<'w> = Box<dyn Fn(&SyncRequest, ResponseBody) -> (Option<ResponseBody>, Duration) + 'w>;
 
 pub(crate) fn honest<'w>() -> Manner<'w> {
     Box::new(|_, answer| (Some(answer), Duration::ZERO))
@@ -65,37 +67,43 @@ impl<'w> World<'w> {
         self.passed.get()
     }
 
-    pub(crate) fn suppliers(&self) -> Suppliers<&Self> {
+    pub(crate) fn suppliers(&self) -> SyncPeers<&Self> {
         let peers = (2..).zip(&self.peers).map(|(number, _)| Endpoint {
             slot: Slot(number),
             name: format!("node{number}"),
             address: String::new(),
             key: key(number).public(),
         });
-        Suppliers::with_environment(peers.collect(), self)
+        SyncPeers::with_environment(peers.collect(), self)
     }
 
-    fn supply(&self, slot: Slot, wanted: &SupplyCall) -> Answer {
-        let image = || Image::take(self.store).unwrap().unwrap();
+    fn supply(&self, slot: Slot, wanted: &SyncRequest) -> ResponseBody {
+        let image = || StateSnapshot::take(self.store).unwrap().unwrap();
         let supply = match *wanted {
-            SupplyCall::Image => Supply::Image(Box::new(image().manifest().clone().sign(&key(slot.get())))),
-            SupplyCall::Chunk { hash } => Supply::Chunk(image().chunk(hash).unwrap().map(Into::into)),
-            SupplyCall::Headers { first } => Supply::Headers(self.store.header_run(first).unwrap().map(Box::new)),
-            SupplyCall::Blocks { first, last } => match self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES) {
+            SyncRequest::Image => SyncResponse::Image(Box::new(image().manifest().clone().sign(&key(slot.get())))),
+            SyncRequest::Chunk { hash } => SyncResponse::Chunk(image().chunk(hash).unwrap().map(Into::into)),
+            SyncRequest::Headers { first } => {
+                SyncResponse::Headers(self.store.header_run(first).unwrap().map(Box::new))
+            }
+            SyncRequest::Blocks { first, last } => match self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES) {
                 Err(StoreError::NotHere { from, .. }) => {
-                    return Answer::Unavailable(Unavailable::NotKnownHere { from });
+                    return ResponseBody::Unavailable(Unavailable::NotKnownHere { from });
                 }
-                past => Supply::Blocks(past.unwrap()),
+                past => SyncResponse::Blocks(past.unwrap()),
             },
         };
-        Answer::Supply(supply)
+        ResponseBody::Supply(supply)
     }
 
-    fn answer(&self, slot: Slot, call: &Call) -> Option<Answer> {
-        let Call::Supply(wanted) = call else {
+    fn answer(&self, slot: Slot, call: &RequestBody) -> Option<ResponseBody> {
+        let RequestBody::Supply(wanted) = call else {
             let leads = self.leaders.contains(&slot);
             let executed = self.store.view().unwrap().executed().unwrap();
-            return Some(Answer::Status(Box::new(status(slot, executed, leads.then_some(slot)))));
+            return Some(ResponseBody::Status(Box::new(status(
+                slot,
+                executed,
+                leads.then_some(slot),
+            ))));
         };
         let manner = &self.peers[usize::try_from(slot.get()).unwrap() - 2];
         let (answer, took) = manner(wanted, self.supply(slot, wanted));
@@ -104,8 +112,8 @@ impl<'w> World<'w> {
     }
 }
 
-impl Outside for &World<'_> {
-    fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>> {
+impl SyncEnvironment for &World<'_> {
+    fn ask(&self, nodes: &[Slot], call: &RequestBody, within: Duration) -> Vec<Option<ResponseBody>> {
         if self.took() < self.silent_for {
             self.rest(within);
             return vec![None; nodes.len()];
@@ -121,7 +129,7 @@ impl Outside for &World<'_> {
         self.passed.set(self.passed.get() + pause);
     }
 
-    fn free_space(&self, _: &Arrival) -> Result<u64, StoreError> {
+    fn free_space(&self, _: &SnapshotDownload) -> Result<u64, StoreError> {
         let free = self.disk.saturating_sub(arrived(&self.place));
         self.least_free.set(free.min(self.least_free.get()));
         Ok(free)
@@ -137,14 +145,14 @@ pub(crate) fn arrived(dir: &Path) -> u64 {
 }
 
 /// Who is not asked any more.
-pub(crate) fn left_out<O>(suppliers: &Suppliers<O>) -> Vec<Slot> {
+pub(crate) fn left_out<O>(suppliers: &SyncPeers<O>) -> Vec<Slot> {
     let peers = suppliers.peers.iter();
     let left_out = peers.filter(|peer| suppliers.banned.contains(&peer.key));
     left_out.map(|peer| peer.slot).collect()
 }
 
 /// What a node tells that has executed so much.
-pub(crate) fn status(slot: Slot, executed: Executed, leader: Option<Slot>) -> NodeStatus {
+pub(crate) fn status(slot: Slot, executed: ExecutionCommitment, leader: Option<Slot>) -> NodeStatus {
     NodeStatus {
         network: network_id(),
         slot,

@@ -24,7 +24,7 @@ const FLUSH_LIMIT: u32 = 5;
 /// Pause before a write is repeated, if standard error is non-blocking and full.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+static QUEUE: Mutex<LineQueue> = Mutex::new(LineQueue {
     lines: VecDeque::new(),
     bytes: 0,
     writing: false,
@@ -36,7 +36,7 @@ static QUEUED: Condvar = Condvar::new();
 /// Notified when the writer has finished with a line.
 static WRITTEN: Condvar = Condvar::new();
 
-struct Queue {
+struct LineQueue {
     lines: VecDeque<Vec<u8>>,
     /// The total length of `lines`.
     bytes: usize,
@@ -46,7 +46,7 @@ struct Queue {
     has_writer: bool,
 }
 
-impl Queue {
+impl LineQueue {
     fn pop(&mut self) -> Option<Vec<u8>> {
         let line = self.lines.pop_front()?;
         self.bytes = self.bytes.saturating_sub(line.len());
@@ -54,7 +54,7 @@ impl Queue {
     }
 }
 
-fn lock() -> MutexGuard<'static, Queue> {
+fn lock() -> MutexGuard<'static, LineQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

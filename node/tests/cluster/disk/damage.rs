@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::{Family, height_key};
@@ -46,9 +46,9 @@ pub(crate) fn change(dir: &Path, family: Family, height: Height) {
     database.put_cf(handle, height_key(height), value).unwrap();
 }
 
-async fn block(network: &Processes, client: &Client, node: usize, height: Height) -> Answer {
+async fn block(network: &Processes, client: &Client, node: usize, height: Height) -> ResponseBody {
     let slot = network.genesis.membership().nodes[node].slot;
-    let call = Call::Block { height: Some(height) };
+    let call = RequestBody::Block { height: Some(height) };
     client.call_node(slot, call, Duration::from_secs(5)).await.unwrap()
 }
 
@@ -56,17 +56,17 @@ async fn block(network: &Processes, client: &Client, node: usize, height: Height
 async fn compare(network: &Processes, client: &Client, last: Height) -> u64 {
     let mut refused = 0;
     for height in 0..=last.get() {
-        let Answer::Block { block: wanted, .. } = block(network, client, 0, Height(height)).await else {
+        let ResponseBody::Block { block: wanted, .. } = block(network, client, 0, Height(height)).await else {
             panic!("the first node is not damaged")
         };
         let begin = Instant::now();
         loop {
             match block(network, client, 2, Height(height)).await {
-                Answer::Block { block, .. } => {
+                ResponseBody::Block { block, .. } => {
                     assert_eq!(block, wanted, "{height}");
                     break;
                 }
-                Answer::Unavailable(_) => refused += 1,
+                ResponseBody::Unavailable(_) => refused += 1,
                 other => panic!("{other:?}"),
             }
             assert!(

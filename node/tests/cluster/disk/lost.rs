@@ -6,16 +6,16 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::Answer;
+use quipu_client::protocol::ResponseBody;
 use quipu_consensus::message::{Hello, Message};
 use quipu_crypto::id::{BlockId, Incarnation, Term};
 use quipu_ledger::rules::{ChainTip, NoAncestors};
 use quipu_ledger::store::schema::Family;
 use quipu_node::config;
 use quipu_node::config::node_dir;
-use quipu_node::config::node_dir::Wish;
+use quipu_node::config::node_dir::InitOptions;
 use quipu_node::storage::watermark;
-use quipu_node::validation::{Finding, Inspector};
+use quipu_node::validation::{MessageValidator, ValidationError};
 
 use super::damage::change;
 use super::{copy_directory, runtime, write};
@@ -68,7 +68,7 @@ fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(&Path,
             .await;
         let late = put(&network.client_key, network.genesis.network_id(), "late", "value");
         let answer = client.submit(&late, Duration::from_secs(4)).await;
-        assert!(!matches!(answer, Ok(Answer::Executed(_))), "{answer:?}");
+        assert!(!matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         let first = network.status_of(&client, 0, "there", |_| true).await;
         let third = network.status_of(&client, 2, "there", |_| true).await;
         assert_eq!((first.commit, third.role.as_str()), (alone.commit, "recovering"));
@@ -120,7 +120,7 @@ fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
     network.kill(0);
     let fresh = tempfile::tempdir().unwrap();
     let dir = fresh.path().join("node");
-    let wish = Wish {
+    let wish = InitOptions {
         dir: dir.clone(),
         name: "node1".to_owned(),
         address: "127.0.0.1:1".to_owned(),
@@ -142,7 +142,7 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
     let network = Processes::make(2, |_| {}, |_| {});
     let nodes = &network.genesis.membership().nodes;
     let tip = Arc::new(ChainTip::genesis(&network.genesis.block()).unwrap());
-    let mut inspector = Inspector::new(nodes[0].slot, Arc::default(), tip, std::iter::empty());
+    let mut inspector = MessageValidator::new(nodes[0].slot, Arc::default(), tip, std::iter::empty());
     let hello = |incarnation| {
         Message::Hello(Hello {
             incarnation,
@@ -162,7 +162,7 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
         let finding = inspector
             .validate(&NoAncestors, nodes[1].slot, hello(wrong))
             .unwrap_err();
-        assert!(matches!(finding, Finding::Incarnation { .. }), "{finding}");
+        assert!(matches!(finding, ValidationError::Incarnation { .. }), "{finding}");
     }
 }
 

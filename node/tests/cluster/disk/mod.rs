@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use processes::{Processes, put};
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Receipt};
+use quipu_client::protocol::{ResponseBody, TransactionStatus};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread()
@@ -24,7 +24,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 /// Writes `count` values, each until it is acknowledged.
-async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<Receipt> {
+async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<TransactionStatus> {
     let mut receipts = Vec::new();
     for number in 0..count {
         receipts.push(write_one(network, client, &format!("{name}/{number}")).await);
@@ -32,7 +32,7 @@ async fn write(network: &Processes, client: &Client, name: &str, count: usize) -
     receipts
 }
 
-async fn write_one(network: &Processes, client: &Client, name: &str) -> Receipt {
+async fn write_one(network: &Processes, client: &Client, name: &str) -> TransactionStatus {
     let transaction = put(
         &network.client_key,
         network.genesis.network_id(),
@@ -42,7 +42,7 @@ async fn write_one(network: &Processes, client: &Client, name: &str) -> Receipt 
     let begin = Instant::now();
     loop {
         match client.submit(&transaction, Duration::from_secs(5)).await {
-            Ok(Answer::Executed(receipt)) => return receipt,
+            Ok(ResponseBody::Executed(receipt)) => return receipt,
             other => assert!(
                 begin.elapsed() < Duration::from_secs(60),
                 "{name} is not written: {other:?}"

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, NodeStatus, Unavailable};
+use quipu_client::protocol::{NodeStatus, ResponseBody, Unavailable};
 use quipu_node::config::ConfigFile;
 
 use super::{runtime, write};
@@ -140,7 +140,7 @@ async fn everybody_full(network: &Processes, client: &Client) {
     }
     let late = put(&network.client_key, network.genesis.network_id(), "late", "value");
     let answer = client.submit(&late, Duration::from_secs(4)).await;
-    let Ok(Answer::Unavailable(Unavailable::DiskFull { node })) = &answer else {
+    let Ok(ResponseBody::Unavailable(Unavailable::DiskFull { node })) = &answer else {
         panic!("{answer:?}")
     };
     assert!(node.starts_with("node"), "{node}");
@@ -149,14 +149,14 @@ async fn everybody_full(network: &Processes, client: &Client) {
     network.converged(client).await;
 }
 
-async fn check(network: &Processes, client: &Client, node: usize, receipt: &quipu_client::protocol::Receipt) {
-    let call = quipu_client::protocol::Call::Lookup {
+async fn check(network: &Processes, client: &Client, node: usize, receipt: &quipu_client::protocol::TransactionStatus) {
+    let call = quipu_client::protocol::RequestBody::Lookup {
         id: receipt.id,
         expires_at: None,
     };
     let slot = network.genesis.membership().nodes[node].slot;
     let answer = client.call_node(slot, call, Duration::from_secs(5)).await.unwrap();
-    assert_eq!(answer, Answer::Executed(*receipt));
+    assert_eq!(answer, ResponseBody::Executed(*receipt));
 }
 
 /// Without a floor the write itself fails: the process says so and ends, and does not try again (P9).
@@ -185,7 +185,7 @@ fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
                 &"x".repeat(4000),
             );
             match client.submit(&value, Duration::from_secs(2)).await {
-                Ok(Answer::Executed(receipt)) => acknowledged.push(receipt),
+                Ok(ResponseBody::Executed(receipt)) => acknowledged.push(receipt),
                 _ if network.has_ended(0) => break,
                 _ => {} // slow, as a disk that others use can be
             }

@@ -50,7 +50,7 @@ mod tests {
 
     use quipu_crypto::hash::Hash;
     use quipu_crypto::id::TransactionId;
-    use quipu_ledger::block::Executed;
+    use quipu_ledger::block::ExecutionCommitment;
     use quipu_ledger::operation::Version;
     use quipu_ledger::result::Outcome;
 
@@ -68,10 +68,10 @@ mod tests {
             expired: false,
             outcome: Outcome::Applied,
         };
-        let state = |height: u64| Executed {
+        let state = |height: u64| ExecutionCommitment {
             height: Height(height),
             state_digest: Hash::from_bytes([if odd == Some(height) { 9 } else { 1 }; 32]),
-            ..Executed::default()
+            ..ExecutionCommitment::default()
         };
         let heights = 1..=transactions.len() as u64;
         Copy {

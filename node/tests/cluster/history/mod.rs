@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Slot, TransactionId};
-use quipu_ledger::block::Executed;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::Store;
@@ -83,7 +83,7 @@ pub(crate) struct Copy {
     /// The last height.
     pub(crate) tip: Height,
     /// What it found at each height.
-    pub(crate) executed: BTreeMap<u64, Executed>,
+    pub(crate) executed: BTreeMap<u64, ExecutionCommitment>,
 }
 
 /// The copy of a stopped node.

@@ -19,7 +19,7 @@ use std::path::Path;
 
 use processes::{Processes, free_address, put};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::config::http::Settings;
+use quipu_node::config::http::HttpSettings;
 use serde_json::Value;
 
 /// A network whose first node serves HTTP.
@@ -29,12 +29,12 @@ struct Served {
 }
 
 impl Served {
-    fn start(nodes: usize, tune: impl Fn(&mut Settings)) -> Self {
+    fn start(nodes: usize, tune: impl Fn(&mut HttpSettings)) -> Self {
         Self::start_in(nodes, |_| {}, tune)
     }
 
     /// The same; `place` prepares the first node's directory.
-    fn start_in(nodes: usize, place: impl Fn(&Path), tune: impl Fn(&mut Settings)) -> Self {
+    fn start_in(nodes: usize, place: impl Fn(&Path), tune: impl Fn(&mut HttpSettings)) -> Self {
         let address = free_address();
         let first = std::cell::Cell::new(true);
         let mut network = Processes::make(
@@ -42,7 +42,7 @@ impl Served {
             |_| {},
             |config| {
                 if first.replace(false) {
-                    let mut settings = Settings::local(address.port());
+                    let mut settings = HttpSettings::local(address.port());
                     tune(&mut settings);
                     config.http = Some(settings);
                 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quipu_node::config::CONFIG_FILE;
-use quipu_node::config::http::Settings;
+use quipu_node::config::http::HttpSettings;
 use quipu_testkit::by_tier;
 
 use super::Served;
@@ -34,16 +34,16 @@ fn documented(language: &str) -> &'static str {
 }
 
 /// A node with the manual's configuration.
-fn documented_node(tune: impl Fn(&mut Settings)) -> Served {
+fn documented_node(tune: impl Fn(&mut HttpSettings)) -> Served {
     let text = documented("toml").replace("\"...\"", &format!("\"{}\"", hex::encode(token("secret").sha256)));
     let mut sections: toml::Table = toml::from_str(&text).unwrap();
-    let settings: Settings = sections.remove("http").unwrap().try_into().unwrap();
+    let settings: HttpSettings = sections.remove("http").unwrap().try_into().unwrap();
     let append = |dir: &Path| {
         let config = fs::read_to_string(dir.join(CONFIG_FILE)).unwrap();
         fs::write(dir.join(CONFIG_FILE), format!("{config}\n{sections}")).unwrap();
     };
     Served::start_in(1, append, |http| {
-        *http = Settings {
+        *http = HttpSettings {
             listen: http.listen,
             ..settings.clone()
         };

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use quipu_node::config::http::{Settings, Tls};
+use quipu_node::config::http::{HttpSettings, Tls};
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
 use rustix::process::Signal;
 
@@ -138,7 +138,7 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     refused(good.to_toml(), &old_key, "cannot be used with the key");
     refused(good.to_toml(), b"", "no private key");
     let mut plain = good.clone();
-    plain.http = Some(Settings::local(served.address.port()));
+    plain.http = Some(HttpSettings::local(served.address.port()));
     refused(plain.to_toml(), &new_key, "[http.tls] needs a restart");
 
     fs::write(dir.join(CONFIG_FILE), good.to_toml()).unwrap();

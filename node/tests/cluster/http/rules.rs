@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use quipu_node::config::http::{Settings, Tls, Token};
+use quipu_node::config::http::{HttpSettings, Tls, Token};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -141,9 +141,9 @@ fn a_node_that_others_could_use_without_a_token_does_not_start() {
         |_| {},
         |config| {
             let listen = "0.0.0.0:0".parse().unwrap();
-            config.http = Some(Settings {
+            config.http = Some(HttpSettings {
                 listen,
-                ..Settings::local(0)
+                ..HttpSettings::local(0)
             });
         },
     );

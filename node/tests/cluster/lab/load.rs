@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, Consistency};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings};
 use quipu_consensus::input::Entropy;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{NetworkId, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
@@ -75,7 +75,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn start(lab: &Lab, random: &mut Random, habits: &Habits) -> Self {
+    pub(crate) fn start(lab: &Lab, random: &mut SimRng, habits: &Habits) -> Self {
         let shared = Arc::new(Shared {
             begun: Instant::now(),
             stop: AtomicBool::new(false),
@@ -137,7 +137,7 @@ struct Worker {
     name: usize,
     number: u64,
     client: Client,
-    random: Random,
+    random: SimRng,
     shared: Arc<Shared>,
     /// Begin, id, expiry of what may or may not have been executed.
     unresolved: Vec<(u64, TransactionId, TimeMs)>,
@@ -292,7 +292,7 @@ impl Worker {
                     .client
                     .call_node(first, submission(&transaction), PATIENCE / 3)
                     .await;
-                if let Ok(answer @ Answer::Executed(_)) = node {
+                if let Ok(answer @ ResponseBody::Executed(_)) = node {
                     return Ok(answer);
                 }
             }
@@ -305,13 +305,13 @@ impl Worker {
             self.earlier.pop_front();
         }
         let fate = match answer {
-            Ok(Answer::Executed(receipt)) => {
+            Ok(ResponseBody::Executed(receipt)) => {
                 assert_eq!(receipt.id, id, "the receipt of another");
                 self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
                 Fate::Acknowledged(receipt.version, receipt.outcome)
             }
             // Of what was submitted twice a refusal says nothing: another node may have taken it.
-            Ok(Answer::Rejected(_)) if !twice && !picky => Fate::Never,
+            Ok(ResponseBody::Rejected(_)) if !twice && !picky => Fate::Never,
             _ => {
                 self.unresolved.push((begin, id, expires_at));
                 return;
@@ -333,8 +333,8 @@ impl Worker {
     }
 
     /// A refusal says nothing of what was submitted twice: the node may not know of the first.
-    fn executed(&mut self, node: Option<Slot>, begin: u64, id: TransactionId, answer: Option<&Answer>) {
-        if let Some(Answer::Executed(receipt)) = answer {
+    fn executed(&mut self, node: Option<Slot>, begin: u64, id: TransactionId, answer: Option<&ResponseBody>) {
+        if let Some(ResponseBody::Executed(receipt)) = answer {
             assert_eq!(receipt.id, id, "the receipt of another");
             let fate = Fate::Acknowledged(receipt.version, receipt.outcome);
             self.record(node, begin, Act::Write { id, fate });
@@ -349,14 +349,14 @@ impl Worker {
             .drain(..asked.min(self.unresolved.len()))
             .collect::<Vec<_>>()
         {
-            let call = Call::Lookup {
+            let call = RequestBody::Lookup {
                 id,
                 expires_at: Some(expires_at),
             };
             let node = self.node();
             let fate = match self.client.call_node(node, call, PATIENCE / 3).await {
-                Ok(Answer::Executed(receipt)) => Fate::Acknowledged(receipt.version, receipt.outcome),
-                Ok(Answer::Never { .. }) => Fate::Never,
+                Ok(ResponseBody::Executed(receipt)) => Fate::Acknowledged(receipt.version, receipt.outcome),
+                Ok(ResponseBody::Never { .. }) => Fate::Never,
                 _ => {
                     self.unresolved.push((begin, id, expires_at));
                     continue;
@@ -368,14 +368,14 @@ impl Worker {
 
     /// None where there was no answer.
     async fn get(&mut self, key: &str, fresh: bool) -> Option<Option<(Vec<u8>, Version)>> {
-        let call = Call::Get {
+        let call = RequestBody::Get {
             namespace: namespace(),
             key: key.into(),
             at: None,
             consistency: consistency(fresh),
         };
         let (node, begin, answer) = self.ask(call).await;
-        let Some(Answer::Value { entry, height }) = answer else {
+        let Some(ResponseBody::Value { entry, height }) = answer else {
             return None;
         };
         let found = entry.map(|entry| (entry.key, entry.value, entry.version));
@@ -390,7 +390,7 @@ impl Worker {
     }
 
     async fn scan(&mut self, prefix: &str) {
-        let call = Call::Scan {
+        let call = RequestBody::Scan {
             namespace: namespace(),
             prefix: prefix.into(),
             after: None,
@@ -399,7 +399,7 @@ impl Worker {
             consistency: Consistency::Linearizable,
         };
         let (node, begin, answer) = self.ask(call).await;
-        if let Some(Answer::Entries { entries, height, .. }) = answer {
+        if let Some(ResponseBody::Entries { entries, height, .. }) = answer {
             let entry = |entry: quipu_client::protocol::Entry| (entry.key, entry.value, entry.version);
             let act = Act::Read {
                 wanted: Wanted::Prefix(prefix.into()),
@@ -412,7 +412,7 @@ impl Worker {
     }
 
     /// Asks a node drawn at random, or whichever answers.
-    async fn ask(&mut self, call: Call) -> (Option<Slot>, u64, Option<Answer>) {
+    async fn ask(&mut self, call: RequestBody) -> (Option<Slot>, u64, Option<ResponseBody>) {
         let node = self.node();
         let node = self.random.chance(self.shared.habits.picky_permille).then_some(node);
         let begin = self.shared.now();
@@ -446,8 +446,8 @@ fn consistency(fresh: bool) -> Consistency {
     }
 }
 
-fn submission(transaction: &SignedTransaction) -> Call {
-    Call::Submit {
+fn submission(transaction: &SignedTransaction) -> RequestBody {
+    RequestBody::Submit {
         transaction: transaction.bytes().to_vec(),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::membership::NodeRole;
@@ -36,8 +36,8 @@ impl Lab {
             membership.outgoing.clear();
             let request = codec::encode(&asking::request(&in_force, membership, clock::wall()));
             matches!(
-                client.call(Call::Change { request }, WAIT).await,
-                Ok(Answer::Changing { .. })
+                client.call(RequestBody::Change { request }, WAIT).await,
+                Ok(ResponseBody::Changing { .. })
             )
         })
     }
@@ -68,8 +68,8 @@ impl Lab {
 
 /// The block whose membership is in force, where a node answers soon.
 async fn in_force(client: &Client) -> Option<Block> {
-    match client.call(Call::Membership, WAIT).await {
-        Ok(Answer::Block { block: Some(bytes), .. }) => Some(Block::decode(&bytes).unwrap()),
+    match client.call(RequestBody::Membership, WAIT).await {
+        Ok(ResponseBody::Block { block: Some(bytes), .. }) => Some(Block::decode(&bytes).unwrap()),
         _ => None,
     }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loopback::Loopback;
-use quipu_client::protocol::{Answer, Call, NodeStatus};
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings};
 use rustix::process::Signal;
 use spaces::Spaces;
@@ -170,13 +170,15 @@ impl Lab {
             let mut calls = tokio::task::JoinSet::new();
             for (index, (looker, slot)) in asked.iter().cloned().enumerate() {
                 calls.spawn(async move {
-                    let answer = looker.call_node(slot, Call::Status, Duration::from_millis(400)).await;
+                    let answer = looker
+                        .call_node(slot, RequestBody::Status, Duration::from_millis(400))
+                        .await;
                     (index, answer)
                 });
             }
             let mut statuses = vec![None; asked.len()];
             for (index, answer) in calls.join_all().await {
-                if let Ok(Answer::Status(status)) = answer {
+                if let Ok(ResponseBody::Status(status)) = answer {
                     statuses[index] = Some(*status);
                 }
             }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use quipu_client::Client;
 use quipu_consensus::input::Entropy;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_node::limits::ENGINE_SETTINGS;
 
 use super::load::Load;
@@ -75,7 +75,7 @@ pub(crate) struct Nemesis<'a> {
     pub(crate) lab: &'a mut Lab,
     pub(crate) load: &'a Load,
     pub(crate) looker: Client,
-    pub(crate) random: Random,
+    pub(crate) random: SimRng,
     done: BTreeMap<Fault, u64>,
     healed: Vec<Duration>,
     /// Changes of who votes that have begun.
@@ -83,7 +83,7 @@ pub(crate) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(crate) fn new(lab: &'a mut Lab, load: &'a Load, looker: Client, random: Random) -> Self {
+    pub(crate) fn new(lab: &'a mut Lab, load: &'a Load, looker: Client, random: SimRng) -> Self {
         Self {
             lab,
             load,

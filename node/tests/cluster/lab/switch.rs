@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use quipu_consensus::input::Entropy;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::random::SimRng;
 use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 
@@ -104,7 +104,7 @@ struct Shared {
     runtime: tokio::runtime::Handle,
     ports: Mutex<HashMap<Port, Arc<UdpSocket>>>,
     links: RwLock<HashMap<(usize, usize), Link>>,
-    random: Mutex<Random>,
+    random: Mutex<SimRng>,
     counts: Counts,
 }
 
@@ -121,7 +121,7 @@ impl Switch {
             runtime: runtime.handle().clone(),
             ports: Mutex::default(),
             links: RwLock::default(),
-            random: Mutex::new(Random::new(seed)),
+            random: Mutex::new(SimRng::new(seed)),
             counts: Counts::default(),
         });
         for site in 0..nodes + super::CLIENT_SITES + 1 {

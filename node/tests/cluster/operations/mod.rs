@@ -11,10 +11,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use processes::{Processes, free_address, put};
-use quipu_client::protocol::Answer;
+use quipu_client::protocol::ResponseBody;
 use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::ConfigFile;
-use quipu_node::config::http::{Settings, Tls, Token};
+use quipu_node::config::http::{HttpSettings, Tls, Token};
 use quipu_node::start;
 
 /// An answer of the operations endpoint.
@@ -128,7 +128,7 @@ fn every_metric_is_there_and_says_what_happened() {
         for round in 0..20 {
             let transaction = put(&key, id, "colour", &round.to_string());
             let answer = client.submit(&transaction, Duration::from_secs(60)).await;
-            assert!(matches!(answer, Ok(Answer::Executed(_))), "{answer:?}");
+            assert!(matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         }
         network.converged(&client).await[0].executed.height
     });
@@ -250,7 +250,7 @@ fn what_would_end_a_node_later_is_said_before_it_starts() {
     let shared = refused(&|config| {
         let address = free_address();
         config.operations.listen = Some(address);
-        config.http = Some(Settings::local(address.port()));
+        config.http = Some(HttpSettings::local(address.port()));
     });
     assert!(shared.contains("choose another port"), "{shared}");
 }

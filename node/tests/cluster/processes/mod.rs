@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, NodeStatus};
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -19,7 +19,7 @@ use quipu_genesis::{Genesis, NodeFile, ceremony, development};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::config::node_dir;
-use quipu_node::config::node_dir::Wish;
+use quipu_node::config::node_dir::InitOptions;
 use quipu_node::{clock, config};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -68,7 +68,7 @@ impl Processes {
     /// Makes the directory of one more node, which is yet to be added to the network.
     pub(crate) fn join(&mut self, tune: impl Fn(&mut config::ConfigFile)) -> NodeFile {
         let (number, address) = (self.count() + 1, free_address());
-        let wish = Wish {
+        let wish = InitOptions {
             dir: self.dir(self.count()),
             name: format!("node{number}"),
             listen: address,
@@ -106,7 +106,7 @@ impl Processes {
         let nodes: Vec<_> = (1..=count)
             .zip(homes)
             .map(|(n, (listen, address))| {
-                let wish = Wish {
+                let wish = InitOptions {
                     dir: root.path().join(format!("node{n}")),
                     name: format!("node{n}"),
                     listen,
@@ -284,9 +284,11 @@ impl Processes {
         let slot = self.genesis.membership().nodes[node].slot;
         let begin = Instant::now();
         loop {
-            let answer = client.call_node(slot, Call::Status, Duration::from_secs(2)).await;
+            let answer = client
+                .call_node(slot, RequestBody::Status, Duration::from_secs(2))
+                .await;
             match answer {
-                Ok(Answer::Status(status)) if wanted(&status) => return *status,
+                Ok(ResponseBody::Status(status)) if wanted(&status) => return *status,
                 other => assert!(
                     begin.elapsed() < Duration::from_secs(60),
                     "node {node} is not {what}: {other:?}\n{}",
@@ -360,7 +362,10 @@ pub(crate) async fn converged(slots: &[Slot], client: &Client) -> Vec<NodeStatus
     loop {
         let mut all = Vec::new();
         for slot in slots {
-            if let Ok(Answer::Status(status)) = client.call_node(*slot, Call::Status, Duration::from_secs(2)).await {
+            if let Ok(ResponseBody::Status(status)) = client
+                .call_node(*slot, RequestBody::Status, Duration::from_secs(2))
+                .await
+            {
                 all.push(*status);
             }
         }

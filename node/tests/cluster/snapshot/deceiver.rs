@@ -5,14 +5,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quipu_client::protocol::{Answer, Call, CloseCode, Supply, Unavailable};
+use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody, SyncResponse, Unavailable};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;
 use quipu_node::config::KEY_FILE;
-use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings};
-use quipu_node::protocol::responder::Reply;
+use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, RequestHandler};
+use quipu_node::protocol::responder::Responder;
 use tokio::sync::{mpsc, watch};
 
 use super::WAIT;
@@ -58,7 +58,7 @@ impl Deceiver {
         // Whoever asks: a newcomer is in no genesis.
         let nodes = (1..network.count()).map(|node| network.dir(node).join(KEY_FILE));
         let nodes = nodes.map(|path| key_file::read(&path, None).unwrap().public());
-        let directory = Directory {
+        let directory = ConnectionDirectory {
             peers: Vec::new(),
             members: nodes.chain([network.client_key.public()]).collect(),
         };
@@ -79,45 +79,49 @@ impl Deceiver {
     }
 }
 
-impl CallHandler for Liar {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.respond(Answer::Unavailable(Unavailable::Busy));
+impl RequestHandler for Liar {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
+        reply.respond(ResponseBody::Unavailable(Unavailable::Busy));
     }
 
-    fn call(&self, _: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+    fn call(&self, _: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         Box::pin(async move {
             let honest = self.client.call(call, WAIT).await;
-            honest.map_or(Answer::Unavailable(Unavailable::Busy), |answer| self.change(answer))
+            honest.map_or(ResponseBody::Unavailable(Unavailable::Busy), |answer| {
+                self.change(answer)
+            })
         })
     }
 }
 
 impl Liar {
-    fn change(&self, honest: Answer) -> Answer {
+    fn change(&self, honest: ResponseBody) -> ResponseBody {
         match (self.lie, honest) {
-            (Lie::Chunk, Answer::Supply(Supply::Chunk(Some(mut bytes)))) => {
+            (Lie::Chunk, ResponseBody::Supply(SyncResponse::Chunk(Some(mut bytes)))) => {
                 let middle = bytes.len() / 2;
                 bytes[middle] ^= 1;
-                Answer::Supply(Supply::Chunk(Some(bytes)))
+                ResponseBody::Supply(SyncResponse::Chunk(Some(bytes)))
             }
             // Its own signature: it has the key.
-            (lie, Answer::Supply(Supply::Image(signed))) => {
+            (lie, ResponseBody::Supply(SyncResponse::Image(signed))) => {
                 let mut manifest = signed.manifest;
                 match lie {
                     Lie::Manifest => drop(manifest.chunks.pop()),
                     Lie::Height => manifest.height = Height(u64::MAX),
                     _ => {}
                 }
-                Answer::Supply(Supply::Image(Box::new(manifest.sign(&self.key))))
+                ResponseBody::Supply(SyncResponse::Image(Box::new(manifest.sign(&self.key))))
             }
-            (Lie::Headers, Answer::Supply(Supply::Headers(Some(mut run)))) => {
+            (Lie::Headers, ResponseBody::Supply(SyncResponse::Headers(Some(mut run)))) => {
                 run.links[5].header[50] ^= 1;
-                Answer::Supply(Supply::Headers(Some(run)))
+                ResponseBody::Supply(SyncResponse::Headers(Some(run)))
             }
-            (Lie::Promise, Answer::Supply(Supply::Chunk(_))) => Answer::Supply(Supply::Chunk(None)),
-            (Lie::Ahead, Answer::Status(mut status)) => {
+            (Lie::Promise, ResponseBody::Supply(SyncResponse::Chunk(_))) => {
+                ResponseBody::Supply(SyncResponse::Chunk(None))
+            }
+            (Lie::Ahead, ResponseBody::Status(mut status)) => {
                 status.executed.height = Height(u64::MAX);
-                Answer::Status(status)
+                ResponseBody::Status(status)
             }
             (_, honest) => honest,
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use deceiver::{Deceiver, Lie};
 use processes::{Processes, body, copies};
-use quipu_client::protocol::{Answer, Call, NodeStatus, Unavailable};
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, Unavailable};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_genesis::NodeFile;
@@ -18,7 +18,7 @@ use quipu_ledger::codec;
 use quipu_ledger::membership::{Node, NodeRole};
 use quipu_ledger::sync::SignedManifest;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::verify::{self, ImageVerdict};
+use quipu_ledger::verify::{self, SnapshotVerdict};
 use quipu_node::clock;
 use quipu_node::config::ConfigFile;
 use tokio::runtime::Runtime;
@@ -73,7 +73,7 @@ impl Load {
                 body.expires_at = TimeMs(clock::wall().get() + LIFETIME_MS - 1_000);
                 let transaction = SignedTransaction::sign(body, &key).unwrap();
                 let answer = client.submit(&transaction, WAIT).await.unwrap();
-                assert!(matches!(answer, Answer::Executed(_)), "{answer:?}");
+                assert!(matches!(answer, ResponseBody::Executed(_)), "{answer:?}");
                 count += 1;
                 tokio::time::sleep(pause).await;
             }
@@ -101,7 +101,8 @@ async fn grow(network: &Processes, client: &Client) {
 async fn add(client: &Client, file: &NodeFile) -> Slot {
     let begin = Instant::now();
     loop {
-        let Ok(Answer::Block { block: Some(bytes), .. }) = client.call(Call::Membership, WAIT).await else {
+        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = client.call(RequestBody::Membership, WAIT).await
+        else {
             continue;
         };
         let in_force = Block::decode(&bytes).unwrap();
@@ -126,7 +127,9 @@ async fn add(client: &Client, file: &NodeFile) -> Slot {
             role: NodeRole::Learner,
         });
         let request = codec::encode(&asking::request(&in_force, membership, clock::wall()));
-        let _asked_again = client.call(Call::Change { request }, Duration::from_secs(1)).await;
+        let _asked_again = client
+            .call(RequestBody::Change { request }, Duration::from_secs(1))
+            .await;
         assert!(begin.elapsed() < Duration::from_secs(60), "the node is not taken in");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -144,18 +147,21 @@ fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Client {
 }
 
 async fn status(client: &Client, slot: Slot) -> Option<NodeStatus> {
-    match client.call_node(slot, Call::Status, Duration::from_millis(500)).await {
-        Ok(Answer::Status(status)) => Some(*status),
+    match client
+        .call_node(slot, RequestBody::Status, Duration::from_millis(500))
+        .await
+    {
+        Ok(ResponseBody::Status(status)) => Some(*status),
         _ => None,
     }
 }
 
 /// Asks one node, and asks again while an election is under way.
-async fn call_with_leader(client: &Client, slot: Slot, call: &Call) -> Answer {
+async fn call_with_leader(client: &Client, slot: Slot, call: &RequestBody) -> ResponseBody {
     let begin = Instant::now();
     loop {
         let answer = client.call_node(slot, call.clone(), WAIT).await.unwrap();
-        if !matches!(answer, Answer::Unavailable(Unavailable::NoLeader)) || begin.elapsed() > WAIT {
+        if !matches!(answer, ResponseBody::Unavailable(Unavailable::NoLeader)) || begin.elapsed() > WAIT {
             return answer;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -218,12 +224,12 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         .await;
         assert!(network.logged(3).contains("state sync complete"), "{}", network.tail(3));
         // What it does not know it does not deny.
-        let early = Call::Block {
+        let early = RequestBody::Block {
             height: Some(Height(3)),
         };
         let answer = call_with_leader(&newcomer, slot, &early).await;
-        let unknown = matches!(answer, Answer::Unavailable(Unavailable::NotKnownHere { .. }));
-        assert!(unknown || matches!(answer, Answer::Block { .. }), "{answer:?}");
+        let unknown = matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
+        assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
         println!("unknown at first: {unknown}");
 
         until(&network, &newcomer, slot, "complete", |status| {
@@ -231,7 +237,10 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         })
         .await;
         let answer = call_with_leader(&newcomer, slot, &early).await;
-        assert!(matches!(answer, Answer::Block { block: Some(_), .. }), "{answer:?}");
+        assert!(
+            matches!(answer, ResponseBody::Block { block: Some(_), .. }),
+            "{answer:?}"
+        );
         println!("{} writes went on meanwhile", load.end().await);
         let founders = network.genesis.membership().nodes.iter().map(|node| node.slot);
         let slots: Vec<Slot> = founders.chain([slot]).collect();
@@ -373,7 +382,7 @@ fn assert_evidence(network: &Processes, lie: Lie) {
         let signed = SignedManifest::decode(&bytes).unwrap();
         let genesis = network.genesis.block();
         let (report, verdict) = verify::verify_snapshot(&network.dir(1), &genesis, signed, &mut |_| ()).unwrap();
-        let ImageVerdict::False(guilty) = verdict else {
+        let SnapshotVerdict::False(guilty) = verdict else {
             panic!("{verdict:?}, {report:?}")
         };
         assert_eq!((guilty.slot, guilty.node.node.as_str()), (Slot(1), "node1"));

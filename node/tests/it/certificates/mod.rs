@@ -9,13 +9,13 @@ use quipu_crypto::id::{BlockId, Height, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::{self, Certificate};
-use quipu_ledger::evidence::{Overruled, Side};
+use quipu_ledger::evidence::{HaltProof, VerifiedLocalClaim};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::vote::SignatureEntry;
-use quipu_node::event_loop::peer_inbound::Passed;
+use quipu_node::event_loop::peer_inbound::FrameRoute;
 use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::protocol::peer::PeerFrame;
-use quipu_node::validation::Signed;
+use quipu_node::validation::CommitSignature;
 
 use crate::cluster::Cluster;
 use crate::founding::Founding;
@@ -25,7 +25,7 @@ fn signed(tip: &ChainTip, key: &SecretKey) -> PeerFrame {
     PeerFrame::Signed {
         block: tip.id(),
         outgoing: false,
-        signature: key.sign(&Signed::statement(tip).digest()),
+        signature: key.sign(&CommitSignature::statement(tip).digest()),
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn certified(certificate: Certificate) -> PeerFrame {
 
 /// A certificate of the block that `tip` ends with, by these nodes of `cluster` with these keys.
 pub(crate) fn certificate_by(cluster: &Cluster, tip: &ChainTip, signers: &[(usize, &SecretKey)]) -> Certificate {
-    let statement = Signed::statement(tip);
+    let statement = CommitSignature::statement(tip);
     let mut signatures: Vec<SignatureEntry> = signers
         .iter()
         .map(|(node, key)| SignatureEntry {
@@ -154,11 +154,14 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let tip = cluster.chain_tip(leader);
     let own = signed(&tip, cluster.key(one));
-    assert!(matches!(cluster.shown(one, leader, own.clone()), Passed::On(_)));
+    assert!(matches!(cluster.shown(one, leader, own.clone()), FrameRoute::On(_)));
     // Another voter's, a stranger's, and one over another block.
-    assert!(matches!(cluster.shown(other, leader, own.clone()), Passed::Faulty(_)));
+    assert!(matches!(
+        cluster.shown(other, leader, own.clone()),
+        FrameRoute::Faulty(_)
+    ));
     let stranger = signed(&tip, &SecretKey::from_seed([99; 32]));
-    assert!(matches!(cluster.shown(one, leader, stranger), Passed::Faulty(_)));
+    assert!(matches!(cluster.shown(one, leader, stranger), FrameRoute::Faulty(_)));
     let PeerFrame::Signed { signature, block, .. } = own else {
         panic!()
     };
@@ -169,13 +172,13 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
         outgoing: false,
         signature,
     };
-    assert!(matches!(cluster.shown(one, leader, of_genesis), Passed::Faulty(_)));
+    assert!(matches!(cluster.shown(one, leader, of_genesis), FrameRoute::Faulty(_)));
     let as_outgoing = PeerFrame::Signed {
         block,
         outgoing: true,
         signature,
     };
-    assert!(matches!(cluster.shown(one, leader, as_outgoing), Passed::Faulty(_)));
+    assert!(matches!(cluster.shown(one, leader, as_outgoing), FrameRoute::Faulty(_)));
     // What names a block that is not here comes late, or early: nobody is to blame.
     let unknown = BlockId {
         term: Term(99),
@@ -186,7 +189,7 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
         outgoing: false,
         signature,
     };
-    assert!(matches!(cluster.shown(one, leader, unknown), Passed::Left));
+    assert!(matches!(cluster.shown(one, leader, unknown), FrameRoute::Left));
 }
 
 #[test]
@@ -238,15 +241,15 @@ fn a_false_certificate_is_believed_by_nobody_whoever_spreads_it() {
     };
     for wrong in [few, forged, doubled, of_another_view] {
         let shown = cluster.shown(leader, follower, certified(wrong.clone()));
-        assert!(matches!(shown, Passed::Faulty(_)), "{wrong:?}");
+        assert!(matches!(shown, FrameRoute::Faulty(_)), "{wrong:?}");
         // And in a block of the leader, which is otherwise as it should be.
         let shown = cluster.shown(leader, follower, carrying(&tip, wrong.clone(), &keys[0]));
-        assert!(matches!(shown, Passed::Faulty(_)), "{wrong:?}");
+        assert!(matches!(shown, FrameRoute::Faulty(_)), "{wrong:?}");
     }
     let shown = cluster.shown(leader, follower, certified(good.clone()));
-    assert!(matches!(shown, Passed::On(_)));
+    assert!(matches!(shown, FrameRoute::On(_)));
     let shown = cluster.shown(leader, follower, carrying(&tip, good, &keys[0]));
-    assert!(matches!(shown, Passed::On(_)));
+    assert!(matches!(shown, FrameRoute::On(_)));
 }
 
 /// The chain of `node` up to `height`.
@@ -313,12 +316,12 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
     );
     // Both liars signed the honest chain as well, each of them as far as its word is at hand.
     assert!(why.contains("has signed two blocks"), "{why}");
-    let kept = Overruled::decode(&kept).unwrap();
+    let kept = HaltProof::decode(&kept).unwrap();
     let ruling = kept
         .verify(&cluster.store(honest).block(Height::ZERO).unwrap().unwrap())
         .unwrap();
     assert_eq!(ruling.certified.naming.hash, found.shown.header.hash());
-    assert!(matches!(&ruling.held, Side::Block(held, Some(_)) if *held == found.held.hash()));
+    assert!(matches!(&ruling.held, VerifiedLocalClaim::Block(held, Some(_)) if *held == found.held.hash()));
 }
 
 /// The liars certify only what they put on top of their false block, higher than the honest chain is.

@@ -13,7 +13,7 @@ impl Cluster {
         *self.members[node].reads.get(&ticket).expect("the read was answered")
     }
 
-    pub(crate) fn receipt(&self, node: usize, ticket: Ticket) -> Receipt {
+    pub(crate) fn receipt(&self, node: usize, ticket: Ticket) -> TransactionStatus {
         *self.members[node]
             .receipts
             .get(&ticket)
@@ -67,7 +67,7 @@ impl Cluster {
     }
 
     /// What a node has executed, and found there.
-    pub(crate) fn executed(&self, node: usize) -> Executed {
+    pub(crate) fn executed(&self, node: usize) -> ExecutionCommitment {
         self.members[node].running.as_ref().unwrap().replica.executed()
     }
 

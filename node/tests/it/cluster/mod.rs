@@ -6,7 +6,7 @@ mod look;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use quipu_client::protocol::{Receipt, Rejection};
+use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::{Append, Message};
 use quipu_consensus::output::LogOperation;
@@ -14,30 +14,30 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
-use quipu_ledger::block::{Block, Body, Executed, Header, Items};
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header, Items};
 use quipu_ledger::codec;
-use quipu_ledger::evidence::Guilty;
+use quipu_ledger::evidence::VerifiedEvidence;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::event_loop::peer_inbound;
-use quipu_node::event_loop::peer_inbound::Passed;
-use quipu_node::evidence::Files;
+use quipu_node::event_loop::peer_inbound::FrameRoute;
+use quipu_node::evidence::EvidenceFiles;
 use quipu_node::evidence::divergence::Divergence;
-use quipu_node::evidence::equivocation::Suspicion;
-use quipu_node::evidence::fork::Contradiction;
+use quipu_node::evidence::equivocation::EvidenceCandidate;
+use quipu_node::evidence::fork::CertifiedFork;
 use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
-use quipu_node::membership::keyring::Keys;
+use quipu_node::membership::keyring::Keyring;
 use quipu_node::protocol::block::ChainBlock;
 use quipu_node::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, TransactionBytes};
-use quipu_node::replica::{Action, Event, ExecutedBlock, Moment, Origin, Replica, Ticket};
+use quipu_node::replica::{Action, Event, ExecutedBlock, Origin, Replica, StepContext, Ticket};
 use quipu_node::start::load;
-use quipu_node::storage::corruption::Damages;
+use quipu_node::storage::corruption::CorruptionReporter;
 use quipu_node::storage::log_writer;
-use quipu_node::validation::signature_cache::VerifiedMemory;
-use quipu_node::validation::{ChainNews, Inspector, Known};
+use quipu_node::validation::signature_cache::SignatureCache;
+use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
 use crate::founding::{BEGIN_MS, Founding, slot_of};
 
@@ -55,14 +55,14 @@ impl Entropy for Seeded {
 
 struct Running {
     replica: Replica,
-    inspector: Inspector,
+    inspector: MessageValidator,
     store: Store,
     /// The stored chain, as the inspector sees it.
-    stored: Damages,
+    stored: CorruptionReporter,
     executor: Executor,
     durable: Option<PersistSeq>,
     gated: VecDeque<(PersistSeq, Slot, SessionId, bytes::Bytes)>,
-    evidence: Files,
+    evidence: EvidenceFiles,
     /// Blocks that wait for an executor that stands still.
     stalled: Option<VecDeque<(Height, Option<Block>)>>,
 }
@@ -81,7 +81,7 @@ struct Member {
     dir: tempfile::TempDir,
     key: SecretKey,
     running: Option<Running>,
-    receipts: HashMap<Ticket, Receipt>,
+    receipts: HashMap<Ticket, TransactionStatus>,
     rejections: HashMap<Ticket, Rejection>,
     reads: HashMap<Ticket, bool>,
 }
@@ -103,11 +103,11 @@ pub(crate) struct Cluster {
     /// Every signature for a certificate that ever left a node: whose, of which term and height, and what it signed.
     pub(crate) signed: BTreeMap<(usize, Term, Height), Hash>,
     /// Who stops because a majority has signed against what it has committed, and why.
-    pub(crate) contradicted: Vec<(usize, Contradiction)>,
+    pub(crate) contradicted: Vec<(usize, CertifiedFork)>,
     /// Whether a test lies in the name of a node. Otherwise nobody may suspect anybody.
     pub(crate) lies: bool,
     /// Who has proven that of whom.
-    pub(crate) accused: Vec<(usize, Guilty)>,
+    pub(crate) accused: Vec<(usize, VerifiedEvidence)>,
     /// Who finds another state than it should.
     pub(crate) wrong: BTreeSet<usize>,
     /// Who stops because of that.
@@ -197,17 +197,17 @@ impl Cluster {
             .unwrap()
         };
         let executor = Executor::open(&store).unwrap();
-        let keys = Keys::new(self.members[node].key.clone(), None);
-        let start = load::Start {
+        let keys = Keyring::new(self.members[node].key.clone(), None);
+        let start = load::LoadOptions {
             node: &member,
             keys: &keys,
             settings: ENGINE_SETTINGS,
             watermark: None,
         };
         let restart = load::read(&store, executor.executed(), &start, Tick(self.now), &mut self.entropy).unwrap();
-        let inspector = Inspector::new(
+        let inspector = MessageValidator::new(
             slot,
-            Arc::new(VerifiedMemory::default()),
+            Arc::new(SignatureCache::default()),
             Arc::clone(&restart.base),
             restart.blocks.into_iter(),
         );
@@ -215,8 +215,8 @@ impl Cluster {
         self.members[node].running = Some(Running {
             replica,
             inspector,
-            evidence: Files::open(store.clone()),
-            stored: Damages::new(store.clone(), crossbeam_channel::unbounded().0),
+            evidence: EvidenceFiles::open(store.clone()),
+            stored: CorruptionReporter::new(store.clone(), crossbeam_channel::unbounded().0),
             store,
             executor,
             durable: None,
@@ -313,11 +313,17 @@ impl Cluster {
                 items: Items::Votes(Vec::new()),
                 certificate: None,
             };
-            let header = genesis.next(Term(1), TimeMs(BEGIN_MS + n), slot, Executed::genesis(), &body);
+            let header = genesis.next(
+                Term(1),
+                TimeMs(BEGIN_MS + n),
+                slot,
+                ExecutionCommitment::genesis(),
+                &body,
+            );
             let block = rules::seal(header, body, &self.members[node].key).unwrap();
             let tip = Arc::new(genesis.extend(&block).unwrap());
             let running = self.members[node].running.as_mut().unwrap();
-            let known = Known::of(&ChainBlock::new(block, tip)).unwrap();
+            let known = ValidatedBlock::of(&ChainBlock::new(block, tip)).unwrap();
             running.inspector.cache_block(known);
         }
     }
@@ -426,7 +432,7 @@ impl Cluster {
                 return;
             };
             let mut actions = Vec::new();
-            let mut moment = Moment {
+            let mut moment = StepContext {
                 now: Tick(self.now),
                 wall,
                 entropy: &mut self.entropy,
@@ -450,7 +456,7 @@ impl Cluster {
                         blocks.iter().for_each(|block| {
                             running
                                 .inspector
-                                .on_tip_update(ChainNews::Ends(Known::of(block).unwrap()))
+                                .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()))
                         });
                     }
                 }
@@ -481,7 +487,7 @@ impl Cluster {
                 }
                 _ => self.send(node, to, session, frame),
             },
-            Action::Recall(end) => running.inspector.on_tip_update(ChainNews::Meets(end)),
+            Action::Recall(end) => running.inspector.on_tip_update(TipUpdate::Meets(end)),
             Action::Execute { height, block } => {
                 if let Some(stalled) = &mut running.stalled {
                     stalled.push_back((height, block));
@@ -542,7 +548,7 @@ impl Cluster {
             Action::Diverged(found) => self.diverged.push((node, *found)),
             Action::Distrusted { leader, said } => {
                 self.distrusted.push((node, leader));
-                self.suspect(node, Suspicion::Result(said.unwrap()));
+                self.suspect(node, EvidenceCandidate::Result(said.unwrap()));
             }
             Action::Halt(reason) => panic!("node {node} halts: {reason}"),
         }
@@ -568,7 +574,7 @@ impl Cluster {
     }
 
     /// What `to` makes of a frame that `from` sends, before its replica sees it.
-    pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> Passed {
+    pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> FrameRoute {
         let (slot, session) = (self.slot(from), self.sessions[&(from.min(to), from.max(to))]);
         let running = self.members[to].running.as_mut().unwrap();
         let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, slot, session, frame);
@@ -576,7 +582,7 @@ impl Cluster {
         passed
     }
 
-    fn suspect(&mut self, node: usize, suspicion: Suspicion) {
+    fn suspect(&mut self, node: usize, suspicion: EvidenceCandidate) {
         assert!(
             self.lies || !self.wrong.is_empty(),
             "node {node} suspects: {suspicion:?}"
@@ -612,7 +618,7 @@ impl Cluster {
     /// The same, and its replica takes what passes.
     pub(crate) fn told(&mut self, from: usize, to: usize, frame: PeerFrame) {
         match self.shown(from, to, frame) {
-            Passed::On(event) => self.handle(to, event),
+            FrameRoute::On(event) => self.handle(to, event),
             other => panic!("{other:?}"),
         }
     }
@@ -638,10 +644,10 @@ impl Cluster {
         let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, from, session, frame);
         self.hear_of_lies(to);
         match passed {
-            Passed::On(event) => self.handle(to, event),
-            Passed::Left => {}
-            Passed::Faulty(finding) => panic!("{from}: {finding}"),
-            Passed::ToAdmission(transactions) => self.forwarded(from, to, session, transactions),
+            FrameRoute::On(event) => self.handle(to, event),
+            FrameRoute::Left => {}
+            FrameRoute::Faulty(finding) => panic!("{from}: {finding}"),
+            FrameRoute::ToAdmission(transactions) => self.forwarded(from, to, session, transactions),
         }
         true
     }

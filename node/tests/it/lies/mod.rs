@@ -6,13 +6,13 @@ use std::sync::Arc;
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
-use quipu_ledger::block::{Body, Executed, Header, Items};
+use quipu_ledger::block::{Body, ExecutionCommitment, Header, Items};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::evidence::{Evidence, Overruled, Side, SignedHeader};
+use quipu_ledger::evidence::{Evidence, HaltProof, SignedHeader, VerifiedLocalClaim};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
-use quipu_node::event_loop::peer_inbound::Passed;
+use quipu_node::event_loop::peer_inbound::FrameRoute;
 use quipu_node::limits::SMALL_BLOCK_BYTES;
 use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::protocol::peer::PeerFrame;
@@ -31,7 +31,13 @@ fn three_with_a_liar() -> (Cluster, usize, [usize; 2]) {
 }
 
 /// A block of the leader on `tip`, told apart by `number`.
-fn block_of(cluster: &Cluster, leader: usize, tip: &ChainTip, number: u64, executed: Executed) -> ChainBlock {
+fn block_of(
+    cluster: &Cluster,
+    leader: usize,
+    tip: &ChainTip,
+    number: u64,
+    executed: ExecutionCommitment,
+) -> ChainBlock {
     let body = Body {
         items: Items::Transactions(Vec::new()),
         certificate: None,
@@ -203,7 +209,7 @@ fn a_block_needs_its_proposers_signature_and_those_of_all_senders() {
     ];
     for (place, (frame, passes)) in frames.into_iter().enumerate() {
         let passed = cluster.shown(leader, follower, frame);
-        assert_eq!(matches!(passed, Passed::On(_)), passes, "{place}: {passed:?}");
+        assert_eq!(matches!(passed, FrameRoute::On(_)), passes, "{place}: {passed:?}");
     }
 }
 
@@ -268,7 +274,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
     let tip = cluster.chain_tip(leader);
     let said = |hash| {
         let block = BlockId { hash, ..tip.id() };
-        let mut statement = quipu_node::validation::Signed::statement(&tip);
+        let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
         statement.hash = hash;
         PeerFrame::Signed {
             block,
@@ -286,7 +292,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
             term: Term(1_000),
             hash: Hash::from_bytes([4; 32]),
         };
-        let mut statement = quipu_node::validation::Signed::statement(&tip);
+        let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
         (statement.view, statement.height, statement.hash) = (block.term, block.height, block.hash);
         let frame = PeerFrame::Signed {
             block,
@@ -308,7 +314,7 @@ fn a_leader_that_names_a_false_result_is_refused_and_proven_to_have_lied() {
     let tip = cluster.chain_tip(one);
     let truth = cluster.executed(one);
     assert!(truth.height > tip.header().executed.height, "no header names it yet");
-    let wrong = Executed {
+    let wrong = ExecutionCommitment {
         state_digest: Hash::from_bytes([9; 32]),
         ..truth
     };
@@ -364,11 +370,11 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
         .dir()
         .with_file_name(format!("divergence-{height}"));
     assert!(why.contains("can be checked with `quipu evidence verify`"), "{why}");
-    let kept = Overruled::decode(&std::fs::read(&path).unwrap()).unwrap();
+    let kept = HaltProof::decode(&std::fs::read(&path).unwrap()).unwrap();
     let genesis = cluster.store(wrong).block(Height::ZERO).unwrap().unwrap();
     let ruling = kept.verify(&genesis).unwrap();
     assert_eq!(ruling.certified.executed, found.named.executed);
-    assert_eq!(ruling.held, Side::Result(found.found));
+    assert_eq!(ruling.held, VerifiedLocalClaim::Result(found.found));
     assert!(
         ruling
             .to_string()

@@ -8,7 +8,7 @@ use quipu_ledger::rules::Ancestors;
 use super::*;
 
 impl Host {
-    pub(super) fn perform(&mut self, disk: &Image, effects: &mut Effects) -> Verdict {
+    pub(super) fn perform(&mut self, disk: &Image, effects: &mut Effects) -> InvariantResult {
         for action in std::mem::take(&mut self.actions) {
             match action {
                 Action::Persist { seq, operations, sync } => self.persist(seq, operations, sync, effects)?,
@@ -22,7 +22,7 @@ impl Host {
                     let frame = decode_frame(&frame).unwrap();
                     let claim = claim_of(&frame);
                     let waits = after.and_then(|after| self.writes.iter().find(|writing| writing.seq >= Some(after)));
-                    effects.push(Effect::Send {
+                    effects.push(SimEffect::Send {
                         to,
                         session,
                         message: Frame {
@@ -32,7 +32,7 @@ impl Host {
                         after: waits.map(|writing| writing.number),
                     });
                 }
-                Action::Recall(end) => self.chain_news.push_back(ChainNews::Meets(end)),
+                Action::Recall(end) => self.chain_news.push_back(TipUpdate::Meets(end)),
                 Action::Execute { height, block } => self.executing.push((height, block)),
                 Action::Fetch {
                     fetch,
@@ -40,7 +40,7 @@ impl Host {
                     last,
                     max_bytes,
                 } => {
-                    effects.push(Effect::See(Sight::Fetched));
+                    effects.push(SimEffect::See(CoverageMark::Fetched));
                     self.fetching.push(Fetch {
                         fetch,
                         first,
@@ -50,10 +50,10 @@ impl Host {
                 }
                 Action::Certify(certificate) => {
                     self.believe(disk, &certificate)?;
-                    effects.push(Effect::See(Sight::Certified));
+                    effects.push(SimEffect::See(CoverageMark::Certified));
                     self.write(None, Write::Certificate(Rc::new(certificate)), false, effects);
                 }
-                Action::Halt(reason) => effects.push(Effect::Halt(reason, self.disk_failed)),
+                Action::Halt(reason) => effects.push(SimEffect::Halt(reason, self.disk_failed)),
                 Action::Evidence(evidence) => return violation("honest", format!("{}: {evidence:?}", self.node.slot)),
                 Action::Contradicted(found) => return violation("honest", format!("{}: {found:?}", self.node.slot)),
                 Action::Diverged(found) => return violation("honest", format!("{}: {found:?}", self.node.slot)),
@@ -62,11 +62,11 @@ impl Host {
                 }
                 Action::Members { committed, .. } => {
                     if committed.height > Height::ZERO && committed.membership.outgoing.is_empty() {
-                        effects.push(Effect::See(Sight::ChangeEnded));
+                        effects.push(SimEffect::See(CoverageMark::ChangeEnded));
                     }
                 }
                 Action::Changed { outcome, .. } => {
-                    effects.extend(outcome.ok().map(|_| Effect::See(Sight::ChangeBegun)));
+                    effects.extend(outcome.ok().map(|_| SimEffect::See(CoverageMark::ChangeBegun)));
                 }
                 Action::Answer { .. }
                 | Action::AnswerFromIndex { .. }
@@ -83,15 +83,15 @@ impl Host {
         operations: Vec<LogOperation<ChainBlock>>,
         sync: bool,
         effects: &mut Effects,
-    ) -> Verdict {
+    ) -> InvariantResult {
         for operation in &operations {
             match operation {
                 LogOperation::Append(blocks) if self.disk_full => {
                     return violation("D-8", format!("{} appends without room on its disk", self.node.slot));
                 }
                 LogOperation::Append(blocks) => {
-                    let known = blocks.iter().filter_map(Known::of);
-                    self.chain_news.extend(known.map(ChainNews::Ends));
+                    let known = blocks.iter().filter_map(ValidatedBlock::of);
+                    self.chain_news.extend(known.map(TipUpdate::Ends));
                     for block in blocks {
                         self.name(block.block().header())?;
                     }
@@ -100,7 +100,7 @@ impl Host {
                     self.tip = self.tip.min(from.previous().unwrap());
                     self.named.split_off(from);
                 }
-                LogOperation::Restore(_) => effects.push(Effect::See(Sight::Repaired)),
+                LogOperation::Restore(_) => effects.push(SimEffect::See(CoverageMark::Repaired)),
                 _ => {}
             }
         }
@@ -108,7 +108,7 @@ impl Host {
         Ok(())
     }
 
-    fn believe(&self, disk: &Image, certificate: &Certificate) -> Verdict {
+    fn believe(&self, disk: &Image, certificate: &Certificate) -> InvariantResult {
         let mut clients = self.setup.clients.borrow_mut();
         let network = self.setup.founding.genesis.network_id();
         // On its way to the disk still, the membership is not at hand.
@@ -120,7 +120,7 @@ impl Host {
 
     /// A block enters the log: what it names as executed this node has executed itself, or a majority has, with this
     /// node among it, where it is this node that names it first.
-    fn name(&mut self, header: &Header) -> Verdict {
+    fn name(&mut self, header: &Header) -> InvariantResult {
         let (slot, names) = (self.node.slot, header.executed.height);
         let parent = self.named.get(&self.tip).copied().unwrap_or_default();
         self.tip = header.height;
@@ -144,17 +144,20 @@ impl Host {
         Ok(())
     }
 
-    fn tell_client(&mut self, disk: &Image, action: Action, effects: &mut Effects) -> Verdict {
+    fn tell_client(&mut self, disk: &Image, action: Action, effects: &mut Effects) -> InvariantResult {
         match action {
             Action::Answer { ticket, receipt } => {
                 let link = &disk.links[place(receipt.version.height)];
                 let id = block_of(receipt.version.height, receipt.block, link.id.term);
                 let request = self.setup.clients.borrow().request_of_call(ticket.0);
-                effects.extend(request.map(|request| Effect::Acknowledge(request, id)));
-                self.answer(ticket.0, &Answer::Executed(receipt))
+                effects.extend(request.map(|request| SimEffect::Acknowledge(request, id)));
+                self.answer(ticket.0, &ResponseBody::Executed(receipt))
             }
             Action::AnswerFromIndex { ticket, id } => {
-                let answer = self.derived.find(id).map_or(Answer::Pending, Answer::Executed);
+                let answer = self
+                    .derived
+                    .find(id)
+                    .map_or(ResponseBody::Pending, ResponseBody::Executed);
                 self.answer(ticket.0, &answer)
             }
             Action::Reject { ticket, rejection } => {
@@ -162,13 +165,13 @@ impl Host {
                     let clients = &self.setup.clients;
                     clients.borrow_mut().refused_for_ever(self.node.slot, ticket.0)?;
                 }
-                self.answer(ticket.0, &Answer::Rejected(rejection))
+                self.answer(ticket.0, &ResponseBody::Rejected(rejection))
             }
             Action::ReadNow { ticket, confirmed } => {
                 let number = self.reads.remove(&ticket.0);
                 effects.extend(number.map(|(number, _)| match confirmed {
-                    true => Effect::ReadReady(number, self.derived.last.height),
-                    false => Effect::See(Sight::ReadLost),
+                    true => SimEffect::ReadReady(number, self.derived.last.height),
+                    false => SimEffect::See(CoverageMark::ReadLost),
                 }));
                 self.setup.clients.borrow_mut().read_over(self.node.slot, ticket.0)
             }
@@ -176,16 +179,16 @@ impl Host {
         }
     }
 
-    pub(super) fn answer(&self, call: u64, answer: &Answer) -> Verdict {
+    pub(super) fn answer(&self, call: u64, answer: &ResponseBody) -> InvariantResult {
         self.setup.clients.borrow_mut().answer(self.node.slot, call, answer)
     }
 }
 
 /// What a frame promises, as the oracle counts it.
-fn claim_of(frame: &PeerFrame) -> Claim {
+fn claim_of(frame: &PeerFrame) -> DurabilityClaim {
     match frame {
-        PeerFrame::Engine(message) => Claim::of(message),
-        PeerFrame::Signed { block, .. } => Claim::Signed(block.term, *block),
-        _ => Claim::Nothing,
+        PeerFrame::Engine(message) => DurabilityClaim::of(message),
+        PeerFrame::Signed { block, .. } => DurabilityClaim::Signed(block.term, *block),
+        _ => DurabilityClaim::Nothing,
     }
 }

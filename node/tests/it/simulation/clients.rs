@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use quipu_client::protocol::{Answer, Rejection};
+use quipu_client::protocol::{Rejection, ResponseBody};
 use quipu_consensus::input::Entropy;
-use quipu_consensus::simulator::checkers::Verdict;
-use quipu_consensus::simulator::random::Random;
+use quipu_consensus::simulator::checkers::InvariantResult;
+use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
@@ -67,7 +67,7 @@ pub(crate) struct Clients {
     founding: Rc<Founding>,
     pub(crate) now: u64,
     pub(crate) healed: bool,
-    random: Random,
+    random: SimRng,
     pub(crate) slots: Vec<Slot>,
     requests: BTreeMap<u64, Request>,
     calls: BTreeMap<u64, Call>,
@@ -84,7 +84,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(founding: Rc<Founding>, random: Random) -> Self {
+    pub(crate) fn new(founding: Rc<Founding>, random: SimRng) -> Self {
         let slots = founding
             .keys
             .iter()
@@ -188,7 +188,7 @@ impl Clients {
     }
 
     /// A call is answered.
-    pub(crate) fn answer(&mut self, slot: Slot, call: u64, answer: &Answer) -> Verdict {
+    pub(crate) fn answer(&mut self, slot: Slot, call: u64, answer: &ResponseBody) -> InvariantResult {
         let Some(request) = self.calls.get(&call).and_then(|call| call.request) else {
             return violation(
                 "answer",
@@ -199,21 +199,21 @@ impl Clients {
         let again_at = self.now + self.random.between(30, 400);
         let found = self.requests.get_mut(&request).unwrap();
         match answer {
-            Answer::Executed(receipt) if found.wish == Wish::Sound => {
+            ResponseBody::Executed(receipt) if found.wish == Wish::Sound => {
                 self.answers += 1;
                 self.settle(request);
                 self.record.answered(slot, receipt)
             }
-            Answer::Rejected(Rejection::Expired { .. }) => {
+            ResponseBody::Rejected(Rejection::Expired { .. }) => {
                 self.refusals += 1;
                 self.settle(request);
                 Ok(())
             }
-            Answer::Rejected(Rejection::Busy { .. }) | Answer::Pending => {
+            ResponseBody::Rejected(Rejection::Busy { .. }) | ResponseBody::Pending => {
                 found.again_at = found.again_at.min(again_at);
                 Ok(())
             }
-            Answer::Rejected(Rejection::UnknownMember | Rejection::BadSignature | Rejection::Malformed(_))
+            ResponseBody::Rejected(Rejection::UnknownMember | Rejection::BadSignature | Rejection::Malformed(_))
                 if found.wish == Wish::Unsound =>
             {
                 self.refusals += 1;
@@ -225,7 +225,7 @@ impl Clients {
     }
 
     /// A replica tells a client that its transaction can never run any more.
-    pub(crate) fn refused_for_ever(&mut self, slot: Slot, call: u64) -> Verdict {
+    pub(crate) fn refused_for_ever(&mut self, slot: Slot, call: u64) -> InvariantResult {
         let request = self.calls.get(&call).and_then(|call| call.request);
         let id = request
             .and_then(|request| self.requests.get(&request))
@@ -239,7 +239,7 @@ impl Clients {
     }
 
     /// A read is over, confirmed or not.
-    pub(crate) fn read_over(&mut self, slot: Slot, call: u64) -> Verdict {
+    pub(crate) fn read_over(&mut self, slot: Slot, call: u64) -> InvariantResult {
         if self.calls.get(&call).is_none_or(|call| call.request.is_some()) {
             return violation("answer", format!("{slot} answers read {call}, which nobody waits for"));
         }
@@ -248,7 +248,7 @@ impl Clients {
     }
 
     /// When the run is over: nobody waits for long at a node that lives, and nobody has been left behind.
-    pub(crate) fn at_the_end(&self) -> Verdict {
+    pub(crate) fn at_the_end(&self) -> InvariantResult {
         let lives = |slot: &Slot| self.seen.get(slot).is_some_and(|seen| seen + 500 > self.now);
         for (number, call) in &self.calls {
             if lives(&call.slot) && call.since + PATIENCE_MS < self.now {

@@ -7,37 +7,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::hash::{Hash as _, Hasher};
 
-use quipu_client::protocol::Receipt;
+use quipu_client::protocol::TransactionStatus;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
-use quipu_crypto::lthash::LatticeHash;
-use quipu_ledger::block::{Block, Executed};
-use quipu_ledger::execute::{self, Progress, Remembered, StateView, replay_boundary};
-use quipu_ledger::journal::{self, Current, Journal};
+use quipu_crypto::lthash::LtHash;
+use quipu_ledger::block::{Block, ExecutionCommitment};
+use quipu_ledger::execute::{self, ExecutionProgress, ReplayKey, StateView, replay_boundary};
+use quipu_ledger::journal::{self, InMemoryEntries, Journal};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, TransactionResult};
-use quipu_ledger::state::{self, Digesting, Held, StateKey, StoredValue};
+use quipu_ledger::state::{self, DigestMode, PriorValue, StateKey, StoredValue};
 
 /// What one node has executed.
 #[derive(Clone)]
 pub(crate) struct Derived {
-    digesting: Digesting,
-    progress: Progress,
+    digesting: DigestMode,
+    progress: ExecutionProgress,
     pub(crate) last: BlockId,
     pub(crate) time: TimeMs,
     state: BTreeMap<StateKey, StoredValue>,
-    recent: BTreeSet<Remembered>,
-    index: BTreeMap<TransactionId, Receipt>,
-    places: Current,
+    recent: BTreeSet<ReplayKey>,
+    index: BTreeMap<TransactionId, TransactionStatus>,
+    places: InMemoryEntries,
     journal: Journal,
-    quadruples: Vec<Executed>,
+    quadruples: Vec<ExecutionCommitment>,
 }
 
 impl Derived {
     /// After block 0.
     pub(crate) fn genesis(block: &Block) -> Self {
-        let progress = Progress::genesis();
+        let progress = ExecutionProgress::genesis();
         Self {
             digesting: block.header().digesting(),
             quadruples: vec![progress.executed],
@@ -47,20 +47,20 @@ impl Derived {
             state: BTreeMap::new(),
             recent: BTreeSet::new(),
             index: BTreeMap::new(),
-            places: Current::default(),
+            places: InMemoryEntries::default(),
             journal: Journal::default(),
         }
     }
 
-    pub(crate) const fn executed(&self) -> Executed {
+    pub(crate) const fn executed(&self) -> ExecutionCommitment {
         self.progress.executed
     }
 
-    pub(crate) fn executed_at(&self, height: Height) -> Option<Executed> {
+    pub(crate) fn executed_at(&self, height: Height) -> Option<ExecutionCommitment> {
         self.quadruples.get(height.get() as usize).copied()
     }
 
-    pub(crate) fn find(&self, id: TransactionId) -> Option<Receipt> {
+    pub(crate) fn find(&self, id: TransactionId) -> Option<TransactionStatus> {
         self.index.get(&id).copied()
     }
 
@@ -82,7 +82,7 @@ impl Derived {
             let transaction = &block.transactions()[position as usize];
             let outcome = effects.results[position as usize].outcome;
             (
-                Remembered::of(transaction),
+                ReplayKey::of(transaction),
                 receipt(id, position, transaction.id(), outcome),
             )
         };
@@ -124,7 +124,7 @@ impl Derived {
 
     /// Whether the state digest is that of the state.
     pub(crate) fn digest_is_right(&self) -> bool {
-        let mut lattice = LatticeHash::new();
+        let mut lattice = LtHash::new();
         for (key, stored) in &self.state {
             lattice.add_element(&self.digesting.element(key, stored.as_ref()));
         }
@@ -139,8 +139,8 @@ fn owned(stored: state::StoredRef<'_>) -> StoredValue {
     }
 }
 
-fn receipt(block: BlockId, position: u32, id: TransactionId, outcome: Outcome) -> Receipt {
-    Receipt {
+fn receipt(block: BlockId, position: u32, id: TransactionId, outcome: Outcome) -> TransactionStatus {
+    TransactionStatus {
         id,
         version: Version {
             height: block.height,
@@ -154,12 +154,12 @@ fn receipt(block: BlockId, position: u32, id: TransactionId, outcome: Outcome) -
 impl StateView for Derived {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
         let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, Infallible> {
         Ok(ids.iter().map(|id| self.recent.contains(id)).collect())
     }
 }

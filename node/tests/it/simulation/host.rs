@@ -12,15 +12,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quipu_client::protocol::{Answer, Rejection};
+use quipu_client::protocol::{Rejection, ResponseBody};
 use quipu_consensus::block::Configuration;
-use quipu_consensus::engine::{Settings, Status};
+use quipu_consensus::engine::{EngineSettings, EngineStatus};
 use quipu_consensus::input::{Entropy, FetchId, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::output::{LogOperation, VoteRecord};
-use quipu_consensus::simulator::checkers::{Verdict, Violation};
-use quipu_consensus::simulator::coverage::Sight;
-use quipu_consensus::simulator::process::{Claim, Damage, Effect, Event as WorldEvent, Link, Participant};
+use quipu_consensus::simulator::checkers::{InvariantResult, Violation};
+use quipu_consensus::simulator::coverage::CoverageMark;
+use quipu_consensus::simulator::process::{
+    ChainLink, DiskFault, DurabilityClaim, ProcessEvent as WorldEvent, SimEffect, SimProcess,
+};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::development;
@@ -29,17 +31,17 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{ChangeRequest, Node, NodeRole, SignedRequest};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 use quipu_node::event_loop::peer_inbound;
-use quipu_node::event_loop::peer_inbound::Passed;
+use quipu_node::event_loop::peer_inbound::FrameRoute;
 use quipu_node::limits::{ADMISSION_BATCH, READ_WAIT_MS};
-use quipu_node::membership::keyring::Keys;
-use quipu_node::mempool::admission::Rules;
+use quipu_node::membership::keyring::Keyring;
+use quipu_node::mempool::admission::AdmissionRules;
 use quipu_node::protocol::block::ChainBlock;
 use quipu_node::protocol::peer::{PeerFrame, TransactionBytes, decode_frame};
-use quipu_node::replica::{Action, Event, ExecutedBlock, Moment, Origin, Replica, Ticket};
+use quipu_node::replica::{Action, Event, ExecutedBlock, Origin, Replica, StepContext, Ticket};
 use quipu_node::start::load;
-use quipu_node::start::load::Stored;
-use quipu_node::validation::signature_cache::VerifiedMemory;
-use quipu_node::validation::{ChainNews, Inspector, Known};
+use quipu_node::start::load::StartupStorage;
+use quipu_node::validation::signature_cache::SignatureCache;
+use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
 #[path = "actions.rs"]
 mod actions;
@@ -89,7 +91,7 @@ pub(crate) struct Dose {
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) founding: Rc<Founding>,
-    pub(crate) settings: Settings,
+    pub(crate) settings: EngineSettings,
     pub(crate) dose: Dose,
     pub(crate) clients: Rc<RefCell<Clients>>,
 }
@@ -98,7 +100,7 @@ pub(crate) struct Setup {
 #[derive(Clone)]
 pub(crate) struct Frame {
     frame: Rc<PeerFrame>,
-    claim: Claim,
+    claim: DurabilityClaim,
 }
 
 impl fmt::Debug for Frame {
@@ -135,7 +137,7 @@ struct Admission {
 /// What admission says of one.
 enum Admitted {
     In(Origin, VerifiedTransaction),
-    Out(Origin, Answer),
+    Out(Origin, ResponseBody),
 }
 
 /// Blocks to read.
@@ -154,7 +156,7 @@ struct Writing {
     tip: Height,
 }
 
-type Effects = Vec<Effect<Frame, Write>>;
+type Effects = Vec<SimEffect<Frame, Write>>;
 
 /// The node.
 pub(crate) struct Host {
@@ -162,10 +164,10 @@ pub(crate) struct Host {
     node: Node,
     now: u64,
     replica: Replica,
-    inspector: Inspector,
-    verified: Arc<VerifiedMemory>,
+    inspector: MessageValidator,
+    verified: Arc<SignatureCache>,
     /// What the inspector has not heard yet.
-    chain_news: VecDeque<ChainNews>,
+    chain_news: VecDeque<TipUpdate>,
     derived: Derived,
     inspecting: Worker<(Slot, FromPeer), Vec<Event>>,
     admitting: Worker<Vec<Admission>, Vec<Admitted>>,
@@ -195,7 +197,7 @@ pub(crate) struct Host {
     stops_at: Option<u64>,
 }
 
-impl Participant for Host {
+impl SimProcess for Host {
     type Message = Frame;
     type Write = Write;
     type Image = Image;
@@ -209,15 +211,15 @@ impl Participant for Host {
         image.apply(write);
     }
 
-    fn damage(image: &mut Image, damage: Damage, at: Height) -> bool {
+    fn damage(image: &mut Image, damage: DiskFault, at: Height) -> bool {
         image.damage(damage, at)
     }
 
     fn start(setup: &Setup, slot: Slot, image: &mut Image, now: Tick, entropy: &mut dyn Entropy) -> Self {
         image.cut_unreadable_end();
-        let keys = Keys::new(key_of(&setup.founding, slot), None);
+        let keys = Keyring::new(key_of(&setup.founding, slot), None);
         let node = setup.founding.genesis.membership().node(slot).unwrap().clone();
-        let begins = load::Start {
+        let begins = load::LoadOptions {
             node: &node,
             keys: &keys,
             settings: setup.settings,
@@ -225,8 +227,8 @@ impl Participant for Host {
         };
         let derived = Derived::clone(&image.derived);
         let restart = load::read(image, derived.executed(), &begins, now, entropy).unwrap();
-        let verified = Arc::new(VerifiedMemory::default());
-        let inspector = Inspector::new(slot, Arc::clone(&verified), restart.base, restart.blocks.into_iter())
+        let verified = Arc::new(SignatureCache::default());
+        let inspector = MessageValidator::new(slot, Arc::clone(&verified), restart.base, restart.blocks.into_iter())
             .with_cache_limit(setup.dose.remembered);
         setup.clients.borrow_mut().started(slot);
         let tip = image.links.last().unwrap().id.height;
@@ -272,14 +274,14 @@ impl Participant for Host {
         // An assertion of the product is a violation like any other.
         let taken = catch_unwind(AssertUnwindSafe(|| self.take(entropy, disk, event, effects)));
         let verdict = taken.unwrap_or_else(|panic| violation("panic", text_of(panic.as_ref())));
-        effects.extend(verdict.err().map(Effect::Broken));
+        effects.extend(verdict.err().map(SimEffect::Broken));
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> EngineStatus {
         self.replica.status()
     }
 
-    fn chain(image: &Image) -> &[Link] {
+    fn chain(image: &Image) -> &[ChainLink] {
         &image.links
     }
 
@@ -295,7 +297,7 @@ impl Participant for Host {
         image.vote
     }
 
-    fn claim(message: &Frame) -> Claim {
+    fn claim(message: &Frame) -> DurabilityClaim {
         message.claim
     }
 
@@ -311,7 +313,7 @@ impl Host {
         disk: &Image,
         event: WorldEvent<Frame>,
         effects: &mut Effects,
-    ) -> Verdict {
+    ) -> InvariantResult {
         self.setup.clients.borrow_mut().seen(self.node.slot);
         let lets_flow = matches!(event, WorldEvent::Tick) || entropy.below(1000) >= self.setup.dose.busy;
         match event {
@@ -362,7 +364,7 @@ impl Host {
             .stops_at
             .is_some_and(|until| self.now >= until || !self.replica.can_transfer_leadership())
         {
-            effects.push(Effect::Restart(1 + entropy.below(1_500)));
+            effects.push(SimEffect::Restart(1 + entropy.below(1_500)));
         }
         Ok(())
     }
@@ -370,7 +372,7 @@ impl Host {
     /// What the administrator asks for who wants these voters, as this node knows the network. Everybody else goes on
     /// without a vote: whoever leaves a ledger never comes back in its slot.
     fn request(&self, disk: &Image, next: &Configuration) -> SignedRequest {
-        let Ok(last) = Stored::header(disk, disk.tip().height);
+        let Ok(last) = StartupStorage::header(disk, disk.tip().height);
         let Ok(in_force) = disk.block(last.unwrap().membership);
         let in_force = in_force.unwrap();
         let mut membership = in_force.membership().unwrap().clone();
@@ -395,7 +397,7 @@ impl Host {
     }
 
     /// A read is over in its time, whatever the node has to wait for: a tick gives up on it, and the next sees that.
-    fn look_for_overdue(&mut self) -> Verdict {
+    fn look_for_overdue(&mut self) -> InvariantResult {
         let late = |since: u64| self.now.saturating_sub(since) >= READ_WAIT_MS;
         let late: BTreeSet<u64> = self
             .reads
@@ -432,21 +434,27 @@ impl Host {
         let Some((height, hash)) = disk.unreadable(height) else {
             return false;
         };
-        effects.push(Effect::See(Sight::DamageFound));
+        effects.push(SimEffect::See(CoverageMark::DamageFound));
         self.tell(entropy, Event::Damaged { height, hash });
         true
     }
 
     /// Lets the threads and the replica go on until all of them wait for something.
-    fn work(&mut self, entropy: &mut dyn Entropy, disk: &Image, lets_flow: bool, effects: &mut Effects) -> Verdict {
-        let Ok(last) = Stored::header(disk, disk.tip().height);
+    fn work(
+        &mut self,
+        entropy: &mut dyn Entropy,
+        disk: &Image,
+        lets_flow: bool,
+        effects: &mut Effects,
+    ) -> InvariantResult {
+        let Ok(last) = StartupStorage::header(disk, disk.tip().height);
         let members_change = last.unwrap().membership > Height::ZERO;
         loop {
             // The oracle hears of the commit that settles a change before the leader ends the change upon it.
             if members_change {
                 self.perform(disk, effects)?;
                 if self.committed_more(effects) {
-                    effects.push(Effect::Wake(0));
+                    effects.push(SimEffect::Wake(0));
                     return Ok(());
                 }
             }
@@ -461,7 +469,7 @@ impl Host {
             self.begin(entropy, disk, effects)?;
             if self.committed_more(effects) {
                 // The oracle looks at the status that a commit was made in, so nothing else happens in this step.
-                effects.push(Effect::Wake(0));
+                effects.push(SimEffect::Wake(0));
                 return Ok(());
             }
             if !self.complete(entropy)? && self.actions.is_empty() {
@@ -470,8 +478,8 @@ impl Host {
         }
     }
 
-    fn moment<'a>(&'a mut self, entropy: &'a mut dyn Entropy) -> (&'a mut Replica, Moment<'a>) {
-        let moment = Moment {
+    fn moment<'a>(&'a mut self, entropy: &'a mut dyn Entropy) -> (&'a mut Replica, StepContext<'a>) {
+        let moment = StepContext {
             now: Tick(self.now),
             wall: wall(&self.setup, self.node.slot),
             entropy,
@@ -500,7 +508,7 @@ impl Host {
         let failed = self.writes.iter().find(|writing| writing.number == number);
         match failed.and_then(|writing| writing.seq) {
             Some(seq) => self.tell(entropy, Event::PersistFailed { seq }),
-            None => effects.push(Effect::Halt("what is derived could not be written".to_owned(), true)),
+            None => effects.push(SimEffect::Halt("what is derived could not be written".to_owned(), true)),
         }
     }
 
@@ -510,7 +518,7 @@ impl Host {
         let more = commit.height > self.committed;
         if more {
             self.committed = commit.height;
-            effects.push(Effect::Commit(commit));
+            effects.push(SimEffect::Commit(commit));
         }
         more
     }
@@ -530,7 +538,7 @@ impl Host {
         let number = PersistSeq(self.written);
         let tip = self.tip;
         self.writes.push_back(Writing { number, seq, tip });
-        effects.push(Effect::Write {
+        effects.push(SimEffect::Write {
             seq: number,
             write,
             sync,

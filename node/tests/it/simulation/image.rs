@@ -9,19 +9,19 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quipu_consensus::message::Promise;
+use quipu_consensus::message::Watermark;
 use quipu_consensus::output::{LogOperation, VoteRecord};
-use quipu_consensus::simulator::process::{Damage, Link};
+use quipu_consensus::simulator::process::{ChainLink, DiskFault};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::block::{Block, Executed, Header, Items};
+use quipu_ledger::block::{Block, ExecutionCommitment, Header, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::protocol::block::{ChainBlock, to_configuration};
-use quipu_node::start::load::Stored;
+use quipu_node::start::load::StartupStorage;
 
 use super::derived::Derived;
 
@@ -35,15 +35,15 @@ pub(crate) struct Image {
     certificate: Option<Certificate>,
     pub(crate) vote: VoteRecord,
     hint: Height,
-    pub(crate) promises: BTreeMap<Slot, Promise>,
+    pub(crate) promises: BTreeMap<Slot, Watermark>,
     /// What stands beside the log.
-    pub(crate) watermark: Option<Promise>,
+    pub(crate) watermark: Option<Watermark>,
     blocks: Vec<Block>,
     /// Blocks that are not those that belong there.
     rotten: BTreeSet<Height>,
     /// One that cannot be read at present.
     unreadable: Option<Height>,
-    pub(crate) links: Vec<Link>,
+    pub(crate) links: Vec<ChainLink>,
     /// Where each client request stands first.
     first: BTreeMap<u64, Height>,
     pub(crate) derived: Rc<Derived>,
@@ -162,28 +162,28 @@ impl Image {
 
     /// The disk does what no write asked for. What is derived is on it with all that it was derived from, so the log
     /// does not end below that.
-    pub(crate) fn damage(&mut self, damage: Damage, at: Height) -> bool {
+    pub(crate) fn damage(&mut self, damage: DiskFault, at: Height) -> bool {
         let there = at > Height::ZERO && at <= self.tip().height;
         match damage {
-            Damage::Rot | Damage::Misdirected => there && self.rotten.insert(at),
-            Damage::Unreadable => there && self.unreadable.replace(at).is_none(),
-            Damage::Readable => self.unreadable.take().is_some(),
-            Damage::LostTail | Damage::LostTailAndOldWatermark | Damage::LostTailAndWatermark => {
+            DiskFault::Rot | DiskFault::Misdirected => there && self.rotten.insert(at),
+            DiskFault::Unreadable => there && self.unreadable.replace(at).is_none(),
+            DiskFault::Readable => self.unreadable.take().is_some(),
+            DiskFault::LostTail | DiskFault::LostTailAndOldWatermark | DiskFault::LostTailAndWatermark => {
                 if !there || at <= self.derived.last.height {
                     return false;
                 }
                 let first = self.links[place(at)].id;
                 self.truncate(at);
                 self.hint = self.hint.min(self.tip().height);
-                if damage == Damage::LostTailAndOldWatermark {
-                    self.watermark = self.watermark.map(|noted| Promise {
+                if damage == DiskFault::LostTailAndOldWatermark {
+                    self.watermark = self.watermark.map(|noted| Watermark {
                         vote: first.term,
                         accepted: first,
                         accepted_in: first.term,
                         ..noted
                     });
                 }
-                if damage == Damage::LostTailAndWatermark {
+                if damage == DiskFault::LostTailAndWatermark {
                     self.watermark = None;
                 }
                 true
@@ -224,7 +224,7 @@ impl Image {
             Items::Membership(record) if header.height > Height::ZERO => Some(to_configuration(record.membership())),
             _ => None,
         };
-        self.links.push(Link {
+        self.links.push(ChainLink {
             id: block.id(),
             previous: header.previous,
             requests,
@@ -263,7 +263,7 @@ pub(crate) fn place(height: Height) -> usize {
     usize::try_from(height.get()).unwrap()
 }
 
-impl Stored for Image {
+impl StartupStorage for Image {
     type Error = Infallible;
 
     fn tip(&self) -> BlockId {
@@ -282,7 +282,7 @@ impl Stored for Image {
         Ok(self.vote)
     }
 
-    fn promises(&self) -> Result<BTreeMap<Slot, Promise>, Infallible> {
+    fn promises(&self) -> Result<BTreeMap<Slot, Watermark>, Infallible> {
         Ok(self.promises.clone())
     }
 
@@ -328,7 +328,7 @@ impl Stored for Image {
         Ok(frontier)
     }
 
-    fn executed_at(&self, height: Height) -> Result<Option<Executed>, Infallible> {
+    fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, Infallible> {
         Ok(self.derived.executed_at(height))
     }
 

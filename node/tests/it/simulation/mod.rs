@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use fleet::run_seeds;
 use network::{Outcome, simulate_for};
-use quipu_consensus::simulator::coverage::Sight;
-use quipu_consensus::simulator::run::Options;
+use quipu_consensus::simulator::coverage::CoverageMark;
+use quipu_consensus::simulator::run::RunOptions;
 use quipu_testkit::{by_tier, first_seed, number};
 
 /// Seeds of the full tier. With at least this many, every fault must have struck.
@@ -26,13 +26,18 @@ const SEEDS: u64 = 200;
 
 /// Clients do not fill a window with one block here, two blocks in one place take a liar, and whoever loses its vote
 /// goes on as a learner.
-const IMPOSSIBLE_SIGHTS: &[Sight] = &[Sight::Evidence, Sight::LargeBlock, Sight::Left, Sight::LeaderLeft];
+const IMPOSSIBLE_SIGHTS: &[CoverageMark] = &[
+    CoverageMark::Evidence,
+    CoverageMark::LargeBlock,
+    CoverageMark::Left,
+    CoverageMark::LeaderLeft,
+];
 
 /// How long a run is, simulated ms.
 const RUN_MS: u64 = 24_000;
 
 fn simulate(seed: u64, trace: bool) -> Outcome {
-    simulate_for(seed, RUN_MS, |options| Options { trace, ..options })
+    simulate_for(seed, RUN_MS, |options| RunOptions { trace, ..options })
 }
 
 /// Regression: these seeds also cover a leader that was blamed for blocks of a term that had ended.
@@ -82,7 +87,7 @@ fn seeds_that_once_broke_an_invariant_hold() {
 fn one_seed_is_one_run() {
     // Over the content of every event and effect.
     let run = |seed, trace| {
-        let chosen = |options| Options {
+        let chosen = |options| RunOptions {
             trace,
             thorough: true,
             ..options

@@ -6,10 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use quipu_consensus::block::Configuration;
-use quipu_consensus::engine::Settings;
+use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::simulator::checkers::Violation;
-use quipu_consensus::simulator::random::Random;
-use quipu_consensus::simulator::run::{Options, Report, run};
+use quipu_consensus::simulator::random::SimRng;
+use quipu_consensus::simulator::run::{RunOptions, RunReport, run};
 use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
 
 use super::clients::Clients;
@@ -19,13 +19,13 @@ use crate::founding::{Founding, slot_of};
 /// What came of a run.
 pub(crate) struct Outcome {
     /// Acknowledged is what a client was answered with.
-    pub(crate) report: Report,
+    pub(crate) report: RunReport,
     pub(crate) refusals: u64,
     pub(crate) compared: u64,
 }
 
 /// Small windows, so that their ends are met within seconds.
-const SMALL: Settings = Settings {
+const SMALL: EngineSettings = EngineSettings {
     append_bytes: 4_000,
     window_bytes: 16_000,
     uncommitted_bytes: 40_000,
@@ -34,17 +34,17 @@ const SMALL: Settings = Settings {
 };
 
 /// A third of the run is healed. A start also reads its chain and derives again what was lost.
-fn options(settings: &Settings, seed: u64, ms: u64) -> Options {
+fn options(settings: &EngineSettings, seed: u64, ms: u64) -> RunOptions {
     let start_ms = settings.hello_wait_ms.saturating_add(2_000);
-    Options {
+    RunOptions {
         isolate: false,
         read_errors: seed % 8 == 7,
         changes: seed % 8 == 6,
-        ..Options::lasting(ms, start_ms, settings.election_max_ms)
+        ..RunOptions::lasting(ms, start_ms, settings.election_max_ms)
     }
 }
 
-fn dose(random: &mut Random, seed: u64) -> Dose {
+fn dose(random: &mut SimRng, seed: u64) -> Dose {
     let mut sometimes = |permille: u64, low: u64, high: u64| {
         let value = random.between(low, high);
         if random.chance(permille) { value } else { 0 }
@@ -75,8 +75,8 @@ fn dose(random: &mut Random, seed: u64) -> Dose {
 
 /// Runs the network of `seed` for `ms` in all: mostly three nodes, sometimes five or one; `chosen` changes what
 /// is not as usual.
-pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(Options) -> Options) -> Outcome {
-    let mut random = Random::new(seed ^ 0x5eed);
+pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(RunOptions) -> RunOptions) -> Outcome {
+    let mut random = SimRng::new(seed ^ 0x5eed);
     let founding = Rc::new(Founding::new(match seed % 8 {
         0 => 1,
         5 => 5,
@@ -120,13 +120,13 @@ pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(Options) -> O
 }
 
 /// A disk that cannot be: what the checks of an image say.
-fn panicked(seed: u64, panic: &(dyn Any + Send)) -> Report {
-    Report {
+fn panicked(seed: u64, panic: &(dyn Any + Send)) -> RunReport {
+    RunReport {
         seed,
         violation: Some(Violation {
             invariant: "panic",
             detail: text_of(panic),
         }),
-        ..Report::default()
+        ..RunReport::default()
     }
 }

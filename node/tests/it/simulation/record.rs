@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_client::protocol::Receipt;
-use quipu_consensus::simulator::checkers::{Verdict, Violation};
+use quipu_client::protocol::TransactionStatus;
+use quipu_consensus::simulator::checkers::{InvariantResult, Violation};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TransactionId};
-use quipu_ledger::block::{Block, Executed};
+use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::membership::Membership;
@@ -28,7 +28,7 @@ const FURTHEST_AHEAD_MS: u64 = MAX_TIME_AHEAD_MS + 1_000;
 /// What was found at a height by whoever executed it first.
 struct Found {
     id: BlockId,
-    executed: Executed,
+    executed: ExecutionCommitment,
     fingerprint: u64,
     results: Vec<TransactionResult>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Record {
     /// What has a valid certificate.
     certified: BTreeMap<Height, Hash>,
     /// Where each transaction stands first.
-    first: BTreeMap<TransactionId, Receipt>,
+    first: BTreeMap<TransactionId, TransactionStatus>,
     /// Where each transaction ran.
     ran: BTreeMap<TransactionId, Version>,
     /// Whose clients were told that it never will run.
@@ -56,7 +56,7 @@ pub(crate) struct Record {
     pub(crate) compared: u64,
 }
 
-pub(crate) fn violation(invariant: &'static str, detail: String) -> Verdict {
+pub(crate) fn violation(invariant: &'static str, detail: String) -> InvariantResult {
     Err(Violation { invariant, detail })
 }
 
@@ -69,7 +69,7 @@ impl Record {
         results: &[TransactionResult],
         derived: &Derived,
         now: u64,
-    ) -> Verdict {
+    ) -> InvariantResult {
         let (id, executed, fingerprint) = (derived.last, derived.executed(), derived.fingerprint());
         let time = block.header().time;
         if time.get() > BEGIN_MS + now + FURTHEST_AHEAD_MS {
@@ -102,7 +102,7 @@ impl Record {
                 height: id.height,
                 position,
             };
-            let receipt = Receipt {
+            let receipt = TransactionStatus {
                 id: result.id,
                 version,
                 outcome: result.outcome,
@@ -139,7 +139,7 @@ impl Record {
         certificate: &Certificate,
         network: NetworkId,
         members: &Membership,
-    ) -> Verdict {
+    ) -> InvariantResult {
         let Certificate { height, hash, .. } = *certificate;
         let first = *self.certified.entry(height).or_insert(hash);
         let executed = self.heights.get(&height).map(|found| found.id.hash);
@@ -166,7 +166,7 @@ impl Record {
     }
 
     /// A client was given a receipt.
-    pub(crate) fn answered(&self, slot: Slot, receipt: &Receipt) -> Verdict {
+    pub(crate) fn answered(&self, slot: Slot, receipt: &TransactionStatus) -> InvariantResult {
         if self.first.get(&receipt.id) != Some(receipt) {
             let found = self.first.get(&receipt.id);
             return violation("I13", format!("{slot} answers {receipt:?}, execution found {found:?}"));
@@ -175,7 +175,7 @@ impl Record {
     }
 
     /// A client was told that its transaction has expired and is in no block.
-    pub(crate) fn refused_for_ever(&mut self, slot: Slot, id: TransactionId) -> Verdict {
+    pub(crate) fn refused_for_ever(&mut self, slot: Slot, id: TransactionId) -> InvariantResult {
         if let Some(version) = self.ran.get(&id) {
             return violation("I13", format!("{slot} tells that {id} never runs, it ran at {version}"));
         }

@@ -29,7 +29,7 @@ impl Host {
     }
 
     /// Lets every thread that is idle begin with what waits for it.
-    pub(super) fn begin(&mut self, entropy: &mut dyn Entropy, disk: &Image, effects: &mut Effects) -> Verdict {
+    pub(super) fn begin(&mut self, entropy: &mut dyn Entropy, disk: &Image, effects: &mut Effects) -> InvariantResult {
         let dose = self.setup.dose;
         if let Some((from, item)) = self.inspecting.next() {
             let passed = self.inspect(disk, from, item)?;
@@ -91,7 +91,7 @@ impl Host {
         };
         let wait = entropy.below(longest + 1);
         if wait > 0 {
-            effects.push(Effect::Wake(wait));
+            effects.push(SimEffect::Wake(wait));
         }
         self.now + wait
     }
@@ -106,15 +106,15 @@ impl Host {
             FromPeer::Frame(session, frame) => (session, Rc::unwrap_or_clone(frame)),
         };
         match peer_inbound::validate_frame(&mut self.inspector, disk, from, session, frame) {
-            Passed::On(event) => Ok(Some(event)),
-            Passed::ToAdmission(transactions) => {
+            FrameRoute::On(event) => Ok(Some(event)),
+            FrameRoute::ToAdmission(transactions) => {
                 let bytes = transactions.into_iter().map(TransactionBytes::into_vec);
                 let origin = Origin::Peer { slot: from, session };
                 self.door.extend(bytes.map(|bytes| Admission { bytes, origin }));
                 Ok(None)
             }
-            Passed::Left => Ok(None),
-            Passed::Faulty(finding) => Err(Violation {
+            FrameRoute::Left => Ok(None),
+            FrameRoute::Faulty(finding) => Err(Violation {
                 invariant: "honest",
                 detail: format!("{} calls {from} faulty: {finding}", self.node.slot),
             }),
@@ -123,7 +123,7 @@ impl Host {
 
     /// What the admitter does with a batch.
     fn admit(&self, batch: Vec<Admission>) -> Vec<Admitted> {
-        let rules = Rules {
+        let rules = AdmissionRules {
             network: self.setup.founding.genesis.network_id(),
             membership: self.setup.founding.genesis.membership(),
             now: wall(&self.setup, self.node.slot).max(self.derived.time),
@@ -147,7 +147,7 @@ impl Host {
                 .zip(verdicts)
                 .map(|(origin, verdict)| match verdict {
                     Ok(transaction) => Admitted::In(origin, transaction),
-                    Err(_) => Admitted::Out(origin, Answer::Rejected(Rejection::BadSignature)),
+                    Err(_) => Admitted::Out(origin, ResponseBody::Rejected(Rejection::BadSignature)),
                 }),
         );
         outcome

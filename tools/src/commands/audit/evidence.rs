@@ -7,19 +7,21 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quipu_crypto::id::BlockId;
-use quipu_ledger::block::{Block, Executed};
-use quipu_ledger::evidence::{Evidence as Proof, Guilty, Overruled, Ruling, Said, Side};
+use quipu_ledger::block::{Block, ExecutionCommitment};
+use quipu_ledger::evidence::{
+    Evidence as Proof, HaltProof, Offence, VerifiedEvidence, VerifiedHaltProof, VerifiedLocalClaim,
+};
 use quipu_ledger::limits::{MAX_EVIDENCE_BYTES, MAX_SNAPSHOT_MANIFEST_BYTES};
 use quipu_ledger::sync::SignedManifest;
-use quipu_ledger::verify::{self, ImageVerdict};
+use quipu_ledger::verify::{self, SnapshotVerdict};
 use serde_json::{Value, json};
 
 use crate::commands::audit::verify::{require_no_findings, with_progress};
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::certification;
-use crate::session::offline::Offline;
+use crate::session::offline::OfflineArgs;
 
 /// Verify evidence that a node has misbehaved, or evidence of why a node has stopped.
 #[derive(Debug, Subcommand)]
@@ -37,7 +39,7 @@ pub(crate) enum Evidence {
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineArgs,
     /// A stopped node's directory, or a copy of it. Needed for evidence about a state snapshot, which can only be
     /// checked against the chain.
     #[arg(long, value_name = "DIR")]
@@ -45,16 +47,16 @@ pub(crate) struct Verify {
 }
 
 impl Evidence {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         let Self::Verify(verb) = self;
         verb.run(output)
     }
 }
 
 impl Verify {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_EVIDENCE_BYTES.max(MAX_SNAPSHOT_MANIFEST_BYTES))?;
-        if let Ok(overruled) = Overruled::decode(&bytes) {
+        if let Ok(overruled) = HaltProof::decode(&bytes) {
             let ruling = overruled
                 .verify(&genesis)
                 .map_err(|fault| self.invalid_evidence(&format!("the evidence proves nothing: {fault}")))?;
@@ -77,36 +79,38 @@ impl Verify {
         signed: SignedManifest,
         genesis: &Block,
         output: Output,
-    ) -> Result<Guilty, Failure> {
+    ) -> Result<VerifiedEvidence, CliError> {
         let Some(copy) = &self.copy else {
             let text = "the evidence is a state snapshot, which can only be checked against the chain";
-            return Err(Failure::new(Exit::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR"));
+            return Err(
+                CliError::new(ExitKind::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR")
+            );
         };
         let (report, found) = with_progress(output, |progress| {
             verify::verify_snapshot(copy, genesis, signed, progress)
         })?;
         require_no_findings(&report)?;
         match found {
-            ImageVerdict::False(guilty) => Ok(*guilty),
-            ImageVerdict::True => Err(self.invalid_evidence("the snapshot matches the state of this chain")),
-            ImageVerdict::Open => Err(self.invalid_evidence(
+            SnapshotVerdict::False(guilty) => Ok(*guilty),
+            SnapshotVerdict::True => Err(self.invalid_evidence("the snapshot matches the state of this chain")),
+            SnapshotVerdict::Open => Err(self.invalid_evidence(
                 "the copy cannot confirm or refute the snapshot: it has a different block at that height, \
                      ends earlier, or has no node with the signer's key",
             )),
         }
     }
 
-    fn invalid_evidence(&self, why: &str) -> Failure {
+    fn invalid_evidence(&self, why: &str) -> CliError {
         let message = format!("{}: {why}", self.offline.name());
-        Failure::new(Exit::Verification, "false_evidence", message)
+        CliError::new(ExitKind::Verification, "false_evidence", message)
             .hint("do not treat this file as evidence against any node")
     }
 }
 
 /// The JSON form of a verified halt proof: what the quorum signed, what the halted node had, and any proven
 /// misbehaviour.
-fn halt_json(ruling: &Ruling) -> Value {
-    let result = |executed: &Executed| {
+fn halt_json(ruling: &VerifiedHaltProof) -> Value {
+    let result = |executed: &ExecutionCommitment| {
         json!({
             "height": executed.height.to_string(),
             "state": executed.state_digest.to_string(),
@@ -115,7 +119,7 @@ fn halt_json(ruling: &Ruling) -> Value {
     };
     let (naming, signed) = (&ruling.certified.naming, &ruling.certified.executed);
     let (differs, said, held) = match &ruling.held {
-        Side::Block(hash, own) => {
+        VerifiedLocalClaim::Block(hash, own) => {
             let held = json!({"height": naming.height.to_string(), "hash": hash.to_string()});
             let held = match own {
                 Some(own) => with_fields(held, certification::json_fields(own)),
@@ -123,7 +127,7 @@ fn halt_json(ruling: &Ruling) -> Value {
             };
             ("block", block_json(naming), held)
         }
-        Side::Result(found) => ("result", result(signed), result(found)),
+        VerifiedLocalClaim::Result(found) => ("result", result(signed), result(found)),
     };
     let json = json!({
         "differs": differs,
@@ -140,7 +144,7 @@ fn block_json(block: &BlockId) -> Value {
     json!({"height": height.to_string(), "term": term.to_string(), "hash": hash.to_string()})
 }
 
-fn misbehaviour_text(guilty: &Guilty) -> String {
+fn misbehaviour_text(guilty: &VerifiedEvidence) -> String {
     format!(
         "proven        {guilty}\nwhy           {}\nnode          slot {}, key {}",
         violated_rule(&guilty.said),
@@ -150,26 +154,26 @@ fn misbehaviour_text(guilty: &Guilty) -> String {
 }
 
 /// The protocol rule that the signed statements violate.
-const fn violated_rule(said: &Said) -> &'static str {
+const fn violated_rule(said: &Offence) -> &'static str {
     match said {
-        Said::Blocks { .. } => "a leader creates one block per height in its term, and only one opening block",
-        Said::Votes { .. } => "a voter votes for one candidate in a term",
-        Said::Stored { .. } => "a voter signs one block for each height of a term",
-        Said::Result { .. } => "executing the same blocks gives the same result on every node",
-        Said::Image { .. } => "the state after a block is the same on every node",
+        Offence::Blocks { .. } => "a leader creates one block per height in its term, and only one opening block",
+        Offence::Votes { .. } => "a voter votes for one candidate in a term",
+        Offence::Stored { .. } => "a voter signs one block for each height of a term",
+        Offence::Result { .. } => "executing the same blocks gives the same result on every node",
+        Offence::Image { .. } => "the state after a block is the same on every node",
     }
 }
 
-fn misbehaviour_json(guilty: &Guilty) -> Value {
+fn misbehaviour_json(guilty: &VerifiedEvidence) -> Value {
     let block = block_json;
     let said = match &guilty.said {
-        Said::Blocks { first, second } | Said::Stored { first, second } => json!([block(first), block(second)]),
-        Said::Votes { first, second } => {
+        Offence::Blocks { first, second } | Offence::Stored { first, second } => json!([block(first), block(second)]),
+        Offence::Votes { first, second } => {
             let vote = |slot: String, term: String| json!({"candidate": slot, "term": term});
             json!([first, second].map(|said| vote(said.candidate.to_string(), said.term.to_string())))
         }
-        Said::Image { height, block } => json!([{"height": height.to_string(), "hash": block.to_string()}]),
-        Said::Result { block: own, executed } => json!([{"block": block(own), "executed": executed.to_string()}]),
+        Offence::Image { height, block } => json!([{"height": height.to_string(), "hash": block.to_string()}]),
+        Offence::Result { block: own, executed } => json!([{"block": block(own), "executed": executed.to_string()}]),
     };
     json!({
         "slot": guilty.slot.to_string(),

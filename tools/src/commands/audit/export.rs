@@ -11,17 +11,17 @@ use std::{fs, io};
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::BlockId;
-use quipu_ledger::export::Writer;
+use quipu_ledger::export::ExportWriter;
 use quipu_ledger::store::{OpenError, StoreError};
-use quipu_ledger::transfer::{Chain, ChainError};
+use quipu_ledger::transfer::{ExportSource, ExportSourceError};
 use quipu_ledger::verify::VerifyError;
 use serde_json::json;
-use sink::Target;
+use sink::ExportSink;
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
-use crate::rpc::block::Executed;
+use crate::rpc::block::BlockWithOutcomes;
 
 /// Export the whole chain of a stopped node, a copy or a backup to one file.
 #[derive(Args, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Export {
     dir: PathBuf,
     /// The export format.
     #[arg(long, value_enum, default_value_t)]
-    format: Format,
+    format: ExportFormat,
     /// The output file (default: standard output).
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub(crate) struct Export {
 
 /// The format of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum ExportFormat {
     /// All signed data: `quipu verify` checks it using only the genesis, and `quipu import` creates a copy from it.
     #[default]
     Blocks,
@@ -47,15 +47,15 @@ enum Format {
 }
 
 /// An export in progress.
-enum Draft {
-    Blocks(Writer<Target>),
-    Ndjson(Target),
+enum ExportFileWriter {
+    Blocks(ExportWriter<ExportSink>),
+    Ndjson(ExportSink),
 }
 
 impl Export {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
-        let target = Target::open(self.out.as_deref(), self.format == Format::Ndjson)?;
-        let chain = Chain::open(&self.dir).map_err(open_error)?;
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+        let target = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
+        let chain = ExportSource::open(&self.dir).map_err(open_error)?;
         let shown = Progress::new(output, "blocks", 0);
         let transactions = self.write(&chain, target, &shown)?;
         drop(shown);
@@ -63,12 +63,12 @@ impl Export {
     }
 
     /// Writes the chain, and counts its transactions.
-    fn write(&self, chain: &Chain, target: Target, shown: &Progress) -> Result<u64, Failure> {
+    fn write(&self, chain: &ExportSource, target: ExportSink, shown: &Progress) -> Result<u64, CliError> {
         let unwritten = |error: io::Error| match &self.out {
-            Some(file) => Failure::file(file, "write", &error),
+            Some(file) => CliError::file(file, "write", &error),
             None => output::stdout_error(&error),
         };
-        let mut draft = Draft::new(self.format, target).map_err(unwritten)?;
+        let mut draft = ExportFileWriter::new(self.format, target).map_err(unwritten)?;
         let total = chain.last().height.next().get();
         let mut transactions = 0_u64;
         for exported in chain.blocks() {
@@ -77,11 +77,11 @@ impl Export {
             transactions = transactions.saturating_add(count);
             let done = block.header().height.next().get();
             match &mut draft {
-                Draft::Blocks(writer) => writer.put(&block, certificate),
-                Draft::Ndjson(target) => {
+                ExportFileWriter::Blocks(writer) => writer.put(&block, certificate),
+                ExportFileWriter::Ndjson(target) => {
                     let outcomes = chain.outcomes(block.header().height).map_err(read_error)?;
                     let outcomes = outcomes.unwrap_or_default();
-                    ndjson::write(&Executed { block, outcomes }, target)
+                    ndjson::write(&BlockWithOutcomes { block, outcomes }, target)
                 }
             }
             .map_err(unwritten)?;
@@ -91,7 +91,7 @@ impl Export {
         Ok(transactions)
     }
 
-    fn print_summary(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), Failure> {
+    fn print_summary(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), CliError> {
         let text = format!(
             "last block    {} {}\ntransactions  {transactions}",
             last.height, last.hash
@@ -100,7 +100,7 @@ impl Export {
             output.note(text);
             return Ok(());
         };
-        let length = fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?;
+        let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         let (file, length) = (path.display(), length.len());
         let json = json!({
             "file": path,
@@ -114,11 +114,11 @@ impl Export {
     }
 }
 
-impl Draft {
-    fn new(format: Format, target: Target) -> io::Result<Self> {
+impl ExportFileWriter {
+    fn new(format: ExportFormat, target: ExportSink) -> io::Result<Self> {
         match format {
-            Format::Blocks => Writer::begin(target).map(Self::Blocks),
-            Format::Ndjson => Ok(Self::Ndjson(target)),
+            ExportFormat::Blocks => ExportWriter::begin(target).map(Self::Blocks),
+            ExportFormat::Ndjson => Ok(Self::Ndjson(target)),
         }
     }
 
@@ -130,30 +130,32 @@ impl Draft {
     }
 }
 
-fn open_error(error: ChainError) -> Failure {
+fn open_error(error: ExportSourceError) -> CliError {
     let elsewhere = "export from a node that has the full history; `quipu network status` shows which nodes do";
     match error {
-        ChainError::Place(error @ VerifyError::InUse { .. }) => {
-            Failure::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
+        ExportSourceError::Place(error @ VerifyError::InUse { .. }) => {
+            CliError::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
         }
-        ChainError::Place(error) => error.into(),
-        ChainError::Pruned { .. } | ChainError::Gap { .. } => Failure::general("not_whole", error).hint(elsewhere),
-        ChainError::Scratch(_) | ChainError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
-            Failure::general("not_opened", error)
+        ExportSourceError::Place(error) => error.into(),
+        ExportSourceError::Pruned { .. } | ExportSourceError::Gap { .. } => {
+            CliError::general("not_whole", error).hint(elsewhere)
         }
-        ChainError::Open(error) if error.is_environmental() => Failure::environment(error),
+        ExportSourceError::Scratch(_) | ExportSourceError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
+            CliError::general("not_opened", error)
+        }
+        ExportSourceError::Open(error) if error.is_environmental() => CliError::environment(error),
         _ => corruption_error(error),
     }
 }
 
-fn read_error(error: StoreError) -> Failure {
+fn read_error(error: StoreError) -> CliError {
     if error.is_environmental() {
-        return Failure::environment(error);
+        return CliError::environment(error);
     }
     corruption_error(error)
 }
 
-fn corruption_error(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Verification, "damaged", error)
+fn corruption_error(error: impl std::fmt::Display) -> CliError {
+    CliError::new(ExitKind::Verification, "damaged", error)
         .hint("the export is incomplete; `quipu verify` lists all problems in the source directory")
 }

@@ -10,8 +10,8 @@ use quipu_ledger::backup::MANIFEST_FILE;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
-use crate::commands::audit::verify::{Against, open_export, report_json, report_text, require_no_findings};
-use crate::error::{ENVIRONMENT_HINT, Failure};
+use crate::commands::audit::verify::{TrustArgs, open_export, report_json, report_text, require_no_findings};
+use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
 use crate::output::format::with_fields;
 
@@ -24,18 +24,18 @@ pub(crate) struct Import {
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
-    against: Against,
+    against: TrustArgs,
 }
 
 impl Import {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
-        let failed = |error| Failure::file(&self.dir, "create", &error);
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+        let failed = |error| CliError::file(&self.dir, "create", &error);
         let exists = || {
             let text = format!(
                 "{} exists and is not an empty directory; nothing was changed",
                 self.dir.display()
             );
-            Failure::general("exists", text).hint("choose another directory, or empty it")
+            CliError::general("exists", text).hint("choose another directory, or empty it")
         };
         if self.dir.is_file() {
             return Err(exists());
@@ -58,7 +58,7 @@ impl Import {
         if !report.ok() {
             drop(staging);
             output.data(&report_json(&report), report_text(&report))?;
-            return require_no_findings(&report).map_err(|failure| Failure {
+            return require_no_findings(&report).map_err(|failure| CliError {
                 hint: "nothing was imported; get an export from another organisation".to_owned(),
                 ..failure
             });

@@ -7,22 +7,22 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_client::protocol::{Answer, Call, Entry};
+use quipu_client::protocol::{Entry, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::limits::MAX_PROOF_BYTES;
-use quipu_ledger::proof::{ProvenState, Question, StateProof};
+use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use serde_json::{Value, json};
 
-use crate::args::{Global, Reading};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, ReadArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
 use crate::output::json::entry_json;
 use crate::rpc::certification;
-use crate::rpc::certification::{Demanded, Verdict, verification_error};
-use crate::session::offline::Offline;
+use crate::rpc::certification::{ProofResult, VerifyPolicyArgs, verification_error};
+use crate::session::offline::OfflineArgs;
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Verify state proofs, which prove a key's value or its absence to third parties.
@@ -39,14 +39,14 @@ pub(crate) enum Proof {
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineArgs,
     #[command(flatten)]
-    demanded: Demanded,
+    demanded: VerifyPolicyArgs,
 }
 
 /// Options for reading with a proof.
 #[derive(Args, Debug)]
-pub(crate) struct Proving {
+pub(crate) struct ProofArgs {
     /// Do not trust the responding node: accept the result only with a proof signed by a majority of the voters.
     #[arg(long)]
     pub(crate) proof: bool,
@@ -63,27 +63,27 @@ pub(crate) struct Proving {
 }
 
 /// The verified result of a read, with details of its proof.
-pub(crate) struct Proven {
-    pub(crate) state: ProvenState,
+pub(crate) struct ProvenRead {
+    pub(crate) state: VerifiedState,
     /// Where the proof was written.
     file: Option<PathBuf>,
     bytes: usize,
 }
 
 impl Proof {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         let Self::Verify(verb) = self;
         verb.run(output)
     }
 }
 
 impl Verify {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_PROOF_BYTES)?;
         let from = self.offline.name();
         let proof = StateProof::decode(&bytes).map_err(|error| {
             let text = format!("{from}: not a state proof: {error}");
-            Failure::new(Exit::Verification, "false_proof", text)
+            CliError::new(ExitKind::Verification, "false_proof", text)
                 .hint("do not rely on it; get it again with `quipu get --proof --out`")
         })?;
         let proven = proof
@@ -93,18 +93,18 @@ impl Verify {
     }
 }
 
-impl Proving {
+impl ProofArgs {
     /// Fetches and verifies a proof for `question` at height `at`, or for the latest state. Waits for a certificate if
     /// necessary.
     pub(crate) async fn fetch_proof(
         &self,
-        (session, global, reading): (&Session, &Global, &Reading),
-        question: &Question,
+        (session, global, reading): (&Session, &GlobalArgs, &ReadArgs),
+        question: &StateQuery,
         at: Option<Height>,
         limit: u32,
-    ) -> Result<Proven, Failure> {
+    ) -> Result<ProvenRead, CliError> {
         session.expect_state_proofs()?;
-        let call = Call::ProveState {
+        let call = RequestBody::ProveState {
             question: question.clone(),
             at,
             since: self.trust.map(|(height, _)| height),
@@ -114,8 +114,8 @@ impl Proving {
         let what = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let fetch = async |wait| match certification::request_certified(session, call.clone(), wait, &what).await? {
-            Answer::StateProof { proof } => self.verify(session, proof.into_vec()),
-            Answer::NotFound { height } => Err(not_executed_error(&what, height)),
+            ResponseBody::StateProof { proof } => self.verify(session, proof.into_vec()),
+            ResponseBody::NotFound { height } => Err(not_executed_error(&what, height)),
             other => Err(unexpected_response(&other)),
         };
         // A fresh block does not make the state at a fixed height any more recent.
@@ -127,16 +127,16 @@ impl Proving {
             return Err(invalid_response(&format!("it proves a different query: {state}")));
         }
         if let Some(path) = &self.out {
-            std::fs::write(path, &bytes).map_err(|error| Failure::file(path, "write", &error))?;
+            std::fs::write(path, &bytes).map_err(|error| CliError::file(path, "write", &error))?;
         }
-        Ok(Proven {
+        Ok(ProvenRead {
             state,
             file: self.out.clone(),
             bytes: bytes.len(),
         })
     }
 
-    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(ProvenState, Vec<u8>)>, Failure> {
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedState, Vec<u8>)>, CliError> {
         let proof = StateProof::decode(&bytes)
             .map_err(|error| invalid_response(&format!("it is not a state proof: {error}")))?;
         let verdict = proof.verify(
@@ -148,12 +148,12 @@ impl Proving {
 }
 
 /// The error for a read at a height that has not been executed yet.
-pub(crate) fn not_executed_error(what: &str, last: Height) -> Failure {
+pub(crate) fn not_executed_error(what: &str, last: Height) -> CliError {
     let text = format!("{what} is not executed yet; the last executed block is {last}");
-    Failure::new(Exit::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
+    CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
 }
 
-impl Proven {
+impl ProvenRead {
     /// The `proof` field in the JSON output of a read.
     pub(crate) fn json(&self) -> Value {
         let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.to_string()});
@@ -174,14 +174,14 @@ impl Proven {
     }
 }
 
-fn invalid_response(text: &str) -> Failure {
-    Failure::general("protocol", format!("the node sent an invalid response: {text}")).hint("ask another node")
+fn invalid_response(text: &str) -> CliError {
+    CliError::general("protocol", format!("the node sent an invalid response: {text}")).hint("ask another node")
 }
 
-fn state_json(proven: &ProvenState) -> Value {
+fn state_json(proven: &VerifiedState) -> Value {
     let (namespace, question) = match &proven.question {
-        Question::Key(key) => (key.namespace(), json!({"key": bytes_json(key.key())})),
-        Question::Prefix {
+        StateQuery::Key(key) => (key.namespace(), json!({"key": bytes_json(key.key())})),
+        StateQuery::Prefix {
             namespace,
             prefix,
             after,
@@ -203,9 +203,9 @@ fn state_json(proven: &ProvenState) -> Value {
     with_fields(json, certification::json_fields(&proven.certified))
 }
 
-fn state_text(proven: &ProvenState) -> String {
+fn state_text(proven: &VerifiedState) -> String {
     let mut text = format!("proven        {proven}");
-    if matches!(proven.question, Question::Prefix { .. }) {
+    if matches!(proven.question, StateQuery::Prefix { .. }) {
         for entry in &proven.entries {
             let (key, value) = (escape_inline(&entry.key), escape_inline(&entry.value));
             text.push_str(&format!("\nentry         {key}\t{value}"));

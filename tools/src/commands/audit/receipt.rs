@@ -6,13 +6,13 @@ mod verify;
 use clap::Subcommand;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::{Condition, Operation};
-use quipu_ledger::receipt::Proven;
+use quipu_ledger::receipt::VerifiedReceipt;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
-use crate::args::Global;
-use crate::error::Failure;
+use crate::args::GlobalArgs;
+use crate::error::CliError;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::{Output, describe};
 use crate::rpc::certification;
@@ -35,7 +35,7 @@ pub(crate) enum Receipt {
 }
 
 impl Receipt {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Get(verb) => verb.run(global, output),
             Self::Verify(verb) => verb.run(output),
@@ -43,7 +43,7 @@ impl Receipt {
     }
 }
 
-fn proven_json(proven: &Proven) -> Value {
+fn proven_json(proven: &VerifiedReceipt) -> Value {
     let body = proven.transaction.body();
     let reason = match proven.outcome {
         Outcome::Applied => None,
@@ -86,7 +86,7 @@ fn operation_text(operation: &Operation) -> String {
     }
 }
 
-fn proven_text(proven: &Proven) -> String {
+fn proven_text(proven: &VerifiedReceipt) -> String {
     let body = proven.transaction.body();
     let mut text = format!("proven        {proven}\nsender        {}", body.sender);
     for operation in &body.operations {

@@ -15,14 +15,14 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::export::ExportError;
-use quipu_ledger::verify::{self, Finding, Level, Report, Step, VerifyError, VerifyOptions};
+use quipu_ledger::verify::{self, AuditFinding, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyReport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use self::compare::Compared;
-use self::source::{Asker, Place};
-use crate::args::{Global, Identity};
-use crate::error::{ENVIRONMENT_HINT, Exit, Failure};
+use self::compare::ComparisonReport;
+use self::source::{ChainLocation, RemoteAccess};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ENVIRONMENT_HINT, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_block_ref, with_fields};
 use crate::output::progress::Progress;
@@ -37,7 +37,7 @@ pub(crate) struct Verify {
     #[arg(value_name = "DIR|FILE|NODE")]
     copy: String,
     #[command(flatten)]
-    check: Check,
+    check: VerifyOptionArgs,
     /// A second source to compare with, up to the height that both have. Reports where the chains diverge and which
     /// nodes signed both.
     #[arg(long = "against", value_name = "DIR|FILE|NODE")]
@@ -46,17 +46,17 @@ pub(crate) struct Verify {
     #[arg(long, value_name = "DIR")]
     evidence: Option<PathBuf>,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 /// Verification options for every kind of copy.
 #[derive(Args, Debug)]
-pub(crate) struct Check {
+pub(crate) struct VerifyOptionArgs {
     #[command(flatten)]
-    against: Against,
+    against: TrustArgs,
     /// How thoroughly to verify. Each level includes the checks of the previous ones and takes longer.
-    #[arg(long, value_enum, default_value_t = Depth::Replay)]
-    level: Depth,
+    #[arg(long, value_enum, default_value_t = LevelArg::Replay)]
+    level: LevelArg,
     /// Working directory for the replay (default: a temporary directory). An interrupted verification resumes from it.
     /// Its contents are trusted, so make sure that other users cannot write to it, and remove it when you no longer
     /// need it.
@@ -73,7 +73,7 @@ pub(crate) struct Check {
 
 /// The trusted data that the blocks are verified against, whatever their source.
 #[derive(Args, Debug)]
-pub(crate) struct Against {
+pub(crate) struct TrustArgs {
     /// The genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
@@ -86,36 +86,39 @@ pub(crate) struct Against {
 }
 
 impl Verify {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let genesis = read_genesis(&self.check.against.genesis)?;
         let asker = || self.remote_access(global);
-        let place = Place::resolve(&self.copy, &genesis)?;
-        if let (Place::Export(file), Some(_)) = (&place, &self.other)
+        let place = ChainLocation::resolve(&self.copy, &genesis)?;
+        if let (ChainLocation::Export(file), Some(_)) = (&place, &self.other)
             && !file.is_file()
         {
             let text = format!(
                 "{} can be read only once, but a comparison reads it twice",
                 file.display()
             );
-            return Err(Failure::usage(text).hint("save it to a file first"));
+            return Err(CliError::usage(text).hint("save it to a file first"));
         }
         if let Some(dir) = &self.evidence {
-            std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
+            std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
         }
         // Compare first: it is quick, and an error then comes before the long verification.
-        let other = self.other.as_deref().map(|other| Place::resolve(other, &genesis));
+        let other = self
+            .other
+            .as_deref()
+            .map(|other| ChainLocation::resolve(other, &genesis));
         let other = other.transpose()?;
         let compared = other.map(|other| compare::compare(&place, &other, &asker, &genesis.block(), output));
         let compared = compared.transpose()?;
         let report = self.check.verify(output, |genesis, options, progress| match &place {
-            Place::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
-            Place::Export(file) => Ok(quipu_ledger::transfer::verify(
+            ChainLocation::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
+            ChainLocation::Export(file) => Ok(quipu_ledger::transfer::verify(
                 open_export(file)?,
                 genesis,
                 options,
                 progress,
             )?),
-            Place::Node(_) => place.read(genesis, &asker, options.level, |blocks| {
+            ChainLocation::Node(_) => place.read(genesis, &asker, options.level, |blocks| {
                 Ok(verify::run_source(blocks, genesis, options, progress)?)
             }),
         })?;
@@ -124,7 +127,7 @@ impl Verify {
             output.data(&json, text)?;
             return self.check.check_report(&report);
         };
-        let compared = Compared::new(compared, &report, &genesis.block(), self.evidence.as_deref())?;
+        let compared = ComparisonReport::new(compared, &report, &genesis.block(), self.evidence.as_deref())?;
         output.data(
             &with_fields(json, [("against", compared.json())]),
             text + &compared.text(&report),
@@ -134,13 +137,13 @@ impl Verify {
     }
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
-    fn remote_access(&self, global: &Global) -> Result<Asker, Failure> {
+    fn remote_access(&self, global: &GlobalArgs) -> Result<RemoteAccess, CliError> {
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
         let own = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
         let key = given
             .or_else(|| own.is_file().then_some(own))
             .ok_or_else(missing_key_error)?;
-        Ok(Asker {
+        Ok(RemoteAccess {
             key: passphrase::load_secret_key(&key)?,
             contacts: global.contacts(),
             wait: global.timeout.unwrap_or(READ_TIMEOUT),
@@ -150,7 +153,7 @@ impl Verify {
 
 /// The command-line form of [`Level`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Depth {
+enum LevelArg {
     /// Check the sequence of blocks, the leader elections and the majority's signatures; read no transactions.
     Headers,
     /// Also check every transaction and its signature, without executing it.
@@ -159,12 +162,12 @@ enum Depth {
     Replay,
 }
 
-impl From<Depth> for Level {
-    fn from(depth: Depth) -> Self {
+impl From<LevelArg> for Level {
+    fn from(depth: LevelArg) -> Self {
         match depth {
-            Depth::Headers => Self::Headers,
-            Depth::Bodies => Self::Bodies,
-            Depth::Replay => Self::Replay,
+            LevelArg::Headers => Self::Headers,
+            LevelArg::Bodies => Self::Bodies,
+            LevelArg::Replay => Self::Replay,
         }
     }
 }
@@ -180,11 +183,12 @@ pub(crate) fn open_export(path: &Path) -> Result<(File, u64), VerifyError> {
 }
 
 /// The function that verifies one kind of copy.
-type Verifier = fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::Progress)) -> Result<Report, VerifyError>;
+type VerifyFn =
+    fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, VerifyError>;
 
-impl Check {
+impl VerifyOptionArgs {
     /// Verifies the copy at `path` and prints the report.
-    pub(crate) fn run(&self, path: &Path, verifier: Verifier, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, path: &Path, verifier: VerifyFn, output: Output) -> Result<(), CliError> {
         let report = self.verify(output, |genesis, options, progress| {
             verifier(path, genesis, options, progress)
         })?;
@@ -193,11 +197,11 @@ impl Check {
     }
 
     /// Fails if the report has findings, or if it proves less than the options require.
-    fn check_report(&self, report: &Report) -> Result<(), Failure> {
+    fn check_report(&self, report: &VerifyReport) -> Result<(), CliError> {
         require_no_findings(report)?;
         if report.partial && !self.partial {
             let text = "the copy lacks blocks that a full verification needs, so it was verified only in part";
-            return Err(Failure::new(Exit::Verification, "partial", text)
+            return Err(CliError::new(ExitKind::Verification, "partial", text)
                 .hint("verify another node's copy, or accept a partial result with --partial"));
         }
         if report.on_trust > 0 && self.certified {
@@ -205,18 +209,18 @@ impl Check {
                 "{} blocks with transactions are not certified: only their proposers have signed them",
                 report.on_trust
             );
-            return Err(Failure::new(Exit::Verification, "not_certified", text).hint(
+            return Err(CliError::new(ExitKind::Verification, "not_certified", text).hint(
                 "verify a later copy, or compare with another organisation's chain using --against or --expect",
             ));
         }
         Ok(())
     }
 
-    fn verify<E: Into<Failure>>(
+    fn verify<E: Into<CliError>>(
         &self,
         output: Output,
-        verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::Progress)) -> Result<Report, E>,
-    ) -> Result<Report, Failure> {
+        verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, E>,
+    ) -> Result<VerifyReport, CliError> {
         let options = VerifyOptions {
             level: self.level.into(),
             scratch: self.scratch.clone(),
@@ -227,7 +231,7 @@ impl Check {
     }
 }
 
-impl Against {
+impl TrustArgs {
     /// The options for a full verification.
     pub(crate) fn options(&self) -> VerifyOptions {
         VerifyOptions {
@@ -238,25 +242,25 @@ impl Against {
     }
 
     /// Reads the genesis and runs `verifier` with a progress bar.
-    pub(crate) fn verify<E: Into<Failure>>(
+    pub(crate) fn verify<E: Into<CliError>>(
         &self,
         output: Output,
-        verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::Progress)) -> Result<Report, E>,
-    ) -> Result<Report, Failure> {
+        verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, E>,
+    ) -> Result<VerifyReport, CliError> {
         let genesis = read_genesis(&self.genesis)?;
         with_progress(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
     }
 }
 
 /// Runs a verification with a progress bar, after raising the open-file limit.
-pub(crate) fn with_progress<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
+pub(crate) fn with_progress<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::VerifyProgress)) -> T) -> T {
     raise_open_file_limit();
     let shown = Progress::new(output, "blocks", 0);
     work(&mut |progress| {
         shown.message(match progress.step {
-            Step::Blocks => "blocks",
-            Step::Records => "records",
-            Step::Files => "bytes",
+            VerifyPhase::Blocks => "blocks",
+            VerifyPhase::Records => "records",
+            VerifyPhase::Files => "bytes",
         });
         shown.set(progress.done, progress.total);
     })
@@ -270,12 +274,12 @@ fn raise_open_file_limit() {
     let _optional = setrlimit(Resource::Nofile, Rlimit { current, maximum });
 }
 
-impl From<VerifyError> for Failure {
+impl From<VerifyError> for CliError {
     fn from(error: VerifyError) -> Self {
         let (code, hint) = match &error {
             VerifyError::Export(ExportError::Input(_)) => ("file", "verify as a user who may read the export"),
             VerifyError::Export(_) => {
-                return Self::new(Exit::Verification, "not_an_export", error)
+                return Self::new(ExitKind::Verification, "not_an_export", error)
                     .hint("`quipu export` writes an export; to verify a node, pass its directory");
             }
             VerifyError::NoStore { .. } => ("no_store", "give the directory of a stopped node, or a copy of it"),
@@ -314,18 +318,18 @@ impl From<VerifyError> for Failure {
 }
 
 /// Fails with exit code 3 if the report has findings.
-pub(crate) fn require_no_findings(report: &Report) -> Result<(), Failure> {
+pub(crate) fn require_no_findings(report: &VerifyReport) -> Result<(), CliError> {
     let Some(first) = report.findings.first() else {
         return Ok(());
     };
     let count = report.findings.len();
     let text = format!("verification failed: {count} finding(s); the first: {first}");
-    Err(Failure::new(Exit::Verification, "verification_failed", text)
+    Err(CliError::new(ExitKind::Verification, "verification_failed", text)
         .hint("do not rely on this copy; get one from another organisation's node and compare"))
 }
 
 /// The JSON form of a report.
-pub(crate) fn report_json(report: &Report) -> Value {
+pub(crate) fn report_json(report: &VerifyReport) -> Value {
     json!({
         "ok": report.ok(),
         "level": report.level.name(),
@@ -347,18 +351,18 @@ pub(crate) fn report_json(report: &Report) -> Value {
     })
 }
 
-fn finding_json(finding: &Finding) -> Value {
+fn finding_json(finding: &AuditFinding) -> Value {
     let json = json!({"kind": finding.kind, "detail": finding.detail});
     match &finding.place {
-        verify::Place::Height(height) => with_fields(json, [("height", json!(height.to_string()))]),
-        verify::Place::Key(key) => with_fields(json, [("key", json!(key))]),
-        verify::Place::File(name) => with_fields(json, [("file", json!(name))]),
-        verify::Place::Copy => json,
+        verify::FindingLocation::Height(height) => with_fields(json, [("height", json!(height.to_string()))]),
+        verify::FindingLocation::Key(key) => with_fields(json, [("key", json!(key))]),
+        verify::FindingLocation::File(name) => with_fields(json, [("file", json!(name))]),
+        verify::FindingLocation::Copy => json,
     }
 }
 
 /// The text form of a report.
-pub(crate) fn report_text(report: &Report) -> String {
+pub(crate) fn report_text(report: &VerifyReport) -> String {
     let certified = report
         .certified
         .map_or_else(|| "none".to_owned(), |height| height.to_string());

@@ -17,8 +17,8 @@ use tokio::task::JoinSet;
 use super::Workload;
 use super::keys::Chance;
 use super::presign::Plan;
-use crate::error::{Exit, Failure};
-use crate::rpc::submit::{Fate, submit_until_final};
+use crate::error::{CliError, ExitKind};
+use crate::rpc::submit::{FinalStatus, submit_until_final};
 
 /// What each account begins with.
 const BALANCE: u64 = 1_000_000;
@@ -34,7 +34,7 @@ const PREPARING: usize = 16;
 const PREPARED_SEED: u64 = 0x5eed;
 
 /// Writes every key of the plan once, in order: a node finds the place of a whole run of new keys as fast as of one.
-pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, wait: Duration) -> Result<(), Failure> {
+pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, wait: Duration) -> Result<(), CliError> {
     let each = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
     let together = PREPARED_BYTES.checked_div(each).unwrap_or(1).clamp(1, 256);
     let mut waiting = JoinSet::new();
@@ -51,15 +51,15 @@ pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, wait: Duration) -
     Ok(())
 }
 
-async fn join(waiting: &mut JoinSet<Result<(), Failure>>) -> Result<(), Failure> {
+async fn join(waiting: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
     match waiting.join_next().await {
         Some(Ok(result)) => result,
-        Some(Err(error)) => Err(Failure::general("internal", error)),
+        Some(Err(error)) => Err(CliError::general("internal", error)),
         None => Ok(()),
     }
 }
 
-async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> Result<(), Failure> {
+async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> Result<(), CliError> {
     let first = ranks.first().copied().unwrap_or_default();
     let mut chance = Chance::seed_from_u64(PREPARED_SEED.wrapping_add(first));
     let put = |rank: &u64| {
@@ -75,13 +75,17 @@ async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> R
     };
     let signed = plan.signer.sign(ranks.iter().map(put).collect(), Vec::new())?;
     match submit_until_final(client, &signed, wait).await? {
-        Fate::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
-        Fate::Executed(receipt) => Err(Failure::general(
+        FinalStatus::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
+        FinalStatus::Executed(receipt) => Err(CliError::general(
             "internal",
             format!("nothing was prepared: {receipt:?}"),
         )),
-        Fate::Rejected(rejection) => Err(rejection.into()),
-        Fate::Expired => Err(Failure::new(Exit::Rejected, "expired", "what prepares the run expired")),
+        FinalStatus::Rejected(rejection) => Err(rejection.into()),
+        FinalStatus::Expired => Err(CliError::new(
+            ExitKind::Rejected,
+            "expired",
+            "what prepares the run expired",
+        )),
     }
 }
 
@@ -95,7 +99,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) fn of(entry: Entry) -> Result<Self, Failure> {
+    pub(super) fn of(entry: Entry) -> Result<Self, CliError> {
         let balance = balance(&entry.value)?;
         let filler = entry.value.get(DIGITS..).unwrap_or_default().to_vec();
         Ok(Self {
@@ -129,12 +133,12 @@ pub(super) fn transfer(plan: &Plan, from: Account, to: Account) -> Vec<Operation
 }
 
 /// Signs a transfer between two accounts as they were read.
-pub(super) fn sign(plan: &Plan, from: Account, to: Account) -> Result<SignedTransaction, Failure> {
+pub(super) fn sign(plan: &Plan, from: Account, to: Account) -> Result<SignedTransaction, CliError> {
     plan.signer.sign(transfer(plan, from, to), Vec::new())
 }
 
 /// Looks at all accounts: their sum is what it was.
-pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Result<(), Failure> {
+pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Result<(), CliError> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
     let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, wait).await?;
     let (mut sum, mut found) = (0_u64, 0_u64);
@@ -150,7 +154,7 @@ pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Resul
         "{found} accounts hold {sum}, but {} began with {expected}: transfers were lost or doubled",
         plan.space.count
     );
-    Err(Failure::new(Exit::Verification, "not_conserved", text))
+    Err(CliError::new(ExitKind::Verification, "not_conserved", text))
 }
 
 fn value(balance: u64, filler: &[u8]) -> Vec<u8> {
@@ -159,11 +163,11 @@ fn value(balance: u64, filler: &[u8]) -> Vec<u8> {
     value
 }
 
-fn balance(value: &[u8]) -> Result<u64, Failure> {
+fn balance(value: &[u8]) -> Result<u64, CliError> {
     let digits = value.get(..DIGITS).and_then(|digits| str::from_utf8(digits).ok());
     digits
         .and_then(|digits| digits.parse().ok())
-        .ok_or_else(|| Failure::general("internal", "an account of this run holds no balance"))
+        .ok_or_else(|| CliError::general("internal", "an account of this run holds no balance"))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use rayon::slice::ParallelSlice;
 
 use super::baseline;
 use super::baseline::BarePut;
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// Signatures checked at once: about what a full block brings.
 const BATCH: usize = 512;
@@ -42,7 +42,7 @@ pub(super) struct Limits {
 }
 
 /// Measures all, for a network in which `voters` decide.
-pub(super) fn measure(dir: &Path, voters: usize, transactions: &[SignedTransaction]) -> Result<Limits, Failure> {
+pub(super) fn measure(dir: &Path, voters: usize, transactions: &[SignedTransaction]) -> Result<Limits, CliError> {
     Ok(Limits {
         verify_per_s: verify(transactions)?,
         cores: rayon::current_num_threads(),
@@ -51,7 +51,7 @@ pub(super) fn measure(dir: &Path, voters: usize, transactions: &[SignedTransacti
     })
 }
 
-fn verify(transactions: &[SignedTransaction]) -> Result<f64, Failure> {
+fn verify(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
     let claims: Vec<SignedHash> = transactions
         .iter()
         .cycle()
@@ -62,7 +62,7 @@ fn verify(transactions: &[SignedTransaction]) -> Result<f64, Failure> {
     let mut checked = 0_u64;
     while begun.elapsed() < LENGTH {
         if !claims.par_chunks(BATCH).all(verify_batch) {
-            return Err(Failure::general(
+            return Err(CliError::general(
                 "internal",
                 "a signature that was just made does not verify",
             ));
@@ -72,8 +72,8 @@ fn verify(transactions: &[SignedTransaction]) -> Result<f64, Failure> {
     Ok(super::per_second(checked, begun.elapsed()))
 }
 
-fn write(dir: &Path) -> Result<f64, Failure> {
-    let failed = |error: std::io::Error| Failure::file(dir, "write into", &error);
+fn write(dir: &Path) -> Result<f64, CliError> {
+    let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let mut file: File = tempfile::tempfile_in(dir).map_err(failed)?;
     let begun = Instant::now();
     let mut written = 0_u64;

@@ -7,7 +7,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand_distr::{Distribution, Zipf};
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// Odd, so that multiplying by it loses nothing: neighbours in rank are far apart as keys.
 const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -47,11 +47,11 @@ pub(super) struct KeySpace {
 
 impl KeySpace {
     /// `count` keys that begin with `prefix`; drawn as `keys` says, of which [`Keys::Fresh`] is no drawing.
-    pub(super) fn new(prefix: String, keys: Keys, count: u32, exponent: f64) -> Result<Self, Failure> {
+    pub(super) fn new(prefix: String, keys: Keys, count: u32, exponent: f64) -> Result<Self, CliError> {
         let zipf = (keys == Keys::Zipf)
             .then(|| Zipf::new(f64::from(count), exponent))
             .transpose()
-            .map_err(|error| Failure::usage(format!("--zipf-exponent {exponent}: {error}")))?;
+            .map_err(|error| CliError::usage(format!("--zipf-exponent {exponent}: {error}")))?;
         Ok(Self {
             prefix,
             count: u64::from(count),

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call, Consistency, Entry, Receipt, Rejection};
+use quipu_client::protocol::{Consistency, Entry, Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
@@ -24,10 +24,10 @@ use super::accounts::{self, Account};
 use super::presign::{Plan, Step, Supply, Taken};
 use super::schedule::Schedule;
 use super::stats::{End, Tally, micros};
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::submit::{Fate, submit_until_final};
+use crate::rpc::submit::{FinalStatus, submit_until_final};
 use crate::session::{READ_TIMEOUT, unexpected_response};
 
 /// How long a sender waits where nothing is signed yet.
@@ -84,14 +84,14 @@ struct Shared {
 
 impl Load {
     /// Sends everything and waits for the last answer.
-    pub(super) async fn run(self, output: Output) -> Result<Measured, Failure> {
+    pub(super) async fn run(self, output: Output) -> Result<Measured, CliError> {
         let (rate, clients, until) = (self.rate, self.clients, self.until);
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
         let tally = Mutex::new(Tally::new()?);
         for client in &self.connections {
             // The first answer says who leads, the second connects to it.
-            client.call(Call::Status, READ_TIMEOUT).await?;
-            client.call(Call::Status, READ_TIMEOUT).await?;
+            client.call(RequestBody::Status, READ_TIMEOUT).await?;
+            client.call(RequestBody::Status, READ_TIMEOUT).await?;
         }
         let (began, stolen_before) = (clock::wall().get(), process::steal_time());
         let shared = Arc::new(Shared {
@@ -110,7 +110,7 @@ impl Load {
             Some(schedule) => Arc::clone(&shared).as_due(schedule, clients).await,
         }
         let elapsed = shared.begun.elapsed();
-        let shared = Arc::into_inner(shared).ok_or_else(|| Failure::general("internal", "a sender is still there"))?;
+        let shared = Arc::into_inner(shared).ok_or_else(|| CliError::general("internal", "a sender is still there"))?;
         Ok(Measured {
             tally: shared.tally.into_inner().unwrap_or_else(PoisonError::into_inner),
             ran_dry: rate.is_none() && until.is_some_and(|until| elapsed < until),
@@ -230,12 +230,12 @@ impl Shared {
         }
     }
 
-    async fn account(&self, client: &Client, key: Vec<u8>) -> Result<Account, Failure> {
+    async fn account(&self, client: &Client, key: Vec<u8>) -> Result<Account, CliError> {
         let begun = Instant::now();
         let entry = self.read(client, key).await;
         let account = entry.and_then(|entry| {
             entry.map_or_else(
-                || Err(Failure::general("internal", "an account of this run is gone")),
+                || Err(CliError::general("internal", "an account of this run is gone")),
                 Account::of,
             )
         });
@@ -247,16 +247,16 @@ impl Shared {
         account
     }
 
-    async fn read(&self, client: &Client, key: Vec<u8>) -> Result<Option<Entry>, Failure> {
-        let call = Call::Get {
+    async fn read(&self, client: &Client, key: Vec<u8>) -> Result<Option<Entry>, CliError> {
+        let call = RequestBody::Get {
             namespace: self.load.plan.namespace.clone(),
             key,
             at: None,
             consistency: self.load.consistency,
         };
         match client.call(call, self.load.wait).await? {
-            Answer::Value { entry, .. } => Ok(entry),
-            Answer::Unavailable(unavailable) => Err(unavailable.into()),
+            ResponseBody::Value { entry, .. } => Ok(entry),
+            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             other => Err(unexpected_response(&other)),
         }
     }
@@ -267,9 +267,9 @@ impl Shared {
         loop {
             let left = self.load.wait.saturating_sub(begun.elapsed());
             let busy = match client.offer(transaction, left).await {
-                Ok(Answer::Executed(receipt)) => return executed(&receipt),
-                Ok(Answer::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,
-                Ok(Answer::Rejected(rejection)) if !matches!(rejection, Rejection::Expired { .. }) => {
+                Ok(ResponseBody::Executed(receipt)) => return executed(&receipt),
+                Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,
+                Ok(ResponseBody::Rejected(rejection)) if !matches!(rejection, Rejection::Expired { .. }) => {
                     return End::Refused(rejection.into());
                 }
                 _ => return Box::pin(self.settled(client, transaction, left)).await,
@@ -290,11 +290,11 @@ impl Shared {
     async fn settled(&self, client: &Client, transaction: &SignedTransaction, wait: Duration) -> End {
         self.note(|tally| tally.resent = tally.resent.saturating_add(1));
         match submit_until_final(client, transaction, wait).await {
-            Ok(Fate::Executed(receipt)) => executed(&receipt),
-            Ok(Fate::Rejected(rejection)) => End::Refused(rejection.into()),
-            Ok(Fate::Expired) => {
+            Ok(FinalStatus::Executed(receipt)) => executed(&receipt),
+            Ok(FinalStatus::Rejected(rejection)) => End::Refused(rejection.into()),
+            Ok(FinalStatus::Expired) => {
                 let text = format!("transaction {} expired before it was executed", transaction.id());
-                End::Refused(Failure::new(Exit::Rejected, "expired", text))
+                End::Refused(CliError::new(ExitKind::Rejected, "expired", text))
             }
             Err(failure) => End::Unresolved(failure),
         }
@@ -316,12 +316,12 @@ impl Shared {
     }
 }
 
-fn executed(receipt: &Receipt) -> End {
+fn executed(receipt: &TransactionStatus) -> End {
     match receipt.outcome {
         Outcome::Applied => End::Applied,
         Outcome::Failed(reason) => {
             let text = format!("transaction {} had no effect: {reason}", receipt.id);
-            End::Failed(Failure::new(Exit::Rejected, reason.code(), text))
+            End::Failed(CliError::new(ExitKind::Rejected, reason.code(), text))
         }
     }
 }

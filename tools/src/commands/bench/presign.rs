@@ -17,8 +17,8 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 
 use super::Workload;
 use super::keys::{Chance, KeySpace};
-use crate::error::Failure;
-use crate::rpc::signer::Signer;
+use crate::error::CliError;
+use crate::rpc::signer::TransactionSigner;
 
 /// Steps that are drawn and signed together.
 const CHUNK: u64 = 1024;
@@ -56,7 +56,7 @@ pub(super) struct Plan {
     /// Of a hundred steps of a mixed workload.
     pub(super) reads: u32,
     pub(super) seed: u64,
-    pub(super) signer: Signer,
+    pub(super) signer: TransactionSigner,
     pub(super) count: u64,
     /// Bytes that may be signed and not sent.
     pub(super) memory: u64,
@@ -113,7 +113,7 @@ impl Plan {
         value
     }
 
-    fn sign(&self, wish: Wish) -> Result<Step, Failure> {
+    fn sign(&self, wish: Wish) -> Result<Step, CliError> {
         match wish {
             Wish::Ready(step) => Ok(step),
             Wish::Put { key, value } => {
@@ -155,11 +155,11 @@ struct Stock {
     ahead: VecDeque<Vec<Step>>,
     /// Of the chunks that were signed ahead.
     half: usize,
-    rest: Option<Receiver<Result<Vec<Step>, Failure>>>,
+    rest: Option<Receiver<Result<Vec<Step>, CliError>>>,
     /// Whether the last sender found nothing.
     dry: bool,
     underruns: u64,
-    failed: Option<Failure>,
+    failed: Option<CliError>,
 }
 
 /// The steps of a run; shared by all its senders.
@@ -172,12 +172,12 @@ pub(super) struct Supply {
 
 impl Supply {
     /// Signs as much ahead as memory allows, on all cores.
-    pub(super) fn prepare(plan: &Arc<Plan>) -> Result<Self, Failure> {
+    pub(super) fn prepare(plan: &Arc<Plan>) -> Result<Self, CliError> {
         let begun = Instant::now();
         let (ahead, _) = plan.ahead();
         let chunks = (0..ahead.div_ceil(CHUNK)).into_par_iter();
         let signed = chunks.map(|chunk| plan.draw(chunk).into_iter().map(|wish| plan.sign(wish)).collect());
-        let signed = signed.collect::<Result<VecDeque<Vec<Step>>, Failure>>()?;
+        let signed = signed.collect::<Result<VecDeque<Vec<Step>>, CliError>>()?;
         let took = begun.elapsed();
         let puts = signed.iter().flatten().filter(|step| matches!(step, Step::Put(_)));
         let ahead = u64::try_from(puts.count()).unwrap_or(u64::MAX);
@@ -198,7 +198,7 @@ impl Supply {
     }
 
     /// Lets a thread sign the rest, if there is one, from now on.
-    fn go_on(&self) -> Option<Receiver<Result<Vec<Step>, Failure>>> {
+    fn go_on(&self) -> Option<Receiver<Result<Vec<Step>, CliError>>> {
         let (ahead, waiting) = self.plan.ahead();
         let first = ahead.div_ceil(CHUNK);
         if first >= self.plan.chunks() {
@@ -245,7 +245,7 @@ impl Supply {
     }
 
     /// How it went; an error where signing failed.
-    pub(super) fn signing(&self) -> Result<Signing, Failure> {
+    pub(super) fn signing(&self) -> Result<Signing, CliError> {
         let stock = self.stock();
         match &stock.failed {
             Some(failure) => Err(failure.clone()),
@@ -263,7 +263,7 @@ impl Supply {
 }
 
 /// Signs what follows on one thread, as long as somebody takes it: the cores belong to what is measured.
-fn sign_rest(plan: &Plan, first: u64, rest: &SyncSender<Result<Vec<Step>, Failure>>) {
+fn sign_rest(plan: &Plan, first: u64, rest: &SyncSender<Result<Vec<Step>, CliError>>) {
     for chunk in first..plan.chunks() {
         let signed = plan.draw(chunk).into_iter().map(|wish| plan.sign(wish)).collect();
         if rest.send(signed).is_err() {
@@ -294,7 +294,7 @@ pub(super) mod tests {
             value_bytes,
             reads: 30,
             seed: 1,
-            signer: Signer::with(
+            signer: TransactionSigner::with(
                 Default::default(),
                 SecretKey::from_seed([1; 32]),
                 Duration::from_secs(60),

@@ -12,12 +12,12 @@ use super::calibration::Limits;
 use super::load::Measured;
 use super::stats::{Tally, curve, micros, percentiles};
 use super::{Bench, per_second};
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::format::with_fields;
 
 impl Bench {
     /// Everything that was found.
-    pub(super) fn report(&self, measured: &Measured, limits: &Limits, nodes: usize) -> Result<Value, Failure> {
+    pub(super) fn report(&self, measured: &Measured, limits: &Limits, nodes: usize) -> Result<Value, CliError> {
         let tally = &measured.tally;
         let rate = per_second(tally.committed, measured.elapsed);
         let signing = measured.supply.signing()?;
@@ -231,7 +231,7 @@ mod tests {
     use crate::commands::bench::baseline::BarePut;
     use crate::commands::bench::presign::Supply;
     use crate::commands::bench::stats::{End, Tally};
-    use crate::error::Exit;
+    use crate::error::ExitKind;
 
     #[test]
     fn the_report_has_the_fields_that_stay() {
@@ -244,7 +244,7 @@ mod tests {
         for _ in 0..2_000 {
             tally.count(End::Applied, ms(500), ms(1));
         }
-        let busy = Failure::new(Exit::Rejected, "busy", "the node is busy");
+        let busy = CliError::new(ExitKind::Rejected, "busy", "the node is busy");
         tally.count(End::Refused(busy), ms(1_500), ms(1));
         let plan = Arc::new(crate::commands::bench::presign::tests::plan(bench.workload, 1, 8));
         let measured = Measured {

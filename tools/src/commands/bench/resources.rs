@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::metrics::{StageRead, ThreadUsage, TimesRead, Usage};
-use quipu_client::protocol::{Answer, Call, Measures};
+use quipu_client::protocol::metrics::{LatencyHistogramSample, ProcessUsage, StageLatencySample, ThreadUsage};
+use quipu_client::protocol::{NodeMetrics, RequestBody, ResponseBody};
 use quipu_crypto::id::Slot;
 use serde_json::{Value, json};
 
@@ -21,21 +21,21 @@ const THREADS: usize = 12;
 
 /// Readings of all processes at one moment.
 pub(super) struct Reading {
-    client: Usage,
+    client: ProcessUsage,
     /// A node that could not tell is left out.
-    nodes: Vec<(String, Measures)>,
+    nodes: Vec<(String, NodeMetrics)>,
 }
 
 /// Reads all at once.
 pub(super) async fn read(client: &Client, nodes: &[(Slot, String)]) -> Reading {
     let mut readings = Vec::new();
     for (slot, name) in nodes {
-        if let Ok(Answer::Measures(measures)) = client.call_node(*slot, Call::Measures, ASK).await {
+        if let Ok(ResponseBody::Measures(measures)) = client.call_node(*slot, RequestBody::Measures, ASK).await {
             readings.push((name.clone(), *measures));
         }
     }
     Reading {
-        client: Usage::now(),
+        client: ProcessUsage::now(),
         nodes: readings,
     }
 }
@@ -55,7 +55,7 @@ pub(super) fn report(before: &Reading, after: &Reading, transactions: u64, elaps
     Value::Array(all)
 }
 
-fn usage(name: &str, before: &Usage, after: &Usage, transactions: u64) -> Value {
+fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, transactions: u64) -> Value {
     let user = after.user_ms.saturating_sub(before.user_ms);
     let system = after.system_ms.saturating_sub(before.system_ms);
     let written = after.written.saturating_sub(before.written);
@@ -75,7 +75,7 @@ fn usage(name: &str, before: &Usage, after: &Usage, transactions: u64) -> Value 
 }
 
 /// What the threads of a name took: processor time, time without one, and which they are.
-fn took<'a>(before: &Usage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage) {
+fn took<'a>(before: &ProcessUsage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage) {
     let then = before.threads.as_slice().iter().find(|then| then.name == now.name);
     let (cpu, ready) = then.map_or((0, 0), |then| (then.cpu_nanos, then.ready_nanos));
     let cpu = now.cpu_nanos.saturating_sub(cpu);
@@ -83,7 +83,7 @@ fn took<'a>(before: &Usage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage)
 }
 
 /// The threads that took most.
-fn threads(before: &Usage, after: &Usage) -> Value {
+fn threads(before: &ProcessUsage, after: &ProcessUsage) -> Value {
     let mut all: Vec<_> = after.threads.as_slice().iter().map(|now| took(before, now)).collect();
     all.sort_by_key(|(cpu, ..)| std::cmp::Reverse(*cpu));
     let seconds = |nanos: u64| rounded(float(nanos) / 1e9, 1000.0);
@@ -99,15 +99,15 @@ fn threads(before: &Usage, after: &Usage) -> Value {
     told.collect()
 }
 
-fn stages(before: &Measures, after: &Measures, elapsed: Duration) -> Value {
+fn stages(before: &NodeMetrics, after: &NodeMetrics, elapsed: Duration) -> Value {
     let told = after.stages.as_slice().iter().map(|now| {
         let then = before.stages.as_slice().iter().find(|then| then.name == now.name);
-        stage(then.unwrap_or(&StageRead::default()), now, elapsed)
+        stage(then.unwrap_or(&StageLatencySample::default()), now, elapsed)
     });
     told.collect()
 }
 
-fn stage(before: &StageRead, after: &StageRead, elapsed: Duration) -> Value {
+fn stage(before: &StageLatencySample, after: &StageLatencySample, elapsed: Duration) -> Value {
     let batches = after.batches.saturating_sub(before.batches);
     let busy = after.busy_nanos.saturating_sub(before.busy_nanos);
     let service = after.service.since(&before.service);
@@ -124,7 +124,7 @@ fn stage(before: &StageRead, after: &StageRead, elapsed: Duration) -> Value {
 }
 
 /// None where nothing was recorded. The maximum is that of its bucket.
-fn times(times: &TimesRead) -> Value {
+fn times(times: &LatencyHistogramSample) -> Value {
     if times.count == 0 {
         return Value::Null;
     }
@@ -195,12 +195,12 @@ pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_node::telemetry::latency::Stages;
+    use quipu_node::telemetry::latency::PipelineLatencies;
 
     use super::*;
 
-    fn reading(stages: &Stages, usage: Usage, slot: u32) -> (String, Measures) {
-        let measures = Measures {
+    fn reading(stages: &PipelineLatencies, usage: ProcessUsage, slot: u32) -> (String, NodeMetrics) {
+        let measures = NodeMetrics {
             version: quipu_client::protocol::NODE_METRICS_VERSION,
             slot: Slot(slot),
             now: quipu_crypto::id::TimeMs::ZERO,
@@ -212,21 +212,21 @@ mod tests {
 
     #[test]
     fn what_was_there_before_the_run_does_not_count() {
-        let stages = Stages::default();
-        let used = |ms: u64, written: u64| Usage {
+        let stages = PipelineLatencies::default();
+        let used = |ms: u64, written: u64| ProcessUsage {
             user_ms: ms,
             system_ms: ms,
             written,
             resident: 1_048_576,
             resident_peak: 2_097_152,
-            ..Usage::default()
+            ..ProcessUsage::default()
         };
         stages.pool.queue.record(Duration::from_secs(9), 70);
         let before = Reading {
             client: used(0, 0),
             nodes: vec![
                 reading(&stages, used(1_000, 5_000), 1),
-                reading(&stages, Usage::default(), 2),
+                reading(&stages, ProcessUsage::default(), 2),
             ],
         };
         stages.pool.queue.record(Duration::from_millis(2), 10);

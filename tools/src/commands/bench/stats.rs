@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use quipu_client::protocol::Rejection;
 use serde_json::{Value, json};
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// Longest latency that is told apart from longer ones, microseconds: ten minutes.
 const LONGEST: u64 = 600_000_000;
@@ -31,17 +31,17 @@ pub(super) enum End {
     /// Executed, with effect.
     Applied,
     /// Executed without effect: stands in the chain with this reason.
-    Failed(Failure),
+    Failed(CliError),
     /// Not taken: in no block.
-    Refused(Failure),
+    Refused(CliError),
     /// The same, because the node had too much to do; it asked for a pause of so many ms.
     Busy(u64),
     /// Nobody knows.
-    Unresolved(Failure),
+    Unresolved(CliError),
     /// Read.
     Read,
     /// Could not be read.
-    Unread(Failure),
+    Unread(CliError),
 }
 
 /// Times in microseconds.
@@ -80,13 +80,13 @@ pub(super) struct Tally {
     pub(super) lag: Times,
     slots: Vec<Slot>,
     /// The first that went wrong.
-    first: Option<Failure>,
+    first: Option<CliError>,
 }
 
 impl Tally {
-    pub(super) fn new() -> Result<Self, Failure> {
+    pub(super) fn new() -> Result<Self, CliError> {
         let times = || Histogram::new_with_bounds(1, LONGEST, DIGITS);
-        let failed = |error| Failure::general("internal", error);
+        let failed = |error| CliError::general("internal", error);
         Ok(Self {
             committed: 0,
             failed: BTreeMap::new(),
@@ -226,7 +226,7 @@ impl Tally {
     }
 
     /// A run in which nothing was done, or something is in doubt, is no measurement.
-    pub(super) fn verdict(&self) -> Result<(), Failure> {
+    pub(super) fn verdict(&self) -> Result<(), CliError> {
         match &self.first {
             Some(first) if self.unresolved > 0 || (self.committed == 0 && self.reads == 0) => Err(first.clone()),
             _ => Ok(()),
@@ -264,10 +264,10 @@ pub(super) fn micros(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Exit;
+    use crate::error::ExitKind;
 
-    fn failure(code: &'static str) -> Failure {
-        Failure::new(Exit::Rejected, code, "why")
+    fn failure(code: &'static str) -> CliError {
+        CliError::new(ExitKind::Rejected, code, "why")
     }
 
     #[test]

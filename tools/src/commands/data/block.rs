@@ -1,15 +1,15 @@
 //! `block show`, and the text and JSON forms of a block.
 
 use clap::{Args, Subcommand};
-use quipu_client::protocol::Call;
+use quipu_client::protocol::RequestBody;
 use quipu_crypto::id::Height;
 
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::block::decode_block_response;
-use crate::rpc::origin::fetch::Origins;
+use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::recoveries;
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -28,11 +28,11 @@ pub(crate) struct Show {
     /// Height of the block (default: the last executed block).
     height: Option<Height>,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Block {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Show(show) => show.run(global, output),
         }
@@ -40,18 +40,20 @@ impl Block {
 }
 
 impl Show {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let call = Call::Block { height: self.height };
+        let call = RequestBody::Block { height: self.height };
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let (executed, origins, recoveries) = session.run(async {
             let (executed, last) = decode_block_response(session.call(call, wait).await?)?;
             let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
                 let text = format!("block {height} is not executed yet; the last executed block is {last}");
-                return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"));
+                return Err(
+                    CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks")
+                );
             };
-            let origins = Origins::new(&session, wait).of_block(&executed).await?;
+            let origins = OriginFetcher::new(&session, wait).of_block(&executed).await?;
             let recoveries =
                 recoveries::fetch_recoveries(&session.client, executed.block.header().membership, wait).await?;
             Ok((executed, origins, recoveries))

@@ -3,15 +3,15 @@
 mod namespace;
 
 use clap::Args;
-use quipu_client::protocol::{Answer, Call, Entry};
+use quipu_client::protocol::{Entry, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::display;
-use quipu_ledger::proof::Question;
+use quipu_ledger::proof::StateQuery;
 use quipu_ledger::state::StateKey;
 
-use crate::args::{Global, Reading};
-use crate::commands::audit::proof::{Proven, Proving};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, ReadArgs};
+use crate::commands::audit::proof::{ProofArgs, ProvenRead};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_bytes, with_fields};
 use crate::output::json::entry_json;
@@ -29,19 +29,19 @@ pub(crate) struct Get {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
-    proving: Proving,
+    proving: ProofArgs,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 impl Get {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let namespace = &self.reading.namespace;
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
         let (entry, height, proven) = session.run(async {
             let (entry, height, proven) = if self.proving.proof {
-                let question = Question::Key(StateKey::new(namespace, &key));
+                let question = StateQuery::Key(StateKey::new(namespace, &key));
                 let asking = (&session, global, &self.reading);
                 let proven = self.proving.fetch_proof(asking, &question, self.at, 1).await?;
                 let entry = proven.state.entries.first().cloned().map(Entry::from);
@@ -56,7 +56,7 @@ impl Get {
             }
             Ok((entry, height, proven))
         })?;
-        let note = proven.as_ref().map(Proven::note);
+        let note = proven.as_ref().map(ProvenRead::note);
         let tell = || note.iter().for_each(|note| output.note(note));
         let Some(entry) = entry else {
             tell();
@@ -64,7 +64,7 @@ impl Get {
                 "there is no key '{}' in namespace '{namespace}' at height {height}",
                 display::escape_inline(self.key.as_bytes())
             );
-            return Err(Failure::new(Exit::NotFound, "not_found", text)
+            return Err(CliError::new(ExitKind::NotFound, "not_found", text)
                 .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted"));
         };
         if self.raw {
@@ -82,15 +82,20 @@ impl Get {
     }
 
     /// Reads the key without a proof. Returns its entry, if any, and the height of the state that was read.
-    async fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
-        let call = Call::Get {
+    async fn read(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        key: Vec<u8>,
+    ) -> Result<(Option<Entry>, Height), CliError> {
+        let call = RequestBody::Get {
             namespace: self.reading.namespace.clone(),
             key,
             at: self.at,
             consistency: self.reading.consistency.into(),
         };
         match session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)).await {
-            Ok(Answer::Value { entry, height }) => Ok((entry, height)),
+            Ok(ResponseBody::Value { entry, height }) => Ok((entry, height)),
             Ok(other) => Err(unexpected_response(&other)),
             Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(future_height_error(&failure)),
             Err(failure) => Err(failure),
@@ -99,7 +104,7 @@ impl Get {
 }
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
-fn future_height_error(failure: &Failure) -> Failure {
+fn future_height_error(failure: &CliError) -> CliError {
     let message = failure.message.replace("the request is not valid: ", "");
-    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
+    CliError::new(ExitKind::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }

@@ -7,13 +7,13 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::Version;
 use serde_json::{Value, json};
 
-use crate::args::{Global, Reading};
+use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::data::scan::read_options;
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with_fields};
-use crate::rpc::origin::Origin;
-use crate::rpc::origin::fetch::Origins;
+use crate::rpc::origin::TransactionOrigin;
+use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::{READ_TIMEOUT, Session};
 
 /// Read all versions of a key, oldest first.
@@ -33,11 +33,11 @@ pub(crate) struct History {
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 impl History {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let namespace = &self.reading.namespace;
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
@@ -51,9 +51,9 @@ impl History {
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
                 let key = escape_inline(self.key.as_bytes());
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
-                return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
+                return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
             }
-            let mut origins = Origins::new(&session, wait);
+            let mut origins = OriginFetcher::new(&session, wait);
             if output.is_json() {
                 let entry = |version: &_, origin: Option<&_>| self.entry_json(&key, version, origin);
                 let entries = Value::Array(origins.map_versions(&versions, entry).await?);
@@ -70,7 +70,7 @@ impl History {
         })
     }
 
-    fn entry_json(&self, key: &[u8], version: &VersionEntry, origin: Option<&Origin>) -> Value {
+    fn entry_json(&self, key: &[u8], version: &VersionEntry, origin: Option<&TransactionOrigin>) -> Value {
         let entry = json!({
             "namespace": self.reading.namespace.as_str(),
             "key": bytes_json(key),
@@ -79,14 +79,14 @@ impl History {
             "id": version.id.to_string(),
             "deleted": version.value.is_none(),
         });
-        Origin::add_to_entry(origin, entry)
+        TransactionOrigin::add_to_entry(origin, entry)
     }
 }
 
 /// Six columns, separated by tabs: version, transaction id, value, time, sender and operations.
-fn entry_line(version: &VersionEntry, origin: Option<&Origin>) -> String {
+fn entry_line(version: &VersionEntry, origin: Option<&TransactionOrigin>) -> String {
     let value = version.value.as_ref();
     let value = value.map_or_else(|| "(deleted)".to_owned(), |value| escape_inline(value));
-    let origin = Origin::history_columns(origin);
+    let origin = TransactionOrigin::history_columns(origin);
     format!("{}\t{}\t{value}\t{origin}", version.version, version.id)
 }

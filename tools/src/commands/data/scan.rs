@@ -5,14 +5,14 @@ use quipu_client::protocol::Entry;
 use quipu_client::{ClientError, ReadError, ReadOptions};
 use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
-use quipu_ledger::proof::Question;
+use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
-use crate::args::{Global, Reading};
-use crate::commands::audit::proof::{Proven, Proving, not_executed_error};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, ReadArgs};
+use crate::commands::audit::proof::{ProofArgs, ProvenRead, not_executed_error};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, with_fields};
@@ -50,22 +50,22 @@ pub(crate) struct Scan {
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]
-    proving: Proving,
+    proving: ProofArgs,
     #[command(flatten)]
-    reading: Reading,
+    reading: ReadArgs,
 }
 
 /// One page of a scan.
-struct Found {
+struct ScanPage {
     entries: Vec<Entry>,
     /// The key after which the next page starts, if there are more keys.
     next: Option<Vec<u8>>,
     height: Height,
-    proven: Option<Proven>,
+    proven: Option<ProvenRead>,
 }
 
 impl Scan {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
@@ -111,16 +111,16 @@ impl Scan {
 
     /// Rejects options that a proof cannot honour: it covers consecutive keys in ascending order, bounded only by the
     /// prefix and the limit.
-    fn check_provable(&self) -> Result<(), Failure> {
+    fn check_provable(&self) -> Result<(), CliError> {
         if self.proving.proof && self.reverse {
             return Err(
-                Failure::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
+                CliError::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
                     .hint("omit --reverse, and narrow the range with a prefix, --after and --end"),
             );
         }
         if self.proving.out.is_some() && self.end.is_some() {
             return Err(
-                Failure::usage("--end cannot be used with --out: the saved proof would reveal later keys")
+                CliError::usage("--end cannot be used with --out: the saved proof would reveal later keys")
                     .hint("end the range with a longer prefix or with --limit"),
             );
         }
@@ -139,21 +139,21 @@ impl Scan {
         format!("{after} --at {height}{age}")
     }
 
-    async fn fetch_page(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
+    async fn fetch_page(&self, session: &Session, global: &GlobalArgs) -> Result<ScanPage, CliError> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
         let mut range = KeyRange::new(self.reading.namespace.clone(), read(&self.prefix)?);
         range.end = self.end.as_ref().map(read).transpose()?;
         range.reverse = self.reverse;
         let after = match &self.after_hex {
             Some(text) => Some(hex::decode(text).map_err(|error| {
-                Failure::usage(format!("--after-hex {} is not hex: {error}", quoted(text.as_bytes())))
+                CliError::usage(format!("--after-hex {} is not hex: {error}", quoted(text.as_bytes())))
             })?),
             None => self.after.as_ref().map(read).transpose()?,
         };
         if !self.proving.proof {
             return self.read(session, global, &range, after).await;
         }
-        let question = Question::Prefix {
+        let question = StateQuery::Prefix {
             namespace: self.reading.namespace.clone(),
             prefix: range.prefix.clone(),
             after: after.map(ByteBuf::from),
@@ -161,7 +161,7 @@ impl Scan {
         let asking = (session, global, &self.reading);
         let proven = self.proving.fetch_proof(asking, &question, self.at, self.limit).await?;
         let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
-        Ok(Found {
+        Ok(ScanPage {
             entries: entries.cloned().map(Entry::from).collect(),
             next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
             height: proven.state.height,
@@ -173,20 +173,20 @@ impl Scan {
     async fn read(
         &self,
         session: &Session,
-        global: &Global,
+        global: &GlobalArgs,
         range: &KeyRange,
         after: Option<Vec<u8>>,
-    ) -> Result<Found, Failure> {
+    ) -> Result<ScanPage, CliError> {
         let options = read_options(&self.reading, after, self.at, self.limit);
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let scan = session.client.scan_range(range, &options, wait).await;
         let listing = scan.map_err(|error| match error {
             ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {
-                Failure::from(error).hint("--end and --reverse need an upgraded node; upgrade one, or omit them")
+                CliError::from(error).hint("--end and --reverse need an upgraded node; upgrade one, or omit them")
             }
             error => error.into(),
         })?;
-        Ok(Found {
+        Ok(ScanPage {
             entries: listing.items,
             next: listing.next,
             height: listing.height,
@@ -196,7 +196,7 @@ impl Scan {
 }
 
 /// Builds the options of a paged read from the command line.
-pub(crate) fn read_options<C>(reading: &Reading, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
+pub(crate) fn read_options<C>(reading: &ReadArgs, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
     let mut options = ReadOptions::default();
     options.after = after;
     options.at = at;
@@ -205,13 +205,13 @@ pub(crate) fn read_options<C>(reading: &Reading, after: Option<C>, at: Option<He
     options
 }
 
-impl From<ReadError> for Failure {
+impl From<ReadError> for CliError {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Client(error) => error.into(),
             ReadError::Unavailable(unavailable) => unavailable.into(),
             ReadError::NotExecuted { wanted, executed } => not_executed_error(&format!("block {wanted}"), executed),
-            ReadError::HeightUnavailable { .. } => Self::new(Exit::Unavailable, "height_unavailable", error)
+            ReadError::HeightUnavailable { .. } => Self::new(ExitKind::Unavailable, "height_unavailable", error)
                 .hint("repeat the scan, use a longer prefix, or pass a node that keeps the whole chain with --contact"),
             _ => Self::general("protocol", error).hint("try another node with --contact"),
         }

@@ -17,13 +17,13 @@ mod target;
 mod wait;
 
 use clap::Subcommand;
-use quipu_client::protocol::Receipt;
+use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
-use crate::args::Global;
-use crate::error::{Exit, Failure};
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 
 /// Create, send and look up transactions.
@@ -69,7 +69,7 @@ pub(crate) enum Tx {
 }
 
 impl Tx {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Put(verb) => verb.run(global, output),
             Self::Delete(verb) => verb.run(global, output),
@@ -82,7 +82,7 @@ impl Tx {
 }
 
 /// The JSON form of an executed transaction's status.
-pub(crate) fn status_json(receipt: &Receipt) -> Value {
+pub(crate) fn status_json(receipt: &TransactionStatus) -> Value {
     let reason = failure_reason(receipt).map(Reason::code);
     json!({
         "id": receipt.id.to_string(),
@@ -96,7 +96,7 @@ pub(crate) fn status_json(receipt: &Receipt) -> Value {
 }
 
 /// The text form of an executed transaction's status.
-pub(crate) fn status_text(receipt: &Receipt) -> String {
+pub(crate) fn status_text(receipt: &TransactionStatus) -> String {
     let status = failure_reason(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
     format!(
         "{}  height {}  position {}  {status}",
@@ -105,13 +105,13 @@ pub(crate) fn status_text(receipt: &Receipt) -> String {
 }
 
 /// Like [`status_text`], followed by the operation that failed.
-fn outcome_text(receipt: &Receipt, operations: &[Operation]) -> String {
+fn outcome_text(receipt: &TransactionStatus, operations: &[Operation]) -> String {
     status_text(receipt)
         + &crate::output::describe::suffix(crate::output::describe::failed_operation(receipt.outcome), operations)
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.
-fn status_sentence(receipt: &Receipt) -> String {
+fn status_sentence(receipt: &TransactionStatus) -> String {
     let (id, height) = (receipt.id, receipt.version.height);
     match failure_reason(receipt) {
         None => format!("transaction {id} was applied at height {height}"),
@@ -119,7 +119,7 @@ fn status_sentence(receipt: &Receipt) -> String {
     }
 }
 
-const fn failure_reason(receipt: &Receipt) -> Option<Reason> {
+const fn failure_reason(receipt: &TransactionStatus) -> Option<Reason> {
     match receipt.outcome {
         Outcome::Applied => None,
         Outcome::Failed(reason) => Some(reason),
@@ -127,7 +127,7 @@ const fn failure_reason(receipt: &Receipt) -> Option<Reason> {
 }
 
 /// Fails with exit code 6 if the transaction was executed but failed.
-fn require_applied(receipt: &Receipt, operations: &[Operation]) -> Result<(), Failure> {
+fn require_applied(receipt: &TransactionStatus, operations: &[Operation]) -> Result<(), CliError> {
     let Some(reason) = failure_reason(receipt) else {
         return Ok(());
     };
@@ -141,5 +141,5 @@ fn require_applied(receipt: &Receipt, operations: &[Operation]) -> Result<(), Fa
         Reason::NotPermitted { .. } => "`quipu namespace list` shows who may write to each namespace",
         _ => "create and sign a new transaction",
     };
-    Err(Failure::new(Exit::Rejected, reason.code(), text).hint(hint))
+    Err(CliError::new(ExitKind::Rejected, reason.code(), text).hint(hint))
 }

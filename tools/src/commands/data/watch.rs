@@ -5,14 +5,14 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quipu_client::protocol::Call;
+use quipu_client::protocol::RequestBody;
 use quipu_crypto::id::Height;
 
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::rpc::block::Executed;
-use crate::rpc::origin::fetch::Origins;
+use crate::rpc::block::BlockWithOutcomes;
+use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::Session;
 
 /// Default time to keep retrying while no node responds.
@@ -36,18 +36,18 @@ pub(crate) struct Watch {
     #[arg(long)]
     transactions: bool,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Watch {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         let patience = global.timeout.unwrap_or(RETRY_TIMEOUT);
         session.run(self.follow(&session, patience, output))
     }
 
-    async fn follow(&self, session: &Session, patience: Duration, output: Output) -> Result<(), Failure> {
-        let (mut shown, mut fetcher) = (0, Origins::new(session, patience));
+    async fn follow(&self, session: &Session, patience: Duration, output: Output) -> Result<(), CliError> {
+        let (mut shown, mut fetcher) = (0, OriginFetcher::new(session, patience));
         let mut next = match self.from {
             Some(height) => height,
             None => fetch_block(session, None, patience).await?.1.next(),
@@ -80,15 +80,15 @@ async fn fetch_block(
     session: &Session,
     height: Option<Height>,
     patience: Duration,
-) -> Result<(Option<Executed>, Height), Failure> {
+) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
     let begun = Instant::now();
     loop {
         match session
-            .call(Call::Block { height }, REQUEST_TIMEOUT.min(patience))
+            .call(RequestBody::Block { height }, REQUEST_TIMEOUT.min(patience))
             .await
         {
             Ok(answer) => return crate::rpc::block::decode_block_response(answer),
-            Err(failure) if failure.exit == Exit::Unavailable && begun.elapsed() < patience => {
+            Err(failure) if failure.exit == ExitKind::Unavailable && begun.elapsed() < patience => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             Err(failure) => return Err(failure),
@@ -99,7 +99,7 @@ async fn fetch_block(
 /// Waits until a node may have executed `next`.
 async fn wait_for_block(session: &Session, next: Height) {
     let after = next.previous().unwrap_or_default();
-    let waited = session.call(Call::Await { after }, REQUEST_TIMEOUT).await;
+    let waited = session.call(RequestBody::Await { after }, REQUEST_TIMEOUT).await;
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
     let behind = waited
         .and_then(crate::rpc::block::decode_block_response)

@@ -13,17 +13,17 @@ use quipu_genesis::{NodeFile, development};
 use quipu_node::clock;
 use quipu_node::config::staging::Staging;
 
-use super::ports::Port;
+use super::ports::ReservedPort;
 use super::process;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE};
 
 /// The public file of a node.
 const PUBLIC_FILE: &str = "node.pub.toml";
 
 /// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
-pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>, Failure> {
-    let failed = |error: std::io::Error| Failure::file(dir, "write into", &error);
+pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<ReservedPort>, CliError> {
+    let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let draft = Staging::begin(dir).map_err(failed)?;
     let names = (1..=nodes)
         .map(node_name)
@@ -34,13 +34,13 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
             taken.display()
         );
         return Err(
-            Failure::general("exists", text).hint("choose another directory; existing files are never overwritten")
+            CliError::general("exists", text).hint("choose another directory; existing files are never overwritten")
         );
     }
     let mut ports = Vec::new();
     let mut files = Vec::new();
     for number in 1..=nodes {
-        let (port, operations) = (Port::reserve()?, Port::reserve()?);
+        let (port, operations) = (ReservedPort::reserve()?, ReservedPort::reserve()?);
         files.push(init_node(draft.path(), number, (&port, &operations), program)?);
         ports.extend([port, operations]);
     }
@@ -58,8 +58,8 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
 }
 
 /// Removes a network that never started, so that it can be created again with other ports.
-pub(super) fn remove_unstarted(dir: &Path, nodes: u32) -> Result<(), Failure> {
-    let failed = |error: std::io::Error| Failure::file(dir, "clear", &error);
+pub(super) fn remove_unstarted(dir: &Path, nodes: u32) -> Result<(), CliError> {
+    let failed = |error: std::io::Error| CliError::file(dir, "clear", &error);
     for name in [GENESIS_FILE, CLIENT_KEY_FILE, ADMINISTRATOR_KEY_FILE] {
         fs::remove_file(dir.join(name)).map_err(failed)?;
     }
@@ -70,7 +70,12 @@ fn node_name(number: u32) -> String {
     format!("node{number}")
 }
 
-fn init_node(dir: &Path, number: u32, ports: (&Port, &Port), program: &Path) -> Result<NodeFile, Failure> {
+fn init_node(
+    dir: &Path,
+    number: u32,
+    ports: (&ReservedPort, &ReservedPort),
+    program: &Path,
+) -> Result<NodeFile, CliError> {
     let name = node_name(number);
     let (port, operations) = ports;
     let (node_dir, address) = (dir.join(&name), port.address().to_string());

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use quipu_crypto::random;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// Start of the port range. Linux uses 32768 and above for ephemeral ports.
 const FIRST_PORT: u16 = 20_000;
@@ -16,15 +16,15 @@ const PORT_COUNT: u16 = 12_000;
 const MAX_ATTEMPTS: usize = 1_000;
 
 /// A port that stays bound for UDP and TCP until it is dropped.
-pub(super) struct Port {
+pub(super) struct ReservedPort {
     address: SocketAddr,
     _udp: UdpSocket,
     _tcp: TcpListener,
 }
 
-impl Port {
+impl ReservedPort {
     /// Reserves a random free port on 127.0.0.1.
-    pub(super) fn reserve() -> Result<Self, Failure> {
+    pub(super) fn reserve() -> Result<Self, CliError> {
         for _ in 0..MAX_ATTEMPTS {
             let drawn = u16::from_le_bytes(random::bytes::<2>()?);
             let port = FIRST_PORT.saturating_add(drawn.checked_rem(PORT_COUNT).unwrap_or(0));
@@ -38,7 +38,7 @@ impl Port {
             }
         }
         let last = FIRST_PORT.saturating_add(PORT_COUNT);
-        Err(Failure::general(
+        Err(CliError::general(
             "no_port",
             format!("no free port was found from {FIRST_PORT} to {last} on 127.0.0.1"),
         )
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn ports_are_held_and_differ() {
-        let ports: Vec<Port> = (0..20).map(|_| Port::reserve().unwrap()).collect();
+        let ports: Vec<ReservedPort> = (0..20).map(|_| ReservedPort::reserve().unwrap()).collect();
         for port in &ports {
             assert!(UdpSocket::bind(port.address()).is_err());
             assert!(ports.iter().filter(|other| other.address() == port.address()).count() == 1);

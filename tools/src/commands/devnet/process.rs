@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// The name of the daemon.
 const PROGRAM: &str = "quipu-node";
@@ -23,7 +23,7 @@ const PROGRAM: &str = "quipu-node";
 const VARIABLE: &str = "QUIPU_NODE_BIN";
 
 /// A node that was started by this program.
-pub(super) struct Child {
+pub(super) struct SpawnedNode {
     pub(super) name: String,
     process: std::process::Child,
     log: PathBuf,
@@ -32,18 +32,18 @@ pub(super) struct Child {
 }
 
 /// A running node.
-pub(super) struct Process {
+pub(super) struct NodeProcess {
     pid: u32,
     handle: OwnedFd,
 }
 
 /// Finds `quipu-node`: at `QUIPU_NODE_BIN`, next to this program, or on the `PATH`.
-pub(super) fn find_node_program() -> Result<PathBuf, Failure> {
+pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
     if let Some(path) = std::env::var_os(VARIABLE).map(PathBuf::from) {
         if path.is_file() {
             return Ok(path);
         }
-        return Err(Failure::general(
+        return Err(CliError::general(
             "no_program",
             format!("{VARIABLE} is set to {}, but there is no such file", path.display()),
         ));
@@ -58,7 +58,7 @@ pub(super) fn find_node_program() -> Result<PathBuf, Failure> {
         .chain(on_path)
         .find(|candidate| candidate.is_file())
         .ok_or_else(|| {
-            Failure::general(
+            CliError::general(
                 "no_program",
                 format!("{PROGRAM} was not found next to quipu or on the PATH"),
             )
@@ -69,13 +69,13 @@ pub(super) fn find_node_program() -> Result<PathBuf, Failure> {
 }
 
 /// Runs a short `quipu-node` subcommand. If it fails, the error includes its standard error.
-pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), Failure> {
+pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), CliError> {
     let output = Command::new(program)
         .args(arguments)
         .env_remove("QUIPU_NODE_PASSPHRASE")
         .stdin(Stdio::null())
         .output();
-    let output = output.map_err(|error| Failure::file(program, "run", &error))?;
+    let output = output.map_err(|error| CliError::file(program, "run", &error))?;
     if output.status.success() {
         return Ok(());
     }
@@ -83,14 +83,14 @@ pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -
     let verb = arguments
         .first()
         .map_or_else(String::new, |verb| verb.to_string_lossy().into_owned());
-    Err(Failure::general(
+    Err(CliError::general(
         "node",
         format!("`{PROGRAM} {verb}` failed: {}", text.trim()),
     ))
 }
 
-impl Child {
-    pub(super) fn start(program: &Path, name: &str, dir: &Path, log: &Path, pid_file: &Path) -> Result<Self, Failure> {
+impl SpawnedNode {
+    pub(super) fn start(program: &Path, name: &str, dir: &Path, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
         Self::spawn(
             Command::new(program).arg("run").arg("--dir").arg(dir),
             name,
@@ -99,12 +99,12 @@ impl Child {
         )
     }
 
-    fn spawn(command: &mut Command, name: &str, log: &Path, pid_file: &Path) -> Result<Self, Failure> {
+    fn spawn(command: &mut Command, name: &str, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
         let open = || {
             let out = OpenOptions::new().create(true).append(true).open(log)?;
             Ok((out.try_clone()?, out))
         };
-        let (out, err) = open().map_err(|error: std::io::Error| Failure::file(log, "open", &error))?;
+        let (out, err) = open().map_err(|error: std::io::Error| CliError::file(log, "open", &error))?;
         let from = out.metadata().map_or(0, |metadata| metadata.len());
         // Use a separate process group, so that Ctrl-C reaches only this program and the node can outlive it.
         let process = command
@@ -114,7 +114,7 @@ impl Child {
             .stderr(err)
             .process_group(0)
             .spawn()
-            .map_err(|error| Failure::file(Path::new(command.get_program()), "run", &error))?;
+            .map_err(|error| CliError::file(Path::new(command.get_program()), "run", &error))?;
         let pid = process.id();
         let child = Self {
             name: name.to_owned(),
@@ -129,19 +129,19 @@ impl Child {
         let _leftover = fs::remove_file(&draft);
         fs::write(&draft, format!("{pid} {mark}\n"))
             .and_then(|()| fs::rename(&draft, pid_file))
-            .map_err(|error| Failure::file(pid_file, "write", &error))?;
+            .map_err(|error| CliError::file(pid_file, "write", &error))?;
         Ok(child)
     }
 
     /// If the node has exited, returns an error with the end of its log.
-    pub(super) fn exit_error(&mut self) -> Option<Failure> {
+    pub(super) fn exit_error(&mut self) -> Option<CliError> {
         let status = self.process.try_wait().ok().flatten()?;
         let text = format!(
             "{} has exited ({status}); the end of its log:\n{}",
             self.name,
             tail(&self.recent_log())
         );
-        Some(Failure::general("node_ended", text).hint(format!("the full log is in {}", self.log.display())))
+        Some(CliError::general("node_ended", text).hint(format!("the full log is in {}", self.log.display())))
     }
 
     /// Whether the node reported that its directory is locked by another process, which may be about to exit.
@@ -174,13 +174,13 @@ fn tail(bytes: &[u8]) -> String {
         .join("\n")
 }
 
-impl Process {
+impl NodeProcess {
     /// The process recorded in a pid file, if it is still running.
-    pub(super) fn find(pid_file: &Path) -> Result<Option<Self>, Failure> {
+    pub(super) fn find(pid_file: &Path) -> Result<Option<Self>, CliError> {
         let text = match fs::read_to_string(pid_file) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Failure::file(pid_file, "read", &error)),
+            Err(error) => return Err(CliError::file(pid_file, "read", &error)),
         };
         let Some((pid, expected)) = text.trim_end().split_once(' ') else {
             return Ok(None);
@@ -206,11 +206,11 @@ impl Process {
     }
 
     /// Sends SIGTERM, or SIGKILL if `kill` is set.
-    pub(super) fn signal(&self, kill: bool) -> Result<(), Failure> {
+    pub(super) fn signal(&self, kill: bool) -> Result<(), CliError> {
         let signal = if kill { Signal::KILL } else { Signal::TERM };
         match pidfd_send_signal(&self.handle, signal) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-            Err(error) => Err(Failure::general(
+            Err(error) => Err(CliError::general(
                 "signal",
                 format!("process {} cannot be signalled: {error}", self.pid),
             )),
@@ -264,12 +264,12 @@ mod tests {
             format!("{} {}\n", child.id(), process_fingerprint(child.id()).unwrap()),
         )
         .unwrap();
-        let process = Process::find(&file).unwrap().expect("it runs");
+        let process = NodeProcess::find(&file).unwrap().expect("it runs");
         assert!(!process.wait_for_exit(Duration::from_millis(50)));
         process.signal(false).unwrap();
         child.wait().unwrap();
         assert!(process.wait_for_exit(Duration::from_secs(5)));
-        assert!(Process::find(&file).unwrap().is_none());
+        assert!(NodeProcess::find(&file).unwrap().is_none());
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
         for (says, in_use) in [("/x is in use by another process", true), ("no", false)] {
             fs::write(&script, format!("echo {says}; exit 1\n")).unwrap();
             let program = Path::new("/bin/sh");
-            let mut child = Child::spawn(Command::new(program).arg(&script), "n", &log, &pid).unwrap();
+            let mut child = SpawnedNode::spawn(Command::new(program).arg(&script), "n", &log, &pid).unwrap();
             while child.exit_error().is_none() {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -294,10 +294,10 @@ mod tests {
         let file = dir.path().join("node.pid");
         let mut stranger = sleeper();
         fs::write(&file, format!("{} 1 another-boot\n", stranger.id())).unwrap();
-        assert!(Process::find(&file).unwrap().is_none());
+        assert!(NodeProcess::find(&file).unwrap().is_none());
         for nonsense in ["", "x y", "0 1 b", "4294967295 1 b"] {
             fs::write(&file, nonsense).unwrap();
-            assert!(Process::find(&file).unwrap().is_none());
+            assert!(NodeProcess::find(&file).unwrap().is_none());
         }
         stranger.kill().unwrap();
         stranger.wait().unwrap();

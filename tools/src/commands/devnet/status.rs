@@ -7,19 +7,21 @@ use std::time::Duration;
 
 use comfy_table::Table;
 use quipu_client::Client;
-use quipu_client::protocol::{Accused, Answer, Arriving, Call, ClockStatus, DiskStatus, NodeStatus};
+use quipu_client::protocol::{
+    ClockStatus, DiskStatus, MisbehavingNode, NodeStatus, RequestBody, ResponseBody, SyncProgress,
+};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::membership::Node;
-use quipu_ledger::recovery::Recovered;
+use quipu_ledger::recovery::RecoverySummary;
 use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
-use super::paths::{Member, Place};
-use crate::args::{Global, Identity};
-use crate::error::Failure;
+use super::paths::{Devnet, DevnetNode};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recoveries;
 use crate::session::{CLIENT_KEY_FILE, Session};
 
@@ -29,37 +31,37 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const STOPPED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status of all nodes of a network.
-pub(super) struct State {
+pub(super) struct NetworkOverview {
     network: String,
-    nodes: Vec<NodeState>,
+    nodes: Vec<NodeOverview>,
     /// The forced recoveries in the chain, as reported by a node.
-    recoveries: Vec<Recovered>,
+    recoveries: Vec<RecoverySummary>,
 }
 
 /// One node's row in the status.
-pub(super) struct NodeState {
+pub(super) struct NodeOverview {
     slot: Slot,
     name: String,
     address: String,
     /// The node's directory on this machine. `None` for a remote node.
-    local: Option<Member>,
+    local: Option<DevnetNode>,
     pid: Option<u32>,
     status: Option<NodeStatus>,
 }
 
 /// `network status` for a directory or a genesis file.
-pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Result<(), Failure> {
+pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     match &global.network {
         Some(dir) if dir.is_dir() => {
-            let state = State::from_devnet(&Place::open(dir)?)?;
+            let state = NetworkOverview::from_devnet(&Devnet::open(dir)?)?;
             let key = Some(dir.join(CLIENT_KEY_FILE));
             state
-                .query_membership(&Session::open(global, &Identity { key })?, output)?
+                .query_membership(&Session::open(global, &IdentityArgs { key })?, output)?
                 .write(output)
         }
         _ => {
             let session = Session::open(global, identity)?;
-            let state = State {
+            let state = NetworkOverview {
                 network: session.genesis.network_id().to_string(),
                 nodes: Vec::new(),
                 recoveries: Vec::new(),
@@ -70,17 +72,17 @@ pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Resul
 }
 
 /// Shows a development network.
-pub(super) fn show(place: &Place, output: Output) -> Result<(), Failure> {
+pub(super) fn show(place: &Devnet, output: Output) -> Result<(), CliError> {
     let session = place.session()?;
-    State::from_devnet(place)?
+    NetworkOverview::from_devnet(place)?
         .query_membership(&session, output)?
         .write(output)
 }
 
 /// Shows a development network after stopping nodes. If none is left running, skips the requests that would only time
 /// out.
-pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failure> {
-    let mut state = State::from_devnet(place)?;
+pub(super) fn show_after_stop(place: &Devnet, output: Output) -> Result<(), CliError> {
+    let mut state = NetworkOverview::from_devnet(place)?;
     if state.nodes.iter().all(|node| node.pid.is_none()) {
         let session = place.session()?;
         session.run(state.query_nodes(&session.client))?;
@@ -91,12 +93,12 @@ pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failu
     show(place, output)
 }
 
-impl State {
+impl NetworkOverview {
     /// Builds the status from the genesis and the pid files, without contacting any node.
-    pub(super) fn from_devnet(place: &Place) -> Result<Self, Failure> {
+    pub(super) fn from_devnet(place: &Devnet) -> Result<Self, CliError> {
         let mut nodes = Vec::new();
         for member in &place.nodes {
-            nodes.push(NodeState {
+            nodes.push(NodeOverview {
                 slot: member.slot,
                 name: member.name.clone(),
                 address: member.address.clone(),
@@ -113,21 +115,21 @@ impl State {
     }
 
     /// Queries all nodes of the active membership, including those that joined after the genesis.
-    fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, Failure> {
+    fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, CliError> {
         session.run(async {
             let wait = session.timeout.unwrap_or(STATUS_TIMEOUT);
-            let (membership, client) = InForce::read_or_genesis(session, wait).await?;
+            let (membership, client) = FetchedMembership::read_or_genesis(session, wait).await?;
             for failure in client.resolve_names().await {
                 output.note(format_args!("warning: {failure}"));
             }
             for node in &membership.nodes {
                 if !self.nodes.iter().any(|known| known.slot == node.slot) {
-                    self.nodes.push(NodeState::remote(node));
+                    self.nodes.push(NodeOverview::remote(node));
                 }
             }
             let asked = self.query_nodes_within(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
-            if let Ok(answer) = client.call(Call::Block { height: None }, wait).await
+            if let Ok(answer) = client.call(RequestBody::Block { height: None }, wait).await
                 && let Ok((Some(last), _)) = crate::rpc::block::decode_block_response(answer)
             {
                 let found = recoveries::fetch_recoveries(&client, last.block.header().membership, wait).await;
@@ -140,21 +142,21 @@ impl State {
 
     /// Queries all nodes concurrently, also those without a known process: a service manager or a container may be
     /// running them.
-    pub(super) async fn query_nodes(&mut self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn query_nodes(&mut self, client: &Client) -> Result<(), CliError> {
         self.query_nodes_within(client, None).await
     }
 
-    async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), Failure> {
+    async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
         let asked = self.nodes.iter().map(|node| {
             let (client, slot) = (client.clone(), node.slot);
             let here = node.local.is_some() && node.pid.is_none();
             let wait = timeout.unwrap_or(if here { STOPPED_NODE_TIMEOUT } else { STATUS_TIMEOUT });
-            tokio::spawn(async move { client.call_node(slot, Call::Status, wait).await.ok() })
+            tokio::spawn(async move { client.call_node(slot, RequestBody::Status, wait).await.ok() })
         });
         let asked: Vec<_> = asked.collect();
         for (node, answer) in self.nodes.iter_mut().zip(asked) {
             node.status = match answer.await {
-                Ok(Some(Answer::Status(status))) => Some(*status),
+                Ok(Some(ResponseBody::Status(status))) => Some(*status),
                 _ => None,
             };
         }
@@ -182,7 +184,7 @@ impl State {
     /// Whether the node has executed up to `aim`, which the first call sets to the leader's commit height. Always true
     /// if there is no leader, because the node cannot catch up then.
     pub(super) fn has_caught_up(&self, name: &str, aim: &mut Option<Height>) -> bool {
-        let status = |wanted: &dyn Fn(&NodeState) -> bool| {
+        let status = |wanted: &dyn Fn(&NodeOverview) -> bool| {
             let node = self.nodes.iter().find(|node| wanted(node));
             node.and_then(|node| node.status.as_ref())
         };
@@ -193,8 +195,8 @@ impl State {
         status(&|node| node.name == name).is_some_and(|status| status.leader.is_some() && status.executed.height >= aim)
     }
 
-    pub(super) fn write(&self, output: Output) -> Result<(), Failure> {
-        let nodes: Vec<Value> = self.nodes.iter().map(NodeState::json).collect();
+    pub(super) fn write(&self, output: Output) -> Result<(), CliError> {
+        let nodes: Vec<Value> = self.nodes.iter().map(NodeOverview::json).collect();
         let recoveries = recoveries::to_json(&self.recoveries);
         let json = json!({"network": self.network, "nodes": nodes, "recoveries": recoveries});
         output.data(
@@ -205,7 +207,7 @@ impl State {
 
     /// One line per reported misbehaviour, with the node that has the evidence.
     fn misbehaviour_lines(&self) -> String {
-        let of = |node: &NodeState| {
+        let of = |node: &NodeOverview| {
             let accused = node.status.iter().flat_map(|status| &status.accused);
             let lines =
                 accused.map(|accused| format!("\n{}: {} has evidence, {}", accused.lie, node.name, accused.file));
@@ -246,7 +248,7 @@ impl State {
     }
 }
 
-impl NodeState {
+impl NodeOverview {
     /// A node that is not known to run on this machine.
     fn remote(node: &Node) -> Self {
         Self {
@@ -309,7 +311,7 @@ impl NodeState {
             "accused": self.status.as_ref().map(|status| status.accused.iter().map(misbehaviour_json).collect::<Vec<_>>()),
             "http": self.http_url(),
             "quic": self.address,
-            "data": self.local.as_ref().map(Member::data_dir),
+            "data": self.local.as_ref().map(DevnetNode::data_dir),
         })
     }
 }
@@ -332,18 +334,18 @@ fn not_ready_reasons(status: &NodeStatus) -> Vec<String> {
 }
 
 /// The progress of state sync or backfill, as text.
-fn sync_progress_text(Arriving { step, done, total }: Arriving) -> String {
+fn sync_progress_text(SyncProgress { step, done, total }: SyncProgress) -> String {
     match done.saturating_mul(100).checked_div(total) {
         Some(percent) => format!("fetches {} {percent} %", step.name()),
         None => format!("fetches {}", step.name()),
     }
 }
 
-fn sync_progress_json(Arriving { step, done, total }: Arriving) -> Value {
+fn sync_progress_json(SyncProgress { step, done, total }: SyncProgress) -> Value {
     json!({ "step": step.name(), "done": done.to_string(), "total": total.to_string() })
 }
 
-fn misbehaviour_json(Accused { slot, lie, file }: &Accused) -> Value {
+fn misbehaviour_json(MisbehavingNode { slot, lie, file }: &MisbehavingNode) -> Value {
     json!({ "slot": slot.to_string(), "lie": lie, "file": file })
 }
 
@@ -366,11 +368,11 @@ fn disk_json(disk: &DiskStatus) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quipu_client::protocol::ArrivalStep;
+    use quipu_client::protocol::SyncPhase;
 
     use super::*;
 
-    fn state(disk: DiskStatus, clock: ClockStatus) -> NodeState {
+    fn state(disk: DiskStatus, clock: ClockStatus) -> NodeOverview {
         let status = NodeStatus {
             network: Default::default(),
             slot: Slot(2),
@@ -389,7 +391,7 @@ mod tests {
             arriving: None,
             accused: Vec::new(),
         };
-        NodeState {
+        NodeOverview {
             slot: status.slot,
             name: status.name.clone(),
             address: "127.0.0.1:7000".to_owned(),
@@ -404,8 +406,8 @@ mod tests {
         let sound = state(DiskStatus::default(), ClockStatus::default());
         assert_eq!(sound.role_with_notes(), "follower");
         let mut new = state(DiskStatus::default(), ClockStatus::default());
-        new.status.as_mut().unwrap().arriving = Some(Arriving {
-            step: ArrivalStep::History,
+        new.status.as_mut().unwrap().arriving = Some(SyncProgress {
+            step: SyncPhase::History,
             done: 1,
             total: 3,
         });

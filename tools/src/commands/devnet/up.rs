@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::paths::{Place, lock};
-use super::process::{self, Child};
-use super::status::State;
-use super::{Dir, START_WAIT, create, down};
-use crate::args::Global;
-use crate::error::{Exit, Failure};
+use super::paths::{Devnet, lock};
+use super::process::{self, SpawnedNode};
+use super::status::NetworkOverview;
+use super::{DevnetArgs, START_WAIT, create, down};
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::session::{GENESIS_FILE, block_on};
@@ -32,7 +32,7 @@ const MAX_NODES: i64 = 16;
 #[derive(Args, Debug)]
 pub(crate) struct Up {
     #[command(flatten)]
-    dir: Dir,
+    dir: DevnetArgs,
     /// Number of nodes in a new network, from 1 to 16 (default: 3).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: Option<u32>,
@@ -42,9 +42,9 @@ pub(crate) struct Up {
 }
 
 impl Up {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let dir = self.dir.path(global)?;
-        fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, "create", &error))?;
+        fs::create_dir_all(&dir).map_err(|error| CliError::file(&dir, "create", &error))?;
         let program = process::find_node_program()?;
         let wait = global.timeout.unwrap_or(START_WAIT);
         let mut tries = 0_usize;
@@ -53,7 +53,7 @@ impl Up {
             let made = !dir.join(GENESIS_FILE).exists();
             let (place, mut children) = self.start(&dir, &program)?;
             let shown = Progress::spinner(output, "starting");
-            let failure = match wait_for(&place, wait, (&program, &mut children), State::has_leader) {
+            let failure = match wait_for(&place, wait, (&program, &mut children), NetworkOverview::has_leader) {
                 Ok(()) => break (place, children),
                 Err(failure) => failure,
             };
@@ -84,7 +84,7 @@ impl Up {
     }
 
     /// Creates the network if it does not exist, and starts the nodes that are not running.
-    fn start(&self, dir: &Path, program: &Path) -> Result<(Place, Vec<Child>), Failure> {
+    fn start(&self, dir: &Path, program: &Path) -> Result<(Devnet, Vec<SpawnedNode>), CliError> {
         let _lock = lock(dir)?;
         let genesis = dir.join(GENESIS_FILE);
         let ports = if genesis.exists() {
@@ -92,11 +92,11 @@ impl Up {
         } else {
             create::create(dir, self.node_count(), program)?
         };
-        let place = Place::open(dir)?;
+        let place = Devnet::open(dir)?;
         let there = place.nodes.len();
         if let Some(wanted) = self.nodes.filter(|wanted| usize::try_from(*wanted) != Ok(there)) {
             let text = format!("the network in {} has {there} nodes, not {wanted}", dir.display());
-            return Err(Failure::usage(text).hint("omit --nodes, or choose another directory"));
+            return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
         }
         drop(ports);
         let mut children = Vec::new();
@@ -111,11 +111,11 @@ impl Up {
 
 /// Polls the nodes until `wanted` is true. Fails if a child exits or `wait` elapses.
 pub(super) fn wait_for(
-    place: &Place,
+    place: &Devnet,
     wait: Duration,
-    (program, children): (&Path, &mut [Child]),
-    mut wanted: impl FnMut(&State) -> bool,
-) -> Result<(), Failure> {
+    (program, children): (&Path, &mut [SpawnedNode]),
+    mut wanted: impl FnMut(&NetworkOverview) -> bool,
+) -> Result<(), CliError> {
     let session = place.session()?;
     let begun = Instant::now();
     session.run(async {
@@ -134,14 +134,14 @@ pub(super) fn wait_for(
                 }
                 *child = member.start(program)?;
             }
-            let mut state = State::from_devnet(place)?;
+            let mut state = NetworkOverview::from_devnet(place)?;
             state.query_nodes(&session.client).await?;
             if wanted(&state) {
                 return Ok(());
             }
             if begun.elapsed() > wait {
                 let text = format!("the network in {} is not ready after {wait:?}", place.dir.display());
-                return Err(Failure::new(Exit::Unavailable, "not_ready", text)
+                return Err(CliError::new(ExitKind::Unavailable, "not_ready", text)
                     .hint("a majority of the nodes must be running; see each node's node.log, or increase --timeout"));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -150,7 +150,7 @@ pub(super) fn wait_for(
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and reports nodes that exit in the meantime.
-async fn wait_for_signal(mut children: Vec<Child>, output: Output) -> Result<(), Failure> {
+async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Result<(), CliError> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;

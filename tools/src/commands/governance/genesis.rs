@@ -9,10 +9,10 @@ mod show;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quipu_genesis::{Finding, GenesisDocument, ceremony};
+use quipu_genesis::{GenesisDiagnostic, GenesisDocument, ceremony};
 use serde_json::{Value, json};
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::session::passphrase;
 
@@ -61,7 +61,7 @@ pub(crate) struct Check {
 }
 
 impl Genesis {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         match self {
             Self::Organisation(organisation) => organisation.run(output),
             Self::New(new) => new.run(output),
@@ -73,7 +73,7 @@ impl Genesis {
 }
 
 impl Sign {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let mut document = GenesisDocument::read(&self.file)?;
         let key = passphrase::load_secret_key(&self.key)?;
         let organisations = &document.membership.organisations;
@@ -88,7 +88,7 @@ impl Sign {
                 self.file.display(),
                 key.public()
             );
-            return Err(Failure::general("not_signed", text)
+            return Err(CliError::general("not_signed", text)
                 .hint("pass the key file of an organisation's administrator with --key"));
         };
         ceremony::sign(&mut document, &organisation, &key)?;
@@ -113,7 +113,7 @@ impl Sign {
 }
 
 impl Check {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let document = GenesisDocument::read(&self.file)?;
         let findings = ceremony::check(&document);
         let network = network_id(&document);
@@ -135,7 +135,7 @@ impl Check {
             self.file.display(),
             first_line(&lines)
         );
-        Err(Failure::new(Exit::Verification, "incomplete", text))
+        Err(CliError::new(ExitKind::Verification, "incomplete", text))
     }
 }
 
@@ -143,7 +143,7 @@ fn first_line(lines: &[String]) -> &str {
     lines.first().map_or("", String::as_str)
 }
 
-fn finding_json(finding: &Finding) -> Value {
+fn finding_json(finding: &GenesisDiagnostic) -> Value {
     json!({
         "place": finding.place.to_string(),
         "kind": finding.problem.code(),

@@ -9,7 +9,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use serde_json::json;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::session::passphrase;
 
@@ -44,7 +44,7 @@ pub(crate) struct Show {
 }
 
 impl Key {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         match self {
             Self::Generate(generate) => generate.run(output),
             Self::Show(show) => show.run(output),
@@ -53,7 +53,7 @@ impl Key {
 }
 
 impl Generate {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let passphrase = if self.encrypt {
             Some(passphrase::new_passphrase()?)
         } else {
@@ -71,7 +71,7 @@ impl Generate {
 }
 
 impl Show {
-    fn run(&self, output: Output) -> Result<(), Failure> {
+    fn run(&self, output: Output) -> Result<(), CliError> {
         let (key, encrypted) = match key_file::read_public(&self.file)? {
             Some(key) => (key, false),
             None => (

@@ -12,13 +12,13 @@ use quipu_genesis::text::check_name;
 use quipu_ledger::membership::{Member as Listed, Membership};
 use serde_json::{Value, json};
 
-use crate::args::{Global, Identity};
-use crate::commands::governance::reconfigure::{Approvers, Asking, printable};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::reconfigure::{Approvers, ChangeArgs, printable};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
-use crate::records::ReadOptions;
-use crate::rpc::membership::InForce;
+use crate::records::RecordFileArgs;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::passphrase;
 
 /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
@@ -49,7 +49,7 @@ pub(crate) enum Member {
 #[derive(Args, Debug)]
 pub(crate) struct List {
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -71,9 +71,9 @@ pub(crate) struct Add {
     #[arg(long, value_name = "NAME")]
     organisation: Option<String>,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
     #[command(flatten, next_help_heading = "How to read --file")]
-    format: ReadOptions,
+    format: RecordFileArgs,
 }
 
 #[derive(Args, Debug)]
@@ -90,7 +90,7 @@ pub(crate) struct SetRoles {
     #[arg(long)]
     none: bool,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -99,7 +99,7 @@ pub(crate) struct Revoke {
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -110,11 +110,11 @@ pub(crate) struct Rotate {
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 impl Member {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
@@ -138,10 +138,10 @@ impl Member {
 }
 
 /// Returns the member called `name`, or an error that says how to list them.
-pub(crate) fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m mut Listed, Failure> {
+pub(crate) fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m mut Listed, CliError> {
     let found = membership.members.iter_mut().find(|member| member.name == name);
     found.ok_or_else(|| {
-        Failure::usage(format!("there is no member '{}' in this network", printable(name)))
+        CliError::usage(format!("there is no member '{}' in this network", printable(name)))
             .hint("`quipu member list` lists them")
     })
 }
@@ -160,15 +160,15 @@ fn read_roles(text: &str) -> Result<Vec<String>, String> {
 }
 
 impl Add {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match (&self.file, &self.name, &self.member_key) {
             (Some(path), ..) => self.add_file(global, output, path),
             (None, Some(name), Some(key)) => self.add_one(global, output, name, key),
-            (None, ..) => Err(Failure::usage("give a name and a key, or --file")),
+            (None, ..) => Err(CliError::usage("give a name and a key, or --file")),
         }
     }
 
-    fn add_one(&self, global: &Global, output: Output, name: &str, key: &str) -> Result<(), Failure> {
+    fn add_one(&self, global: &GlobalArgs, output: Output, name: &str, key: &str) -> Result<(), CliError> {
         let key = passphrase::public_key(key)?;
         self.asking.request_change(global, output, |membership, approvers| {
             membership.members.push(Listed {
@@ -181,8 +181,8 @@ impl Add {
         })
     }
 
-    fn add_file(&self, global: &Global, output: Output, path: &Path) -> Result<(), Failure> {
-        let roles = read_roles(&self.roles.join(",")).map_err(Failure::usage)?;
+    fn add_file(&self, global: &GlobalArgs, output: Output, path: &Path) -> Result<(), CliError> {
+        let roles = read_roles(&self.roles.join(",")).map_err(CliError::usage)?;
         let file = file::MembersFile::read(path, &self.format)?;
         self.asking
             .request_change_with(global, output, async |membership, approvers, _| {
@@ -191,18 +191,18 @@ impl Add {
             })
     }
 
-    fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, Failure> {
+    fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, CliError> {
         let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
-        organisation.ok_or_else(|| Failure::usage("specify the member's organisation with --organisation"))
+        organisation.ok_or_else(|| CliError::usage("specify the member's organisation with --organisation"))
     }
 }
 
 impl SetRoles {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let given = [self.roles.join(","), self.role_options.join(",")].join(",");
-        let roles = read_roles(&given).map_err(Failure::usage)?;
+        let roles = read_roles(&given).map_err(CliError::usage)?;
         if roles.is_empty() && !self.none {
-            return Err(Failure::usage("no role was given").hint("to remove all roles, use --none"));
+            return Err(CliError::usage("no role was given").hint("to remove all roles, use --none"));
         }
         self.asking.request_change(global, output, |membership, _| {
             find(membership, &self.name)?.roles = roles;
@@ -212,8 +212,8 @@ impl SetRoles {
 }
 
 impl List {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let InForce { block, mut membership } = InForce::fetch(global, &self.identity)?;
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let FetchedMembership { block, mut membership } = FetchedMembership::fetch(global, &self.identity)?;
         membership.members.sort_by(|left, right| left.name.cmp(&right.name));
         let height = block.header().height;
         let mut rows: Table = table(&["member", "organisation", "roles", "key"]);

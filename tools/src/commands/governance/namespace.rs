@@ -8,15 +8,15 @@ use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
 use quipu_ledger::operation::Namespace as Name;
 use serde_json::json;
 
-use crate::args::{Global, Identity};
-use crate::commands::governance::reconfigure::{Asking, printable, writers_text};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::reconfigure::{ChangeArgs, printable, writers_text};
 use crate::commands::governance::{member, organisation};
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_namespace;
 use crate::output::json::membership_json;
 use crate::output::table::table;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::READ_TIMEOUT;
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.
@@ -27,11 +27,11 @@ pub(crate) enum Namespace {
     /// Add a namespace.
     ///
     /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
-    Add(Definition),
+    Add(NamespaceDefinition),
     /// Replace the write permissions of a namespace.
     ///
     /// Grants that are not listed in --writers are removed. Needs the administrators' approval.
-    SetWriters(Definition),
+    SetWriters(NamespaceDefinition),
     /// Remove a namespace, so that transactions can no longer use it.
     ///
     /// Its data is not deleted and stays readable. Needs the administrators' approval.
@@ -41,11 +41,11 @@ pub(crate) enum Namespace {
 #[derive(Args, Debug)]
 pub(crate) struct List {
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Definition {
+pub(crate) struct NamespaceDefinition {
     /// The namespace's name: 1 to 64 of a-z, 0-9, '-', '_' and '.'.
     #[arg(value_parser = read_namespace)]
     name: Name,
@@ -54,7 +54,7 @@ pub(crate) struct Definition {
     #[arg(long, required = true, value_name = "GRANT,...")]
     writers: Vec<String>,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -63,11 +63,11 @@ pub(crate) struct Remove {
     #[arg(value_parser = read_namespace)]
     name: Name,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 impl Namespace {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(definition) => definition.add(global, output),
@@ -88,14 +88,14 @@ impl Namespace {
     }
 }
 
-impl Definition {
-    fn add(&self, global: &Global, output: Output) -> Result<(), Failure> {
+impl NamespaceDefinition {
+    fn add(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (name, writers) = (&self.name, read_writers(&self.writers.join(","))?);
         self.asking
             .request_change_with(global, output, async |membership, _, client| {
                 if find(membership, name).is_ok() {
                     let text = format!("the network already has a namespace '{name}'");
-                    return Err(Failure::general("invalid_change", text)
+                    return Err(CliError::general("invalid_change", text)
                         .hint("change who may write to it with `quipu namespace set-writers`"));
                 }
                 require_grantees(membership, &writers)?;
@@ -114,35 +114,35 @@ impl Definition {
     }
 }
 
-fn find<'m>(membership: &'m mut Membership, name: &Name) -> Result<&'m mut NamespaceRights, Failure> {
+fn find<'m>(membership: &'m mut Membership, name: &Name) -> Result<&'m mut NamespaceRights, CliError> {
     let found = membership.namespaces.iter_mut().find(|listed| listed.name == *name);
     found.ok_or_else(|| {
-        Failure::usage(format!("there is no namespace '{name}' in this network"))
+        CliError::usage(format!("there is no namespace '{name}' in this network"))
             .hint("`quipu namespace list` lists them")
     })
 }
 
 /// Parses at most [`MAX_GRANTS`] grants separated by commas, or `nobody`. Returns them sorted and without duplicates.
-fn read_writers(text: &str) -> Result<Vec<Grant>, Failure> {
+fn read_writers(text: &str) -> Result<Vec<Grant>, CliError> {
     if text.trim() == "nobody" {
         return Ok(Vec::new());
     }
     let grants = text.split(',').map(|grant| read_grant(grant.trim()));
     let mut grants = grants.collect::<Result<Vec<_>, _>>().map_err(|problem| {
-        Failure::usage(format!("--writers: {problem}"))
+        CliError::usage(format!("--writers: {problem}"))
             .hint("for example --writers role:buyer,organisation:bank, or --writers nobody for a read-only namespace")
     })?;
     grants.sort_unstable();
     grants.dedup();
     if grants.len() > MAX_GRANTS {
         let text = format!("--writers: {} grants, but the limit is {MAX_GRANTS}", grants.len());
-        return Err(Failure::usage(text).hint("grant a role instead of single members"));
+        return Err(CliError::usage(text).hint("grant a role instead of single members"));
     }
     Ok(grants)
 }
 
 /// Refuses grants to organisations and members that do not exist. A role may be granted before any member has it.
-fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<(), Failure> {
+fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<(), CliError> {
     writers.iter().try_for_each(|grant| match grant {
         Grant::Organisation(name) => organisation::find(membership, name).map(drop),
         Grant::Member(name) => member::find(membership, name).map(drop),
@@ -151,8 +151,8 @@ fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<()
 }
 
 impl List {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let InForce { block, membership } = InForce::fetch(global, &self.identity)?;
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
         let height = block.header().height;
         let mut rows = table(&["namespace", "who may write"]);
         for namespace in &membership.namespaces {

@@ -8,13 +8,13 @@ use quipu_genesis::OrganisationFile;
 use quipu_ledger::membership::{self, Grant, Membership, NodeRole};
 use serde_json::{Value, json};
 
-use crate::args::{Global, Identity};
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::node;
-use crate::commands::governance::reconfigure::{Asking, printable, require_unused_key};
-use crate::error::Failure;
+use crate::commands::governance::reconfigure::{ChangeArgs, printable, require_unused_key};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::passphrase;
 
 /// Manage organisations: list, add, remove, replace an administrator's key.
@@ -42,7 +42,7 @@ pub(crate) enum Organisation {
 #[derive(Args, Debug)]
 pub(crate) struct List {
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -50,9 +50,9 @@ pub(crate) struct Add {
     /// The organisation's public file, as written by `quipu genesis organisation`. Members and nodes are optional.
     file: PathBuf,
     #[command(flatten)]
-    threshold: Threshold,
+    threshold: ThresholdArgs,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -60,9 +60,9 @@ pub(crate) struct Remove {
     /// The organisation's name.
     name: String,
     #[command(flatten)]
-    threshold: Threshold,
+    threshold: ThresholdArgs,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -73,25 +73,25 @@ pub(crate) struct Rotate {
     #[arg(value_name = "FILE|HEX")]
     new_key: String,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 /// Changes `approvals` together with the number of organisations.
 #[derive(Args, Debug)]
-struct Threshold {
+struct ThresholdArgs {
     /// Number of organisations that must approve later changes (default: unchanged).
     #[arg(long, value_name = "N")]
     approvals: Option<u32>,
 }
 
-impl Threshold {
+impl ThresholdArgs {
     fn apply(&self, membership: &mut Membership) {
         membership.parameters.approvals = self.approvals.unwrap_or(membership.parameters.approvals);
     }
 }
 
 impl Organisation {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
@@ -114,11 +114,11 @@ impl Organisation {
 }
 
 impl Add {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let file = OrganisationFile::read(&self.file)?;
         self.asking.request_change(global, output, |membership, _| {
             self.threshold.apply(membership);
-            admit(membership, &file).map_err(|failure| Failure {
+            admit(membership, &file).map_err(|failure| CliError {
                 message: format!("{}: {}", self.file.display(), failure.message),
                 ..failure
             })
@@ -140,10 +140,10 @@ impl Add {
 pub(crate) fn find<'m>(
     membership: &'m mut Membership,
     name: &str,
-) -> Result<&'m mut membership::Organisation, Failure> {
+) -> Result<&'m mut membership::Organisation, CliError> {
     let found = membership.organisations.iter_mut().find(|listed| listed.name == name);
     found.ok_or_else(|| {
-        Failure::usage(format!(
+        CliError::usage(format!(
             "there is no organisation '{}' in this network",
             printable(name)
         ))
@@ -151,9 +151,9 @@ pub(crate) fn find<'m>(
     })
 }
 
-fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Failure> {
+fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), CliError> {
     let taken = |kind: &str, name: &str| {
-        Failure::general(
+        CliError::general(
             "invalid_change",
             format!("the network already has {kind} named '{name}'"),
         )
@@ -186,12 +186,12 @@ fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Fai
 }
 
 /// Also removes the grants to the organisation and its members, which a later holder of their names would inherit.
-fn remove(membership: &mut Membership, name: &str) -> Result<(), Failure> {
+fn remove(membership: &mut Membership, name: &str) -> Result<(), CliError> {
     find(membership, name)?;
     membership.organisations.retain(|listed| listed.name != name);
     if membership.organisations.is_empty() {
         let text = format!("'{}' is the only organisation", printable(name));
-        return Err(Failure::general("invalid_change", text).hint("admit another one first: `quipu organisation add`"));
+        return Err(CliError::general("invalid_change", text).hint("admit another one first: `quipu organisation add`"));
     }
     membership.nodes.retain(|node| node.organisation != name);
     let members = membership.members.extract_if(.., |member| member.organisation == name);
@@ -204,8 +204,8 @@ fn remove(membership: &mut Membership, name: &str) -> Result<(), Failure> {
 }
 
 impl List {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let InForce { block, membership } = InForce::fetch(global, &self.identity)?;
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
         let mut rows = table(&["organisation", "members", "nodes", "administrator key"]);
         let mut organisations: Vec<Value> = Vec::new();
         for membership::Organisation { name, key } in &membership.organisations {

@@ -6,14 +6,14 @@ use quipu_ledger::limits::MAX_LIFETIME_RANGE_MS;
 use quipu_ledger::membership::Parameters;
 use serde_json::json;
 
-use crate::args::{Global, Identity};
-use crate::commands::governance::reconfigure::{Asking, printable};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::reconfigure::{ChangeArgs, printable};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::output::json::membership_json;
 use crate::output::table::table;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 
 /// Show and set the network's parameters, such as the number of approvals that a change needs.
 #[derive(Debug, Subcommand)]
@@ -30,24 +30,24 @@ pub(crate) enum Parameter {
 #[derive(Args, Debug)]
 pub(crate) struct List {
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Set {
     /// The parameter to set.
     #[arg(value_enum)]
-    name: Name,
+    name: ParameterName,
     /// Its new value: a number for approvals, a time such as 30s, 10min or 2h for max_lifetime.
     value: String,
     #[command(flatten)]
-    asking: Asking,
+    asking: ChangeArgs,
 }
 
 /// The names that the genesis file and the JSON output use.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 #[value(rename_all = "snake_case")]
-enum Name {
+enum ParameterName {
     /// How many organisations must approve a change.
     Approvals,
     /// How far in the future a transaction may expire.
@@ -64,7 +64,7 @@ enum Name {
 }
 
 impl Parameter {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Set(set) => set.asking.request_change(global, output, |membership, _| {
@@ -75,33 +75,35 @@ impl Parameter {
 }
 
 /// Parses and stores a value. Whether it is allowed is checked with the rest of the change.
-fn assign(parameters: &mut Parameters, name: Name, value: &str) -> Result<(), Failure> {
-    let expected = |what: &str| Failure::usage(format!("the value '{}' is not {what}", printable(value)));
+fn assign(parameters: &mut Parameters, name: ParameterName, value: &str) -> Result<(), CliError> {
+    let expected = |what: &str| CliError::usage(format!("the value '{}' is not {what}", printable(value)));
     let switch = || match value {
         "true" | "on" => Ok(true),
         "false" | "off" => Ok(false),
         _ => Err(expected("true or false")),
     };
     match name {
-        Name::Approvals => parameters.approvals = value.parse().map_err(|_| expected("a number of organisations"))?,
-        Name::MaxLifetime => {
+        ParameterName::Approvals => {
+            parameters.approvals = value.parse().map_err(|_| expected("a number of organisations"))?
+        }
+        ParameterName::MaxLifetime => {
             // `parameter list` shows the upper limit as "1d", a unit that other options do not have.
             let lifetime = read_duration(if value == "1d" { "24h" } else { value });
             let lifetime = lifetime.map_err(|_| expected("a time such as 30s, 10min or 2h"))?;
             parameters.max_lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         }
-        Name::MaxLifetimeMs => {
+        ParameterName::MaxLifetimeMs => {
             parameters.max_lifetime_ms = value.parse().map_err(|_| expected("a number of milliseconds"))?;
         }
-        Name::Certificates => parameters.certificates = switch()?,
-        Name::StateProofs => parameters.state_proofs = switch()?,
+        ParameterName::Certificates => parameters.certificates = switch()?,
+        ParameterName::StateProofs => parameters.state_proofs = switch()?,
     }
     Ok(())
 }
 
 impl List {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let InForce { block, membership } = InForce::fetch(global, &self.identity)?;
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
         let (height, parameters) = (block.header().height, membership.parameters);
         let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
         let approvals = format!("1 to {}", membership.organisations.len());
@@ -134,7 +136,7 @@ mod tests {
                 Just(86_400_000),
             ],
         ) {
-            for (name, value) in [(Name::MaxLifetime, write_lifetime(ms)), (Name::MaxLifetimeMs, ms.to_string())] {
+            for (name, value) in [(ParameterName::MaxLifetime, write_lifetime(ms)), (ParameterName::MaxLifetimeMs, ms.to_string())] {
                 let mut parameters = default_parameters(3);
                 prop_assert_eq!(assign(&mut parameters, name, &value), Ok(()));
                 prop_assert_eq!(parameters.max_lifetime_ms, ms);
@@ -143,7 +145,7 @@ mod tests {
 
         #[test]
         fn a_malformed_value_is_refused_and_shown_without_control_characters(
-            name in prop::sample::select(Name::value_variants()),
+            name in prop::sample::select(ParameterName::value_variants()),
             value in r"[0-9]{0,25}[\x00-\x08\x1b!-*]\PC{0,4}",
         ) {
             let failure = assign(&mut default_parameters(3), name, &value).unwrap_err();

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::Client;
-use quipu_client::change_request::{Asked, RequestFile};
-use quipu_client::protocol::{Answer, Call, ChangeRefusal};
+use quipu_client::change_request::{AdminRequest, RequestFile};
+use quipu_client::protocol::{ChangeRejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -29,15 +29,15 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
-pub(crate) use self::summary::{Summary, Told, approving_organisations, request_file_header};
+pub(crate) use self::summary::{DescribeRequest, RequestSummary, approving_organisations, request_file_header};
 pub(crate) use self::validation::{key_holder, require_unused_key};
 use self::validation::{normalise, validate};
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::rpc::chain_time;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected_response};
 
 /// How often to poll for the change to take effect.
@@ -45,9 +45,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options for approving and submitting a membership change request.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Asking {
+pub(crate) struct ChangeArgs {
     #[command(flatten)]
-    approving: Approving,
+    approving: ApprovalArgs,
     /// Sign the request and write it to this file instead of sending it. Other administrators approve it with
     /// `quipu request sign`; then submit it with `quipu request send`.
     #[arg(long, value_name = "FILE")]
@@ -56,21 +56,21 @@ pub(crate) struct Asking {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
     expires_in: Duration,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 /// The administrators who approve with this command.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Approving {
+pub(crate) struct ApprovalArgs {
     /// Key file of an approving administrator; repeat for each one (default for a development network: its
     /// administrator.key).
     #[arg(long = "administrator", value_name = "FILE")]
     administrators: Vec<PathBuf>,
 }
 
-impl Approving {
+impl ApprovalArgs {
     /// Loads the administrators' secret keys. Fails if there is none.
-    pub(crate) fn keys(&self, global: &Global) -> Result<Vec<SecretKey>, Failure> {
+    pub(crate) fn keys(&self, global: &GlobalArgs) -> Result<Vec<SecretKey>, CliError> {
         let own = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
         let own = own.filter(|file| self.administrators.is_empty() && file.is_file());
         let files = self.administrators.iter().chain(&own);
@@ -78,22 +78,22 @@ impl Approving {
             .map(|file| passphrase::load_secret_key(file))
             .collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
-            return Err(Failure::usage("the change needs an administrator's approval")
+            return Err(CliError::usage("the change needs an administrator's approval")
                 .hint("pass the key file of an organisation's administrator with --administrator"));
         }
         Ok(keys)
     }
 }
 
-impl Asking {
+impl ChangeArgs {
     /// Applies `edit` to the active membership and submits the result as a change, or writes the request to the
     /// `--sign` file. `edit` may leave the lists unsorted.
     pub(crate) fn request_change(
         &self,
-        global: &Global,
+        global: &GlobalArgs,
         output: Output,
-        edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
         self.request_change_with(global, output, async |membership, approvers, _| {
             edit(membership, approvers).map(|()| Vec::new())
         })
@@ -102,10 +102,10 @@ impl Asking {
     /// Like [`Self::request_change`], with an `edit` that can read from the network and returns additional warnings.
     pub(crate) fn request_change_with(
         &self,
-        global: &Global,
+        global: &GlobalArgs,
         output: Output,
-        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, Failure>,
-    ) -> Result<(), Failure> {
+        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, CliError>,
+    ) -> Result<(), CliError> {
         let approvers = Approvers(self.approving.keys(global)?);
         let session = Session::open_or(global, &self.identity, approvers.0.first())?;
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
@@ -115,7 +115,7 @@ impl Asking {
             let warnings = edit(&mut after, &approvers, &session.client).await?;
             normalise(&mut after);
             if after == before.membership {
-                return Err(Failure::general(
+                return Err(CliError::general(
                     "unchanged",
                     "the membership already has these settings; no request was sent",
                 ));
@@ -127,7 +127,7 @@ impl Asking {
                 approvals: Vec::new(),
             };
             approvers.approve(&mut signed, &before.membership)?;
-            let mut summary = Summary::of(&signed, &before.membership);
+            let mut summary = RequestSummary::of(&signed, &before.membership);
             summary.warnings.extend(warnings);
             let Some(file) = &self.sign else {
                 let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
@@ -136,7 +136,7 @@ impl Asking {
             };
             let request = RequestFile::new(before.block, signed);
             let request = request.ok_or_else(|| {
-                Failure::general(
+                CliError::general(
                     "protocol",
                     "the node sent a membership block that does not match the request",
                 )
@@ -149,10 +149,10 @@ impl Asking {
 
     fn build_request(
         &self,
-        before: &InForce,
+        before: &FetchedMembership,
         membership: Membership,
         chain_time: Option<TimeMs>,
-    ) -> Result<ChangeRequest, Failure> {
+    ) -> Result<ChangeRequest, CliError> {
         Ok(ChangeRequest {
             network: before.block.header().network,
             nonce: random::bytes()?,
@@ -168,9 +168,9 @@ impl Asking {
 pub(crate) fn print_completed(
     output: Output,
     signed: &SignedRequest,
-    summary: &Summary,
+    summary: &RequestSummary,
     height: Option<Height>,
-) -> Result<(), Failure> {
+) -> Result<(), CliError> {
     let json = json!({
         "request": signed.request.hash().to_string(),
         "height": height.map(|height| height.to_string()),
@@ -196,24 +196,24 @@ impl Approvers {
     /// If the change removes the key of `session`, returns a session of an approver that can still read the outcome.
     fn remaining_session(
         &self,
-        global: &Global,
+        global: &GlobalArgs,
         session: &Session,
         after: &Membership,
-    ) -> Result<Option<Session>, Failure> {
+    ) -> Result<Option<Session>, CliError> {
         let remains = |key: &SecretKey| key_holder(after, &key.public()).is_some();
         let other = self.0.iter().find(|key| !remains(&session.key) && remains(key));
         other.map(|key| Session::with_key(global, key.clone())).transpose()
     }
 
     /// Signs the request with each key, replacing any earlier approval by the same organisation.
-    pub(crate) fn approve(&self, signed: &mut impl Asked, before: &Membership) -> Result<(), Failure> {
+    pub(crate) fn approve(&self, signed: &mut impl AdminRequest, before: &Membership) -> Result<(), CliError> {
         let hash = signed.hash();
         let approvals = signed.approvals_mut();
         for key in &self.0 {
             let organisation = before.organisations.iter().find(|listed| listed.key == key.public());
             let Some(organisation) = organisation else {
                 let text = format!("{} is not the key of any organisation's administrator", key.public());
-                return Err(Failure::general("not_an_administrator", text));
+                return Err(CliError::general("not_an_administrator", text));
             };
             approvals.retain(|(name, _)| *name != organisation.name);
             approvals.push((organisation.name.clone(), key.sign(&hash)));
@@ -224,10 +224,10 @@ impl Approvers {
 }
 
 /// Waits until no change is in progress, then returns the active membership.
-async fn await_stable_membership(client: &Client, wait: Duration) -> Result<InForce, Failure> {
+async fn await_stable_membership(client: &Client, wait: Duration) -> Result<FetchedMembership, CliError> {
     let begun = Instant::now();
     loop {
-        let found = InForce::read(client, wait.min(READ_TIMEOUT)).await?;
+        let found = FetchedMembership::read(client, wait.min(READ_TIMEOUT)).await?;
         if found.membership.outgoing.is_empty() {
             return Ok(found);
         }
@@ -236,7 +236,7 @@ async fn await_stable_membership(client: &Client, wait: Duration) -> Result<InFo
                 "the membership change that began in block {} is still in progress",
                 found.block.header().height
             );
-            return Err(Failure::new(Exit::Unavailable, "change_under_way", text)
+            return Err(CliError::new(ExitKind::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
         }
         sleep(POLL_INTERVAL).await;
@@ -247,14 +247,14 @@ async fn await_stable_membership(client: &Client, wait: Duration) -> Result<InFo
 /// height at which it took effect, or `None` if the change removed the session's key before that could be read.
 pub(crate) async fn submit_change(
     session: &Session,
-    before: &InForce,
+    before: &FetchedMembership,
     signed: &SignedRequest,
     wait: Duration,
-) -> Result<Option<Height>, Failure> {
+) -> Result<Option<Height>, CliError> {
     let client = session.client_for(&before.membership)?;
     let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
     let read = async |wait| {
-        let now = InForce::read(&client, wait).await?;
+        let now = FetchedMembership::read(&client, wait).await?;
         Ok((now.block.header().height, now.request()))
     };
     let accepted = Cell::new(false);
@@ -285,16 +285,16 @@ async fn await_outcome(
     before: Height,
     hash: Hash,
     until: Instant,
-    mut read: impl AsyncFnMut(Duration) -> Result<(Height, Option<(Hash, bool)>), Failure>,
-    mut send: impl AsyncFnMut(Duration) -> Result<Option<Failure>, Failure>,
-) -> Result<Height, Failure> {
+    mut read: impl AsyncFnMut(Duration) -> Result<(Height, Option<(Hash, bool)>), CliError>,
+    mut send: impl AsyncFnMut(Duration) -> Result<Option<CliError>, CliError>,
+) -> Result<Height, CliError> {
     let mut refused = None;
     loop {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Err(refused.unwrap_or_else(|| {
-                Failure::new(
-                    Exit::Unavailable,
+                CliError::new(
+                    ExitKind::Unavailable,
                     "unresolved",
                     "timed out waiting for the change; it may still take effect",
                 )
@@ -305,7 +305,7 @@ async fn await_outcome(
             }));
         }
         // A timeout at the deadline is less informative than the last rejection, which the next iteration returns.
-        let is_cut_short = |refused: &Option<Failure>| refused.is_some() && Instant::now() >= until;
+        let is_cut_short = |refused: &Option<CliError>| refused.is_some() && Instant::now() >= until;
         let (height, request) = match read(left).await {
             Err(_) if is_cut_short(&refused) => continue,
             read => read?,
@@ -315,7 +315,7 @@ async fn await_outcome(
             Some((request, false)) if request == hash => {}
             _ if height > before => {
                 let text = format!("another change took effect first, in block {height}; this one was not applied");
-                return Err(Failure::new(Exit::Rejected, "overtaken", text).hint("request the change again"));
+                return Err(CliError::new(ExitKind::Rejected, "overtaken", text).hint("request the change again"));
             }
             _ => match send(left).await {
                 Ok(passing) => refused = passing,
@@ -330,22 +330,22 @@ async fn await_outcome(
 }
 
 /// Sends the request to the leader. Returns `None` if it was accepted, or the rejection if that is temporary.
-async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result<Option<Failure>, Failure> {
+async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result<Option<CliError>, CliError> {
     let request = codec::encode(signed);
-    match client.call(Call::Change { request }, wait).await? {
-        Answer::Changing { .. } => Ok(None),
-        Answer::Refused(refusal) => {
+    match client.call(RequestBody::Change { request }, wait).await? {
+        ResponseBody::Changing { .. } => Ok(None),
+        ResponseBody::Refused(refusal) => {
             let passes = matches!(
                 refusal,
-                ChangeRefusal::NotLeader
-                    | ChangeRefusal::NotYet
-                    | ChangeRefusal::UnderWay { .. }
-                    | ChangeRefusal::Behind { .. }
+                ChangeRejection::NotLeader
+                    | ChangeRejection::NotYet
+                    | ChangeRejection::UnderWay { .. }
+                    | ChangeRejection::Behind { .. }
             );
-            let failure = Failure::from(refusal);
+            let failure = CliError::from(refusal);
             if passes { Ok(Some(failure)) } else { Err(failure) }
         }
-        Answer::Unavailable(unavailable) => Ok(Some(unavailable.into())),
+        ResponseBody::Unavailable(unavailable) => Ok(Some(unavailable.into())),
         other => Err(unexpected_response(&other)),
     }
 }
@@ -355,14 +355,14 @@ mod tests {
     use super::*;
 
     /// Follows a request whose every send is refused, while reads find these membership heights in turn.
-    fn follow_refused(heights: &[u64]) -> Result<Height, Failure> {
+    fn follow_refused(heights: &[u64]) -> Result<Height, CliError> {
         let hash = Hash::ZERO;
         let mut heights = heights.iter().copied();
         let read = async |_| {
             let height = heights.next().unwrap();
             Ok((Height(height), (height > 0).then_some((hash, true))))
         };
-        let send = async |_| Err(Failure::general("invalid_change", "stale"));
+        let send = async |_| Err(CliError::general("invalid_change", "stale"));
         let until = Instant::now().checked_add(Duration::from_secs(60)).unwrap();
         crate::session::block_on(await_outcome(Height(0), hash, until, read, send))
     }
@@ -381,9 +381,9 @@ mod tests {
                 return Ok((Height(0), None));
             }
             sleep(left).await;
-            Err(Failure::general("unreachable", "too late"))
+            Err(CliError::general("unreachable", "too late"))
         };
-        let send = async |_| Ok(Some(Failure::general("behind", "not yet")));
+        let send = async |_| Ok(Some(CliError::general("behind", "not yet")));
         let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
         let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
         assert_eq!(followed.unwrap_err().code, "behind");

@@ -10,13 +10,13 @@ use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
-use crate::args::{Global, Identity};
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure;
-use crate::commands::governance::reconfigure::{Approvers, Approving, Summary, Told, printable};
-use crate::error::Failure;
+use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, DescribeRequest, RequestSummary, printable};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::time_text;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 /// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
@@ -48,7 +48,7 @@ pub(crate) struct Sign {
     /// The request file.
     file: PathBuf,
     #[command(flatten)]
-    approving: Approving,
+    approving: ApprovalArgs,
 }
 
 #[derive(Args, Debug)]
@@ -56,11 +56,11 @@ pub(crate) struct Send {
     /// The request file.
     file: PathBuf,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Request {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Show(show) if is_recovery(&show.file) => print_request::<SignedRecovery>(&show.file, output),
             Self::Show(show) => print_request::<SignedRequest>(&show.file, output),
@@ -76,7 +76,7 @@ fn is_recovery(file: &Path) -> bool {
 }
 
 impl Sign {
-    fn run<T: Told>(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run<T: DescribeRequest>(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let mut request = RequestFile::<T>::read(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
@@ -87,17 +87,17 @@ impl Sign {
 }
 
 impl Send {
-    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if is_recovery(&self.file) {
             let text = "a recovery request cannot be sent to the network; the surviving node executes it";
-            return Err(Failure::usage(text).hint(format!(
+            return Err(CliError::usage(text).hint(format!(
                 "on that node, run `quipu-node recover --dir DIR --signed {}`",
                 self.file.display()
             )));
         }
         let request = RequestFile::<SignedRequest>::read(&self.file)?;
-        let summary = Summary::of(&request.signed, request.membership());
-        let before = InForce::from_block(request.before().clone())?;
+        let summary = RequestSummary::of(&request.signed, request.membership());
+        let before = FetchedMembership::from_block(request.before().clone())?;
         let session = Session::open(global, &self.identity)?;
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let height = session.run(reconfigure::submit_change(&session, &before, &request.signed, wait))?;
@@ -105,7 +105,7 @@ impl Send {
     }
 }
 
-fn print_request<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
+fn print_request<T: DescribeRequest>(file: &Path, output: Output) -> Result<(), CliError> {
     let request = RequestFile::<T>::read(file)?;
     let (before, signed) = (request.before(), &request.signed);
     let approved = reconfigure::approving_organisations(signed);
@@ -129,5 +129,5 @@ fn print_request<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
         },
         approved.len(),
     );
-    Summary::of(signed, request.membership()).print(output, json, &text)
+    RequestSummary::of(signed, request.membership()).print(output, json, &text)
 }

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_ledger::verify as verification;
 
-use crate::args::Global;
-use crate::commands::audit::verify::Check;
-use crate::error::Failure;
+use crate::args::GlobalArgs;
+use crate::commands::audit::verify::VerifyOptionArgs;
+use crate::error::CliError;
 use crate::output::Output;
 
 /// Back up running nodes, verify backups, and restore them as new nodes.
@@ -41,11 +41,11 @@ pub(crate) struct Verify {
     /// The backup directory.
     backup: PathBuf,
     #[command(flatten)]
-    check: Check,
+    check: VerifyOptionArgs,
 }
 
 impl Backup {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Create(verb) => verb.run(global, output),
             Self::Verify(verb) => verb.check.run(&verb.backup, verification::run_backup, output),

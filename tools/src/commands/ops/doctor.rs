@@ -14,7 +14,7 @@ use quipu_node::start;
 use serde_json::{Value, json};
 
 use crate::args::path_parser;
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 
 /// Check a node's configuration, disk, limits, clock and peers, and suggest fixes.
@@ -30,7 +30,7 @@ pub(crate) struct Doctor {
 
 /// The severity of a check's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum DiagnosisStatus {
     Passed,
     /// The node can run, but with reduced performance or at risk of failing soon.
     Warning,
@@ -40,29 +40,29 @@ enum Verdict {
 
 /// The result of one check.
 #[derive(Debug)]
-struct Finding {
+struct Diagnosis {
     /// The name of the check.
     check: &'static str,
-    verdict: Verdict,
+    verdict: DiagnosisStatus,
     detail: String,
     /// The suggested fix. Empty if the check passed.
     advice: String,
 }
 
-impl Finding {
+impl Diagnosis {
     fn passed(check: &'static str, said: impl Into<String>) -> Self {
-        Self::new(check, Verdict::Passed, said, "")
+        Self::new(check, DiagnosisStatus::Passed, said, "")
     }
 
     fn warning(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(check, Verdict::Warning, said, advice)
+        Self::new(check, DiagnosisStatus::Warning, said, advice)
     }
 
     fn failed(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(check, Verdict::Failed, said, advice)
+        Self::new(check, DiagnosisStatus::Failed, said, advice)
     }
 
-    fn new(check: &'static str, verdict: Verdict, said: impl Into<String>, advice: impl Into<String>) -> Self {
+    fn new(check: &'static str, verdict: DiagnosisStatus, said: impl Into<String>, advice: impl Into<String>) -> Self {
         let (said, advice): (String, String) = (said.into(), advice.into());
         Self {
             check,
@@ -87,7 +87,7 @@ impl Finding {
     }
 }
 
-impl Verdict {
+impl DiagnosisStatus {
     const fn name(self) -> &'static str {
         match self {
             Self::Passed => "fine",
@@ -98,37 +98,37 @@ impl Verdict {
 }
 
 impl Doctor {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         let findings = self.run_checks()?;
         let wrong = findings
             .iter()
-            .filter(|finding| finding.verdict == Verdict::Failed)
+            .filter(|finding| finding.verdict == DiagnosisStatus::Failed)
             .count();
-        let lines: Vec<String> = findings.iter().map(Finding::text).collect();
-        let checks: Vec<Value> = findings.iter().map(Finding::json).collect();
+        let lines: Vec<String> = findings.iter().map(Diagnosis::text).collect();
+        let checks: Vec<Value> = findings.iter().map(Diagnosis::json).collect();
         output.data(&json!({"ok": wrong == 0, "checks": checks}), lines.join("\n"))?;
         if wrong == 0 {
             return Ok(());
         }
         let text = format!("{wrong} of {} checks failed", findings.len());
-        Err(Failure::general("not_well", text).hint("each failed check suggests a fix"))
+        Err(CliError::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
-    fn run_checks(&self) -> Result<Vec<Finding>, Failure> {
+    fn run_checks(&self) -> Result<Vec<Diagnosis>, CliError> {
         if !self.dir.is_dir() {
             let text = format!("{}: there is no such directory", self.dir.display());
-            return Err(Failure::usage(text).hint("pass the directory created by `quipu-node init`"));
+            return Err(CliError::usage(text).hint("pass the directory created by `quipu-node init`"));
         }
         let prepared = start::prepare(&self.dir, self.passphrase.as_deref());
         let mut findings = vec![match &prepared {
             Ok(prepared) => {
                 let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
-                Finding::passed(
+                Diagnosis::passed(
                     "configuration",
                     format!("a node of network '{network}', listens on {listen}"),
                 )
             }
-            Err(error) => Finding::failed(
+            Err(error) => Diagnosis::failed(
                 "configuration",
                 error.to_string(),
                 "fix this first, then run `quipu doctor` again",

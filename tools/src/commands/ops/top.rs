@@ -13,9 +13,9 @@ use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use tokio::sync::mpsc;
 
-use self::sample::{View, Watcher};
-use crate::args::{Global, Identity};
-use crate::error::Failure;
+use self::sample::{NodeSampler, TopView};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::session::{Session, runtime};
 
@@ -31,15 +31,15 @@ pub(crate) struct Top {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Top {
-    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         if self.once || output.is_json() || !stdout().is_terminal() {
             let view = session.run(async {
-                let mut watcher = Watcher::new(&session).await?;
+                let mut watcher = NodeSampler::new(&session).await?;
                 watcher.sample().await;
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 Ok(watcher.sample().await)
@@ -64,8 +64,8 @@ impl Top {
 }
 
 /// Polls the nodes and sends each view to the display, until the receiver is dropped.
-async fn poll_nodes(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -> Result<(), Failure> {
-    let mut watcher = Watcher::new(session).await?;
+async fn poll_nodes(session: &Session, shows: &mpsc::Sender<Result<TopView, CliError>>) -> Result<(), CliError> {
+    let mut watcher = NodeSampler::new(session).await?;
     let mut beat = tokio::time::interval(REFRESH_INTERVAL);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -80,9 +80,9 @@ async fn poll_nodes(session: &Session, shows: &mpsc::Sender<Result<View, Failure
 /// Draws each new view until the user presses q, Esc or Ctrl-C.
 fn run_display(
     terminal: &mut ratatui::DefaultTerminal,
-    views: &mut mpsc::Receiver<Result<View, Failure>>,
-) -> Result<(), Failure> {
-    let mut last = View::default();
+    views: &mut mpsc::Receiver<Result<TopView, CliError>>,
+) -> Result<(), CliError> {
+    let mut last = TopView::default();
     let mut news = true;
     loop {
         while let Ok(view) = views.try_recv() {

@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, Call, Receipt, Unavailable, VersionEntry};
+use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Version;
 
-use crate::error::{Exit, Failure};
-use crate::rpc::block::Executed;
-use crate::rpc::origin::Origin;
+use crate::error::{CliError, ExitKind};
+use crate::rpc::block::BlockWithOutcomes;
+use crate::rpc::origin::TransactionOrigin;
 use crate::session::Session;
 
 /// Maximum number of concurrent block requests.
@@ -28,7 +28,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Fetches transaction origins from the network. Use it inside [`Session::run`].
-pub(crate) struct Origins<'a> {
+pub(crate) struct OriginFetcher<'a> {
     client: &'a Client,
     /// The timeout of each request.
     wait: Duration,
@@ -36,13 +36,13 @@ pub(crate) struct Origins<'a> {
     membership: Block,
 }
 
-enum Fetched {
+enum FetchedBlock {
     Block(Block),
     /// No responding node has the block. The last node that responded has all blocks from this height on.
     Missing(Height),
 }
 
-impl<'a> Origins<'a> {
+impl<'a> OriginFetcher<'a> {
     pub(crate) fn new(session: &'a Session, wait: Duration) -> Self {
         Self {
             client: &session.client,
@@ -52,7 +52,7 @@ impl<'a> Origins<'a> {
     }
 
     /// The origins of all transactions in a block, in order.
-    pub(crate) async fn of_block(&mut self, executed: &Executed) -> Result<Vec<Origin>, Failure> {
+    pub(crate) async fn of_block(&mut self, executed: &BlockWithOutcomes) -> Result<Vec<TransactionOrigin>, CliError> {
         let mut origins = Vec::new();
         for position in 0..executed.block.transactions().len() {
             origins.extend(self.origin_at(&executed.block, position).await?);
@@ -61,7 +61,10 @@ impl<'a> Origins<'a> {
     }
 
     /// The origin of one transaction, or `None` if no node has its block.
-    pub(crate) async fn of_status(&mut self, receipt: &Receipt) -> Result<Option<Origin>, Failure> {
+    pub(crate) async fn of_status(
+        &mut self,
+        receipt: &TransactionStatus,
+    ) -> Result<Option<TransactionOrigin>, CliError> {
         let request = |wait| fetch(self.client.clone(), receipt.version.height, wait);
         let fetched = match request(PROBE_TIMEOUT.min(self.wait)).await {
             Ok(fetched) => fetched,
@@ -76,8 +79,8 @@ impl<'a> Origins<'a> {
     pub(crate) async fn map_versions<T>(
         &mut self,
         versions: &[VersionEntry],
-        render: impl Fn(&VersionEntry, Option<&Origin>) -> T,
-    ) -> Result<Vec<T>, Failure> {
+        render: impl Fn(&VersionEntry, Option<&TransactionOrigin>) -> T,
+    ) -> Result<Vec<T>, CliError> {
         let mut groups = versions.chunk_by(|left, right| left.version.height == right.version.height);
         let (mut requests, mut rendered) = (VecDeque::new(), Vec::with_capacity(versions.len()));
         let (mut window, mut largest, mut known_from) = (1, 0, Height::ZERO);
@@ -93,12 +96,12 @@ impl<'a> Origins<'a> {
                 return Ok(rendered);
             };
             let fetched = match request {
-                Some(task) => task.await.map_err(|error| Failure::general("system", error))??,
-                None => Fetched::Missing(known_from),
+                Some(task) => task.await.map_err(|error| CliError::general("system", error))??,
+                None => FetchedBlock::Missing(known_from),
             };
             match &fetched {
-                Fetched::Block(block) => largest = block.size().max(largest),
-                Fetched::Missing(from) => known_from = known_from.max(*from),
+                FetchedBlock::Block(block) => largest = block.size().max(largest),
+                FetchedBlock::Missing(from) => known_from = known_from.max(*from),
             }
             window = BYTES_IN_FLIGHT
                 .checked_div(largest)
@@ -111,8 +114,15 @@ impl<'a> Origins<'a> {
         }
     }
 
-    async fn find(&mut self, from: &Fetched, version: Version, id: TransactionId) -> Result<Option<Origin>, Failure> {
-        let Fetched::Block(block) = from else { return Ok(None) };
+    async fn find(
+        &mut self,
+        from: &FetchedBlock,
+        version: Version,
+        id: TransactionId,
+    ) -> Result<Option<TransactionOrigin>, CliError> {
+        let FetchedBlock::Block(block) = from else {
+            return Ok(None);
+        };
         let position = usize::try_from(version.position).unwrap_or(usize::MAX);
         match self.origin_at(block, position).await? {
             Some(origin) if origin.transaction.id() == id => Ok(Some(origin)),
@@ -120,45 +130,45 @@ impl<'a> Origins<'a> {
         }
     }
 
-    async fn origin_at(&mut self, block: &Block, position: usize) -> Result<Option<Origin>, Failure> {
+    async fn origin_at(&mut self, block: &Block, position: usize) -> Result<Option<TransactionOrigin>, CliError> {
         let height = block.header().membership;
         if self.membership.header().height != height {
             self.membership = match fetch(self.client.clone(), height, self.wait).await? {
-                Fetched::Block(block) => block,
-                Fetched::Missing(from) => return Err(Unavailable::NotKnownHere { from }.into()),
+                FetchedBlock::Block(block) => block,
+                FetchedBlock::Missing(from) => return Err(Unavailable::NotKnownHere { from }.into()),
             };
         }
         let membership = self.membership.membership();
         let membership = membership.ok_or_else(|| inconsistency_error(&format!("block {height} has no membership")))?;
         let transaction = block.transactions().get(position);
-        Ok(transaction.map(|transaction| Origin::new(transaction, block, membership)))
+        Ok(transaction.map(|transaction| TransactionOrigin::new(transaction, block, membership)))
     }
 }
 
 /// Fetches a block that some node has executed. After a failover, the responding node may have to catch up first.
-async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched, Failure> {
+async fn fetch(client: Client, height: Height, wait: Duration) -> Result<FetchedBlock, CliError> {
     let begun = Instant::now();
     loop {
-        let call = Call::Block { height: Some(height) };
+        let call = RequestBody::Block { height: Some(height) };
         let (executed, last) = match client.call(call, wait).await? {
-            Answer::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(Fetched::Missing(from)),
-            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+            ResponseBody::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(FetchedBlock::Missing(from)),
+            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
             answer => crate::rpc::block::decode_block_response(answer)?,
         };
         match executed {
-            Some(executed) => return Ok(Fetched::Block(executed.block)),
+            Some(executed) => return Ok(FetchedBlock::Block(executed.block)),
             None if begun.elapsed() < wait => tokio::time::sleep(RETRY_DELAY).await,
             None => {
                 let text = format!("the responding node has executed only up to block {last}, not block {height}");
-                let failure = Failure::new(Exit::Unavailable, "unavailable", text);
+                let failure = CliError::new(ExitKind::Unavailable, "unavailable", text);
                 return Err(failure.hint("try again; `quipu network status` shows which node lags"));
             }
         }
     }
 }
 
-fn inconsistency_error(what: &str) -> Failure {
-    let failure = Failure::general(
+fn inconsistency_error(what: &str) -> CliError {
+    let failure = CliError::general(
         "protocol",
         format!("the nodes' responses contradict each other: {what}"),
     );

@@ -20,7 +20,7 @@ const MANY_OVERLAPPING: usize = 48;
 
 /// Tables whose key ranges overlap, directly or through each other. Most groups have a single table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Group {
+pub(super) struct TableGroup {
     pub(super) first: Vec<u8>,
     pub(super) last: Vec<u8>,
     pub(super) names: Vec<String>,
@@ -32,7 +32,7 @@ pub(super) struct Group {
 
 /// What a compaction does to its groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum CompactionAction {
     /// Moves level-0 tables to the last level without reading them.
     Move,
     /// Rewrites level-0 tables, and the tables that they overlap, into the last level.
@@ -43,24 +43,24 @@ pub(super) enum Action {
 
 /// One compaction of adjacent groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Step {
-    pub(super) action: Action,
-    pub(super) groups: Vec<Group>,
+pub(super) struct CompactionStep {
+    pub(super) action: CompactionAction,
+    pub(super) groups: Vec<TableGroup>,
 }
 
 /// The tables of one family, grouped and in key order.
-pub(super) struct Layout<'a> {
-    groups: Vec<Group>,
+pub(super) struct TableLayout<'a> {
+    groups: Vec<TableGroup>,
     /// Names of tables that must not be rewritten.
     damaged: &'a BTreeSet<String>,
 }
 
-impl<'a> Layout<'a> {
+impl<'a> TableLayout<'a> {
     pub(super) fn new(mut tables: Vec<LiveFile>, blob_bytes: u64, damaged: &'a BTreeSet<String>) -> Self {
         let bytes = |table: &LiveFile| u64::try_from(table.size).unwrap_or(u64::MAX);
         let blobs_per_byte = blob_bytes.checked_div(tables.iter().map(bytes).sum()).unwrap_or(0);
         tables.sort_unstable_by(|one, other| one.start_key.cmp(&other.start_key));
-        let mut groups: Vec<Group> = Vec::new();
+        let mut groups: Vec<TableGroup> = Vec::new();
         for table in tables {
             let (level0, weight) = match table.level {
                 0 => (1, 0),
@@ -74,7 +74,7 @@ impl<'a> Layout<'a> {
                     group.level0 = group.level0.saturating_add(level0);
                     group.weight = group.weight.saturating_add(weight);
                 }
-                None => groups.push(Group {
+                None => groups.push(TableGroup {
                     first,
                     last,
                     names: vec![table.name],
@@ -87,7 +87,7 @@ impl<'a> Layout<'a> {
     }
 
     /// The next step that empties level 0, with at most `max_open` tables open.
-    pub(super) fn drain(&self, max_open: usize) -> Option<Step> {
+    pub(super) fn drain(&self, max_open: usize) -> Option<CompactionStep> {
         // Checking overlapping tables takes an iterator, which opens all of level 0.
         let can_iterate = self.groups.iter().map(|group| group.level0).sum::<usize>() <= max_open;
         let overlapping = self.groups.iter().find(|group| {
@@ -95,24 +95,28 @@ impl<'a> Layout<'a> {
             can_iterate && group.level0 > 0 && group.names.len() > 1 && pays && !self.is_damaged(group)
         });
         if let Some(group) = overlapping {
-            return Some(Step {
-                action: Action::Merge,
+            return Some(CompactionStep {
+                action: CompactionAction::Merge,
                 groups: vec![group.clone()],
             });
         }
-        let stands_alone = |group: &Group| group.level0 == 1 && group.names.len() == 1 && !self.is_damaged(group);
+        let stands_alone = |group: &TableGroup| group.level0 == 1 && group.names.len() == 1 && !self.is_damaged(group);
         let run = self.runs(stands_alone).next()?;
         // RocksDB rewrites instead of moving if any two level-0 tables of the family overlap.
         let rewrites = self.groups.iter().any(|group| group.level0 > 1);
-        Some(Step {
-            action: if rewrites { Action::Merge } else { Action::Move },
+        Some(CompactionStep {
+            action: if rewrites {
+                CompactionAction::Merge
+            } else {
+                CompactionAction::Move
+            },
             groups: run.iter().take(max_open.min(MAX_RUN)).cloned().collect(),
         })
     }
 
     /// The next step that merges small tables below level 0.
-    pub(super) fn coalesce(&self) -> Option<Step> {
-        let is_small = |group: &Group| group.level0 == 0 && group.weight < SMALL && !self.is_damaged(group);
+    pub(super) fn coalesce(&self) -> Option<CompactionStep> {
+        let is_small = |group: &TableGroup| group.level0 == 0 && group.weight < SMALL && !self.is_damaged(group);
         self.runs(is_small).find_map(|run| {
             // An earlier result is merged again only with three times its weight, which bounds write amplification.
             let mut after: u64 = run.iter().map(|group| group.weight).sum();
@@ -125,19 +129,19 @@ impl<'a> Layout<'a> {
                 total = total.saturating_add(group.weight);
                 total <= MAX_RUN_WEIGHT
             });
-            let groups: Vec<Group> = fitting.cloned().collect();
-            let action = Action::Coalesce;
-            (groups.len() >= MIN_RUN).then_some(Step { action, groups })
+            let groups: Vec<TableGroup> = fitting.cloned().collect();
+            let action = CompactionAction::Coalesce;
+            (groups.len() >= MIN_RUN).then_some(CompactionStep { action, groups })
         })
     }
 
     /// The longest runs of adjacent groups that satisfy `belongs`.
-    fn runs(&self, belongs: impl Fn(&Group) -> bool) -> impl Iterator<Item = &[Group]> {
+    fn runs(&self, belongs: impl Fn(&TableGroup) -> bool) -> impl Iterator<Item = &[TableGroup]> {
         let runs = self.groups.split(move |group| !belongs(group));
         runs.filter(|run| !run.is_empty())
     }
 
-    fn is_damaged(&self, group: &Group) -> bool {
+    fn is_damaged(&self, group: &TableGroup) -> bool {
         group.names.iter().any(|name| self.damaged.contains(name))
     }
 }
@@ -159,7 +163,7 @@ mod tests {
         }
     }
 
-    fn told(step: Option<Step>) -> Option<(Action, String)> {
+    fn told(step: Option<CompactionStep>) -> Option<(CompactionAction, String)> {
         let step = step?;
         let names: Vec<String> = step.groups.into_iter().flat_map(|group| group.names).collect();
         Some((step.action, names.join(" ")))
@@ -172,16 +176,16 @@ mod tests {
                 .iter()
                 .map(|(level, first, last)| table(*level, *first, *last, 1));
             let damaged = damaged.iter().map(ToString::to_string).collect();
-            told(Layout::new(tables.collect(), 0, &damaged).drain(max_open))
+            told(TableLayout::new(tables.collect(), 0, &damaged).drain(max_open))
         };
         let step = |action, names: &str| Some((action, names.to_owned()));
         let disjoint = [(0, 0, 1), (0, 2, 3), (0, 4, 5), (6, 6, 7), (0, 8, 9)];
-        assert_eq!(drain(&disjoint, 9, &[]), step(Action::Move, "0-1 2-3 4-5"));
-        assert_eq!(drain(&disjoint, 2, &[]), step(Action::Move, "0-1 2-3"));
+        assert_eq!(drain(&disjoint, 9, &[]), step(CompactionAction::Move, "0-1 2-3 4-5"));
+        assert_eq!(drain(&disjoint, 2, &[]), step(CompactionAction::Move, "0-1 2-3"));
         let truncated = [(0, 0, 2), (0, 2, 3), (0, 4, 5)];
-        assert_eq!(drain(&truncated, 3, &[]), step(Action::Merge, "0-2 2-3"));
-        assert_eq!(drain(&truncated, 2, &[]), step(Action::Merge, "4-5"));
-        assert_eq!(drain(&truncated, 3, &["0-2"]), step(Action::Merge, "4-5"));
+        assert_eq!(drain(&truncated, 3, &[]), step(CompactionAction::Merge, "0-2 2-3"));
+        assert_eq!(drain(&truncated, 2, &[]), step(CompactionAction::Merge, "4-5"));
+        assert_eq!(drain(&truncated, 3, &["0-2"]), step(CompactionAction::Merge, "4-5"));
         assert_eq!(drain(&truncated[..2], 3, &["0-2"]), None);
     }
 
@@ -190,7 +194,7 @@ mod tests {
         let coalesce = |first_size, count, blob_bytes| {
             let later = (1..=count).map(|key| table(6, key, key, 100));
             let tables = later.chain([table(6, 0, 0, first_size)]).collect();
-            let step = Layout::new(tables, blob_bytes, &BTreeSet::new()).coalesce();
+            let step = TableLayout::new(tables, blob_bytes, &BTreeSet::new()).coalesce();
             step.map(|step| step.groups.len())
         };
         assert_eq!(coalesce(100, 6, 0), None);

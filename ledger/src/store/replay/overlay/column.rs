@@ -4,19 +4,19 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
-use super::Value;
-use super::key::Key;
+use super::OverlayValue;
+use super::key::OverlayKey;
 use crate::store::schema::Family;
 
 /// The values and tombstones of one column family.
 #[derive(Debug)]
-pub(super) enum Waiting {
-    Ordered(BTreeMap<Key, Value>),
+pub(super) enum OverlayColumn {
+    Ordered(BTreeMap<OverlayKey, OverlayValue>),
     /// For a column family that needs no predecessor lookups, and where most lookups miss.
-    Hashed(HashMap<Key, Value>),
+    Hashed(HashMap<OverlayKey, OverlayValue>),
 }
 
-impl Waiting {
+impl OverlayColumn {
     pub(super) fn for_family(family: Family) -> Self {
         match family {
             Family::State => Self::Hashed(HashMap::new()),
@@ -24,7 +24,7 @@ impl Waiting {
         }
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Value> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&OverlayValue> {
         match self {
             Self::Ordered(records) => records.get(key),
             Self::Hashed(records) => records.get(key),
@@ -32,14 +32,14 @@ impl Waiting {
     }
 
     /// Inserts a value or tombstone, and returns the previous one.
-    pub(super) fn insert(&mut self, key: &[u8], value: Value) -> Option<Value> {
+    pub(super) fn insert(&mut self, key: &[u8], value: OverlayValue) -> Option<OverlayValue> {
         match self {
             Self::Ordered(records) => records.insert(key.into(), value),
             Self::Hashed(records) => records.insert(key.into(), value),
         }
     }
 
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<OverlayValue> {
         match self {
             Self::Ordered(records) => records.remove(key),
             Self::Hashed(records) => records.remove(key),
@@ -47,7 +47,7 @@ impl Waiting {
     }
 
     /// Removes and returns the records with keys in `from..to`.
-    pub(super) fn take_range(&mut self, from: &[u8], to: &[u8]) -> Vec<(Key, Value)> {
+    pub(super) fn take_range(&mut self, from: &[u8], to: &[u8]) -> Vec<(OverlayKey, OverlayValue)> {
         match self {
             Self::Ordered(records) => {
                 let mut taken = records.split_off::<[u8]>(from);
@@ -56,7 +56,7 @@ impl Waiting {
                 taken.into_iter().collect()
             }
             Self::Hashed(records) => {
-                let is_in = |key: &Key, _: &mut Value| (from..to).contains(&key.borrow());
+                let is_in = |key: &OverlayKey, _: &mut OverlayValue| (from..to).contains(&key.borrow());
                 records.extract_if(is_in).collect()
             }
         }
@@ -70,11 +70,11 @@ impl Waiting {
     }
 
     /// All values and tombstones, in key order.
-    pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &Value)> + '_> {
+    pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &OverlayValue)> + '_> {
         match self {
             Self::Ordered(records) => Box::new(records.iter().map(|(key, value)| (key.borrow(), value))),
             Self::Hashed(records) => {
-                let mut sorted: Vec<(&[u8], &Value)> =
+                let mut sorted: Vec<(&[u8], &OverlayValue)> =
                     records.iter().map(|(key, value)| (key.borrow(), value)).collect();
                 sorted.sort_unstable_by_key(|(key, _)| *key);
                 Box::new(sorted.into_iter())

@@ -11,13 +11,13 @@ const MAX_INLINE_BYTES: usize = 46;
 
 /// The key of a record.
 #[derive(Clone, Debug)]
-pub(super) enum Key {
+pub(super) enum OverlayKey {
     /// The length and the buffer of an inline key.
     Short(u8, [u8; MAX_INLINE_BYTES]),
     Long(Box<[u8]>),
 }
 
-impl From<&[u8]> for Key {
+impl From<&[u8]> for OverlayKey {
     fn from(bytes: &[u8]) -> Self {
         let mut short = [0; MAX_INLINE_BYTES];
         match (short.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
@@ -30,7 +30,7 @@ impl From<&[u8]> for Key {
     }
 }
 
-impl Borrow<[u8]> for Key {
+impl Borrow<[u8]> for OverlayKey {
     fn borrow(&self) -> &[u8] {
         match self {
             Self::Short(length, bytes) => bytes.get(..usize::from(*length)).unwrap_or_default(),
@@ -39,27 +39,27 @@ impl Borrow<[u8]> for Key {
     }
 }
 
-impl Ord for Key {
+impl Ord for OverlayKey {
     fn cmp(&self, other: &Self) -> Ordering {
         Borrow::<[u8]>::borrow(self).cmp(other.borrow())
     }
 }
 
-impl PartialOrd for Key {
+impl PartialOrd for OverlayKey {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Key {
+impl PartialEq for OverlayKey {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Key {}
+impl Eq for OverlayKey {}
 
-impl Hash for Key {
+impl Hash for OverlayKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         Borrow::<[u8]>::borrow(self).hash(state);
     }
@@ -69,7 +69,7 @@ impl Hash for Key {
 mod tests {
     use std::borrow::Borrow;
 
-    use super::{Key, MAX_INLINE_BYTES};
+    use super::{MAX_INLINE_BYTES, OverlayKey};
 
     #[test]
     fn keys_of_every_length_sort_as_their_bytes() {
@@ -77,7 +77,7 @@ mod tests {
             .flat_map(|length| [vec![1; length], vec![2; length]])
             .collect();
         keys.push([vec![1; MAX_INLINE_BYTES], vec![0]].concat());
-        let mut sorted: Vec<Key> = keys.iter().map(|key| Key::from(key.as_slice())).collect();
+        let mut sorted: Vec<OverlayKey> = keys.iter().map(|key| OverlayKey::from(key.as_slice())).collect();
         sorted.sort();
         keys.sort();
         let sorted: Vec<&[u8]> = sorted.iter().map(Borrow::borrow).collect();

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{Family, Near, meta};
+use super::{Family, Overlay, meta};
 use crate::store::db::options::StoreOptions;
-use crate::store::db::{Database, Mode};
-use crate::store::state::batch::Known;
-use crate::store::state::read_pool::Readers;
+use crate::store::db::{Database, OpenMode};
+use crate::store::state::batch::DerivedReader;
+use crate::store::state::read_pool::ReadPool;
 
 /// The same, whenever what waits in memory goes down into the database: in order and out of order of keys.
 #[test]
 fn what_was_put_is_known_wherever_it_lies() {
     let dir = tempfile::tempdir().unwrap();
-    let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
-    let (mut near, mut expected) = (Near::new(false), BTreeMap::new());
+    let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
+    let (mut near, mut expected) = (Overlay::new(false), BTreeMap::new());
     let mut random = 7_u32;
     for step in 1..=3000 {
         random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -33,10 +33,10 @@ fn what_was_put_is_known_wherever_it_lies() {
         if step % 130 != 0 && step % 700 != 0 {
             continue;
         }
-        let known = Known {
+        let known = DerivedReader {
             database: &database,
             overlay: Some(&near),
-            readers: &Readers::default(),
+            readers: &ReadPool::default(),
         };
         let keys: Vec<[u8; 4]> = (0..60_u32).map(u32::to_be_bytes).collect();
         for family in [Family::State, Family::Places] {

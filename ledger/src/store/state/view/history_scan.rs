@@ -10,12 +10,12 @@ use quipu_crypto::id::Height;
 use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::state_scan::StateKeys;
-use super::{Page, Past, ReadView};
+use super::{OldValueReader, Page, ReadView};
 use crate::block::Block;
 use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Namespace, Version};
 use crate::range::{Interval, KeyRange};
-use crate::state::{Entry, StateKey, namespace_prefix};
+use crate::state::{StateEntry, StateKey, namespace_prefix};
 use crate::store::db::read_error;
 use crate::store::schema::{Family, HistoryRecord};
 use crate::store::{Gap, Store, StoreError, decoded, schema};
@@ -40,7 +40,7 @@ impl Store {
         height: Height,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<Option<Page<Entry, Vec<u8>>>, StoreError> {
+    ) -> Result<Option<Page<StateEntry, Vec<u8>>>, StoreError> {
         let range = KeyRange::new(namespace.clone(), prefix);
         self.scan_range_history(&range, after, height, limit, max_bytes)
     }
@@ -61,7 +61,7 @@ impl Store {
         height: Height,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<Option<Page<Entry, Vec<u8>>>, StoreError> {
+    ) -> Result<Option<Page<StateEntry, Vec<u8>>>, StoreError> {
         // The gap only shrinks. Reading it first ensures that the view has all history outside of it.
         let gap = self.gap();
         let view = self.view()?;
@@ -73,7 +73,7 @@ impl Store {
         }
         // A key that was deleted inside the gap has left no trace in the state or in the history.
         check_outside(gap, height.next(), view.height())?;
-        let scan = Scan {
+        let scan = HistoricalScan {
             store: self,
             state: StateKeys::new(&view, range, after)?,
             history: HistoryKeys::new(&view, range, after)?,
@@ -98,7 +98,7 @@ fn check_outside(gap: Option<Gap>, first: Height, last: Height) -> Result<(), St
 }
 
 /// One page in progress.
-struct Scan<'v> {
+struct HistoricalScan<'v> {
     store: &'v Store,
     state: StateKeys<'v>,
     history: HistoryKeys<'v>,
@@ -110,15 +110,15 @@ struct Scan<'v> {
 }
 
 /// Where to find the value that a key had at the height.
-enum Source {
+enum ValueSource {
     /// The key has not changed since.
-    State(Entry),
+    State(StateEntry),
     /// The key was overwritten or deleted since, so the value is only in the block that wrote it.
     Block(Version, HistoryRecord),
 }
 
-impl Scan<'_> {
-    fn page(mut self, limit: usize, max_bytes: usize) -> Result<Page<Entry, Vec<u8>>, StoreError> {
+impl HistoricalScan<'_> {
+    fn page(mut self, limit: usize, max_bytes: usize) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         let (mut items, mut bytes, mut last) = (Vec::new(), 0_usize, None);
         for _ in 0..MAX_CANDIDATES {
             let candidates = [self.state.peek()?, self.history.peek()].into_iter().flatten();
@@ -134,7 +134,7 @@ impl Scan<'_> {
                 let is_full = items.len() >= limit || bytes >= max_bytes || self.block_bytes >= MAX_BYTES_READ;
                 if is_full && !items.is_empty() {
                     // As in a scan of the current state, a full page continues after its last entry.
-                    last = items.last().map(|entry: &Entry| entry.key.clone());
+                    last = items.last().map(|entry: &StateEntry| entry.key.clone());
                     break;
                 }
                 let entry = self.load(&key, source)?;
@@ -147,26 +147,26 @@ impl Scan<'_> {
     }
 
     /// Moves both iterators past `key`, and finds its value at the height. Returns `None` if it had none.
-    fn locate(&mut self, key: &[u8]) -> Result<Option<Source>, StoreError> {
+    fn locate(&mut self, key: &[u8]) -> Result<Option<ValueSource>, StoreError> {
         self.history.skip(key)?;
         let exists = self.state.peek()? == Some(key);
         let current = if exists { self.state.take()? } else { None };
         if let Some(entry) = current.filter(|entry| entry.version.height <= self.height) {
-            return Ok(Some(Source::State(entry)));
+            return Ok(Some(ValueSource::State(entry)));
         }
         let write = self.history.last_write(key, self.height)?;
         let written = write.map_or(Height::ZERO, |(version, _)| version.height);
         check_outside(self.gap, written, self.height)?;
         let put = write.filter(|(_, record)| !record.deleted);
-        Ok(put.map(|(version, record)| Source::Block(version, record)))
+        Ok(put.map(|(version, record)| ValueSource::Block(version, record)))
     }
 
-    fn load(&mut self, key: &[u8], source: Source) -> Result<Entry, StoreError> {
+    fn load(&mut self, key: &[u8], source: ValueSource) -> Result<StateEntry, StoreError> {
         let (version, record) = match source {
-            Source::State(entry) => return Ok(entry),
-            Source::Block(version, record) => (version, record),
+            ValueSource::State(entry) => return Ok(entry),
+            ValueSource::Block(version, record) => (version, record),
         };
-        let mut past = Past {
+        let mut past = OldValueReader {
             store: self.store,
             block: self.blocks.get(&version.height).cloned(),
         };
@@ -178,7 +178,7 @@ impl Scan<'_> {
                 self.block_bytes = self.block_bytes.saturating_add(size);
             }
         }
-        Ok(Entry {
+        Ok(StateEntry {
             key: key.to_vec(),
             value: item.value.unwrap_or_default(),
             version,

@@ -5,7 +5,7 @@ use rocksdb::{DBRawIterator, ReadOptions};
 use super::{Page, ReadView};
 use crate::operation::Namespace;
 use crate::range::KeyRange;
-use crate::state::{Entry, namespace_prefix};
+use crate::state::{StateEntry, namespace_prefix};
 use crate::store::db::read_error;
 use crate::store::schema::Family;
 use crate::store::{StoreError, decoded, schema};
@@ -22,7 +22,7 @@ impl ReadView<'_> {
         after: Option<&[u8]>,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<Page<Entry, Vec<u8>>, StoreError> {
+    ) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         self.scan_range(&KeyRange::new(namespace.clone(), prefix), after, limit, max_bytes)
     }
 
@@ -37,12 +37,12 @@ impl ReadView<'_> {
         after: Option<&[u8]>,
         limit: usize,
         max_bytes: usize,
-    ) -> Result<Page<Entry, Vec<u8>>, StoreError> {
+    ) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         let mut keys = StateKeys::new(self, range, after)?;
         let (mut items, mut bytes) = (Vec::new(), 0_usize);
         while keys.peek()?.is_some() {
             if items.len() >= limit || bytes >= max_bytes {
-                let next = items.last().map(|entry: &Entry| entry.key.clone());
+                let next = items.last().map(|entry: &StateEntry| entry.key.clone());
                 return Ok(Page { items, next });
             }
             bytes = bytes.saturating_add(keys.record_size());
@@ -88,12 +88,12 @@ impl<'v> StateKeys<'v> {
     }
 
     /// Returns the next entry and advances.
-    pub(super) fn take(&mut self) -> Result<Option<Entry>, StoreError> {
+    pub(super) fn take(&mut self) -> Result<Option<StateEntry>, StoreError> {
         let Some((stored_key, value)) = self.records.item() else {
             return Ok(None);
         };
         let stored = decoded(Family::State, stored_key, schema::decode_state_value(value))?;
-        let entry = Entry {
+        let entry = StateEntry {
             key: stored_key.get(self.namespace_length..).unwrap_or_default().to_vec(),
             value: stored.value,
             version: stored.version,

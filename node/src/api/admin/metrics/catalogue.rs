@@ -2,19 +2,19 @@
 //! test checks that the file is current.
 
 use quipu_client::protocol::NodeStatus;
-use quipu_client::protocol::metrics::StageRead;
-use quipu_ledger::store::Load;
+use quipu_client::protocol::metrics::StageLatencySample;
+use quipu_ledger::store::StoreStats;
 
-use super::sample::{Node, Reading};
-use super::{Kind, Metric, Sample, Value, seconds};
-use crate::network::SessionLoad;
+use super::sample::{NodeScrape, Scrape};
+use super::{Metric, MetricKind, MetricSample, MetricValue, seconds};
+use crate::network::SessionStats;
 
 /// All metrics of a node, grouped by subject.
 pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_build_info",
         "Always 1; the label gives the program's version.",
-        |_| vec![with_labels([env!("CARGO_PKG_VERSION")], Value::Integer(1))],
+        |_| vec![with_labels([env!("CARGO_PKG_VERSION")], MetricValue::Integer(1))],
     )
     .labelled(&["version"]),
     gauge(
@@ -23,7 +23,9 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let nodes = reading.node.iter().map(|node| &node.status);
             let labels = nodes.map(|status| [status.name.clone(), status.slot.to_string(), status.network.to_string()]);
-            labels.map(|labels| with_labels(labels, Value::Integer(1))).collect()
+            labels
+                .map(|labels| with_labels(labels, MetricValue::Integer(1)))
+                .collect()
         },
     )
     .labelled(&["node", "slot", "network"]),
@@ -39,22 +41,22 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_tip_height",
         "Height of the node's last block, committed or not.",
-        |reading| status(reading, |status| Value::Integer(status.tip.height.get())),
+        |reading| status(reading, |status| MetricValue::Integer(status.tip.height.get())),
     ),
     gauge(
         "quipu_committed_height",
         "Height of the last block that the node knows to be committed.",
-        |reading| status(reading, |status| Value::Integer(status.commit.get())),
+        |reading| status(reading, |status| MetricValue::Integer(status.commit.get())),
     ),
     gauge(
         "quipu_executed_height",
         "Height of the last block that the node has executed.",
-        |reading| status(reading, |status| Value::Integer(status.executed.height.get())),
+        |reading| status(reading, |status| MetricValue::Integer(status.executed.height.get())),
     ),
     gauge(
         "quipu_certified_height",
         "Height of the last block for which the node has a certificate.",
-        |reading| status(reading, |status| Value::Integer(status.certified.get())),
+        |reading| status(reading, |status| MetricValue::Integer(status.certified.get())),
     ),
     gauge(
         "quipu_executed_time_seconds",
@@ -67,7 +69,7 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let (applied, failed) = reading.node.as_ref().map_or((0, 0), |node| node.results);
             let all = [("applied", applied), ("failed", failed)];
-            all.map(|(result, count)| with_labels([result], Value::Integer(count)))
+            all.map(|(result, count)| with_labels([result], MetricValue::Integer(count)))
                 .into()
         },
     )
@@ -75,7 +77,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_term",
         "Current consensus term; it increases with every election.",
-        |reading| status(reading, |status| Value::Integer(status.term.get())),
+        |reading| status(reading, |status| MetricValue::Integer(status.term.get())),
     ),
     gauge("quipu_is_leader", "1 if this node is the leader.", |reading| {
         status(reading, |status| flag(status.leader == Some(status.slot)))
@@ -86,14 +88,14 @@ pub const CATALOGUE: &[Metric] = &[
     counter(
         "quipu_leader_changes_total",
         "Leader changes seen by this node, including changes to having no leader.",
-        |reading| node(reading, |node| Value::Integer(node.leader_changes)),
+        |reading| node(reading, |node| MetricValue::Integer(node.leader_changes)),
     ),
     gauge(
         "quipu_queue_transactions",
         "Waiting transactions, by queue: door (the ingress queue), replica (awaiting a block or their result).",
         |reading| {
             let queues = reading.node.iter().flat_map(|node| {
-                let replica = with_labels(["replica"], Value::Integer(node.status.waiting));
+                let replica = with_labels(["replica"], MetricValue::Integer(node.status.waiting));
                 [with_labels(["door"], integer(node.ingress.items)), replica]
             });
             queues.collect()
@@ -108,36 +110,36 @@ pub const CATALOGUE: &[Metric] = &[
     histogram(
         "quipu_stage_wait_seconds",
         "Time that transactions wait before each pipeline stage.",
-        |reading| stages(reading, |stage| Value::Histogram(stage.queue.clone())),
+        |reading| stages(reading, |stage| MetricValue::Histogram(stage.queue.clone())),
     )
     .labelled(&["stage"]),
     histogram(
         "quipu_stage_seconds",
         "Processing time of each pipeline stage, observed once per transaction; for stage log, a synced write.",
-        |reading| stages(reading, |stage| Value::Histogram(stage.service.clone())),
+        |reading| stages(reading, |stage| MetricValue::Histogram(stage.service.clone())),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_batches_total",
         "Batches processed by each pipeline stage; for stage log, synced writes.",
-        |reading| stages(reading, |stage| Value::Integer(stage.batches)),
+        |reading| stages(reading, |stage| MetricValue::Integer(stage.batches)),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_busy_seconds_total",
         "Total time that each pipeline stage has spent processing.",
-        |reading| stages(reading, |stage| Value::Float(seconds(stage.busy_nanos))),
+        |reading| stages(reading, |stage| MetricValue::Float(seconds(stage.busy_nanos))),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_signatures_total",
         "Transaction signatures verified by the node.",
-        |reading| node(reading, |node| Value::Integer(node.signatures.0)),
+        |reading| node(reading, |node| MetricValue::Integer(node.signatures.0)),
     ),
     counter(
         "quipu_signature_seconds_total",
         "Total time spent verifying transaction signatures.",
-        |reading| node(reading, |node| Value::Float(node.signatures.1.as_secs_f64())),
+        |reading| node(reading, |node| MetricValue::Float(node.signatures.1.as_secs_f64())),
     ),
     gauge("quipu_client_connections", "Open client QUIC connections.", |reading| {
         node(reading, |node| integer(node.clients))
@@ -156,37 +158,37 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_peer_round_trip_seconds",
         "Round-trip time to the peer.",
-        |reading| peers(reading, |session| Value::Float(session.round_trip.as_secs_f64())),
+        |reading| peers(reading, |session| MetricValue::Float(session.round_trip.as_secs_f64())),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_packets_total",
         "QUIC packets sent to the peer in the current session.",
-        |reading| peers(reading, |session| Value::Integer(session.sent_packets)),
+        |reading| peers(reading, |session| MetricValue::Integer(session.sent_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_lost_packets_total",
         "QUIC packets sent to the peer and lost in the current session.",
-        |reading| peers(reading, |session| Value::Integer(session.lost_packets)),
+        |reading| peers(reading, |session| MetricValue::Integer(session.lost_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_bytes_total",
         "Bytes sent to the peer in the current session.",
-        |reading| peers(reading, |session| Value::Integer(session.sent_bytes)),
+        |reading| peers(reading, |session| MetricValue::Integer(session.sent_bytes)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_received_bytes_total",
         "Bytes received from the peer in the current session.",
-        |reading| peers(reading, |session| Value::Integer(session.received_bytes)),
+        |reading| peers(reading, |session| MetricValue::Integer(session.received_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_peer_queue_bytes",
         "Bytes queued for sending to the peer.",
-        |reading| peers(reading, |session| Value::Integer(session.waiting_bytes)),
+        |reading| peers(reading, |session| MetricValue::Integer(session.waiting_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
@@ -199,7 +201,7 @@ pub const CATALOGUE: &[Metric] = &[
                     .chain([("buffers", load.buffers), ("cache", load.cache)])
             });
             sizes
-                .map(|(place, bytes)| with_labels([place], Value::Integer(bytes)))
+                .map(|(place, bytes)| with_labels([place], MetricValue::Integer(bytes)))
                 .collect()
         },
     )
@@ -207,7 +209,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_store_unmerged_bytes",
         "Bytes pending RocksDB compaction; if this keeps growing, RocksDB slows down writes.",
-        |reading| store(reading, |load| Value::Integer(load.unmerged)),
+        |reading| store(reading, |load| MetricValue::Integer(load.unmerged)),
     ),
     gauge(
         "quipu_store_stalled",
@@ -217,32 +219,32 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_store_errors",
         "RocksDB background errors since the node started.",
-        |reading| store(reading, |load| Value::Integer(load.errors)),
+        |reading| store(reading, |load| MetricValue::Integer(load.errors)),
     ),
     gauge(
         "quipu_disk_free_bytes",
         "Free space on the store's disk, in bytes.",
-        |reading| status(reading, |status| Value::Integer(status.disk.free)),
+        |reading| status(reading, |status| MetricValue::Integer(status.disk.free)),
     ),
     gauge(
         "quipu_disk_floor_bytes",
         "Minimum free disk space, in bytes; below it, the node accepts no blocks and does not act as leader.",
-        |reading| status(reading, |status| Value::Integer(status.disk.floor)),
+        |reading| status(reading, |status| MetricValue::Integer(status.disk.floor)),
     ),
     counter(
         "quipu_blocks_damaged_total",
         "Stored blocks found to be corrupt.",
-        |reading| status(reading, |status| Value::Integer(status.disk.damaged)),
+        |reading| status(reading, |status| MetricValue::Integer(status.disk.damaged)),
     ),
     counter(
         "quipu_blocks_repaired_total",
         "Corrupt blocks that were repaired.",
-        |reading| status(reading, |status| Value::Integer(status.disk.repaired)),
+        |reading| status(reading, |status| MetricValue::Integer(status.disk.repaired)),
     ),
     counter(
         "quipu_blocks_scrubbed_total",
         "Stored blocks read by the scrubber to detect corruption.",
-        |reading| status(reading, |status| Value::Integer(status.disk.scrubbed)),
+        |reading| status(reading, |status| MetricValue::Integer(status.disk.scrubbed)),
     ),
     gauge(
         "quipu_clock_ahead_seconds",
@@ -270,7 +272,7 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let arriving = reading.node.iter().filter_map(|node| node.status.arriving);
             let left = arriving.map(|arriving| (arriving.step.name(), arriving.total.saturating_sub(arriving.done)));
-            left.map(|(step, left)| with_labels([step], Value::Integer(left)))
+            left.map(|(step, left)| with_labels([step], MetricValue::Integer(left)))
                 .collect()
         },
     )
@@ -289,45 +291,49 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_process_resident_bytes",
         "Resident memory of the process, in bytes.",
-        |reading| vec![unlabelled(Value::Integer(reading.usage.resident))],
+        |reading| vec![unlabelled(MetricValue::Integer(reading.usage.resident))],
     ),
     counter(
         "quipu_process_written_bytes_total",
         "Bytes that the process has caused to be written to a disk.",
-        |reading| vec![unlabelled(Value::Integer(reading.usage.written))],
+        |reading| vec![unlabelled(MetricValue::Integer(reading.usage.written))],
     ),
     gauge(
         "quipu_process_open_files",
         "Files and sockets that the process has open.",
-        |reading| vec![unlabelled(Value::Integer(reading.files.0))],
+        |reading| vec![unlabelled(MetricValue::Integer(reading.files.0))],
     ),
     gauge(
         "quipu_process_max_files",
         "Limit on open file descriptors.",
-        |reading| vec![unlabelled(Value::Integer(reading.files.1))],
+        |reading| vec![unlabelled(MetricValue::Integer(reading.files.1))],
     ),
     counter(
         "quipu_log_lines_dropped_total",
         "Log lines that were dropped because standard error was closed, full or too slow.",
-        |_| vec![unlabelled(Value::Integer(crate::telemetry::logging::dropped_lines()))],
+        |_| {
+            vec![unlabelled(MetricValue::Integer(
+                crate::telemetry::logging::dropped_lines(),
+            ))]
+        },
     ),
 ];
 
-type Read = fn(&Reading) -> Vec<Sample>;
+type ReadFn = fn(&Scrape) -> Vec<MetricSample>;
 
-const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
-    metric(Kind::Gauge, name, help, read)
+const fn gauge(name: &'static str, help: &'static str, read: ReadFn) -> Metric {
+    metric(MetricKind::Gauge, name, help, read)
 }
 
-const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
-    metric(Kind::Counter, name, help, read)
+const fn counter(name: &'static str, help: &'static str, read: ReadFn) -> Metric {
+    metric(MetricKind::Counter, name, help, read)
 }
 
-const fn histogram(name: &'static str, help: &'static str, read: Read) -> Metric {
-    metric(Kind::Histogram, name, help, read)
+const fn histogram(name: &'static str, help: &'static str, read: ReadFn) -> Metric {
+    metric(MetricKind::Histogram, name, help, read)
 }
 
-const fn metric(kind: Kind, name: &'static str, help: &'static str, read: Read) -> Metric {
+const fn metric(kind: MetricKind, name: &'static str, help: &'static str, read: ReadFn) -> Metric {
     let labels = &[];
     Metric {
         name,
@@ -346,55 +352,55 @@ impl Metric {
 }
 
 /// A sample without labels.
-fn unlabelled(value: Value) -> Sample {
+fn unlabelled(value: MetricValue) -> MetricSample {
     let labels = Vec::new();
-    Sample { labels, value }
+    MetricSample { labels, value }
 }
 
 /// A sample with the given label values.
-fn with_labels<const N: usize>(labels: [impl ToString; N], value: Value) -> Sample {
+fn with_labels<const N: usize>(labels: [impl ToString; N], value: MetricValue) -> MetricSample {
     let labels = labels.map(|label| label.to_string()).into();
-    Sample { labels, value }
+    MetricSample { labels, value }
 }
 
-fn flag(is: bool) -> Value {
-    Value::Integer(u64::from(is))
+fn flag(is: bool) -> MetricValue {
+    MetricValue::Integer(u64::from(is))
 }
 
-fn integer(count: usize) -> Value {
-    Value::Integer(u64::try_from(count).unwrap_or(u64::MAX))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "a measurement")]
-fn millis_as_seconds(ms: u64) -> Value {
-    Value::Float(ms as f64 / 1e3)
+fn integer(count: usize) -> MetricValue {
+    MetricValue::Integer(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a measurement")]
-fn signed_millis_as_seconds(ms: i64) -> Value {
-    Value::Float(ms as f64 / 1e3)
+fn millis_as_seconds(ms: u64) -> MetricValue {
+    MetricValue::Float(ms as f64 / 1e3)
 }
 
-fn node(reading: &Reading, read: impl Fn(&Node) -> Value) -> Vec<Sample> {
+#[expect(clippy::cast_precision_loss, reason = "a measurement")]
+fn signed_millis_as_seconds(ms: i64) -> MetricValue {
+    MetricValue::Float(ms as f64 / 1e3)
+}
+
+fn node(reading: &Scrape, read: impl Fn(&NodeScrape) -> MetricValue) -> Vec<MetricSample> {
     reading.node.iter().map(|node| unlabelled(read(node))).collect()
 }
 
-fn status(reading: &Reading, read: impl Fn(&NodeStatus) -> Value) -> Vec<Sample> {
+fn status(reading: &Scrape, read: impl Fn(&NodeStatus) -> MetricValue) -> Vec<MetricSample> {
     node(reading, |node| read(&node.status))
 }
 
-fn store(reading: &Reading, read: impl Fn(Load) -> Value) -> Vec<Sample> {
+fn store(reading: &Scrape, read: impl Fn(StoreStats) -> MetricValue) -> Vec<MetricSample> {
     let loads = reading.node.iter().filter_map(|node| node.store);
     loads.map(|load| unlabelled(read(load))).collect()
 }
 
-fn stages(reading: &Reading, read: impl Fn(&StageRead) -> Value) -> Vec<Sample> {
+fn stages(reading: &Scrape, read: impl Fn(&StageLatencySample) -> MetricValue) -> Vec<MetricSample> {
     let stages = reading.node.iter().flat_map(|node| &node.stages);
     stages.map(|stage| with_labels([&stage.name], read(stage))).collect()
 }
 
 /// One sample for each connected peer.
-fn peers(reading: &Reading, read: impl Fn(&SessionLoad) -> Value) -> Vec<Sample> {
+fn peers(reading: &Scrape, read: impl Fn(&SessionStats) -> MetricValue) -> Vec<MetricSample> {
     let peers = reading.node.iter().flat_map(|node| &node.peers);
     let connected = peers.filter_map(|(name, session)| Some((name, session.as_ref()?)));
     connected

@@ -5,28 +5,28 @@ use std::fs;
 use std::time::Duration;
 
 use quipu_client::protocol::NodeStatus;
-use quipu_client::protocol::metrics::{StageRead, Usage};
+use quipu_client::protocol::metrics::{ProcessUsage, StageLatencySample};
 use quipu_crypto::id::Slot;
-use quipu_ledger::store::Load;
+use quipu_ledger::store::StoreStats;
 
-use crate::api::admin::health::{Failing, Health};
-use crate::network::SessionLoad;
-use crate::queue::fair::Room;
+use crate::api::admin::health::{FailedCheck, Health};
+use crate::network::SessionStats;
+use crate::queue::fair::Capacity;
 
 /// The values for one scrape. While the node is starting, only the process-level values are present.
 #[derive(Debug)]
-pub(super) struct Reading {
-    pub(super) usage: Usage,
+pub(super) struct Scrape {
+    pub(super) usage: ProcessUsage,
     /// The number of open files, and the limit.
     pub(super) files: (u64, u64),
     /// The name of the failing readiness check, if any.
     pub(super) failing: Option<&'static str>,
-    pub(super) node: Option<Node>,
+    pub(super) node: Option<NodeScrape>,
 }
 
 /// The values that exist only once the node is active.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct NodeScrape {
     pub(super) status: NodeStatus,
     /// The time of the last executed block, in milliseconds since 1970.
     pub(super) executed_time: u64,
@@ -35,21 +35,21 @@ pub(super) struct Node {
     /// The numbers of applied and of failed transactions.
     pub(super) results: (u64, u64),
     pub(super) leader_changes: u64,
-    pub(super) stages: Vec<StageRead>,
+    pub(super) stages: Vec<StageLatencySample>,
     /// The number of verified signatures, and the time spent verifying them.
     pub(super) signatures: (u64, Duration),
-    pub(super) ingress: Room,
+    pub(super) ingress: Capacity,
     pub(super) clients: usize,
     /// The other nodes by name, with session statistics for those that are connected.
-    pub(super) peers: BTreeMap<String, Option<SessionLoad>>,
+    pub(super) peers: BTreeMap<String, Option<SessionStats>>,
     /// RocksDB statistics, or `None` if they could not be read.
-    pub(super) store: Option<Load>,
+    pub(super) store: Option<StoreStats>,
 }
 
-impl Reading {
-    pub(super) fn now(health: &Health, ready: &Result<(), Failing>) -> Self {
+impl Scrape {
+    pub(super) fn now(health: &Health, ready: &Result<(), FailedCheck>) -> Self {
         Self {
-            usage: Usage::now(),
+            usage: ProcessUsage::now(),
             files: open_files(),
             failing: ready.as_ref().err().map(|failing| failing.part),
             node: health.running().map(|running| {
@@ -58,7 +58,7 @@ impl Reading {
                 let session = |slot: Slot| sessions.iter().find(|session| session.slot == slot).copied();
                 let members = running.members.now();
                 let others = members.nodes.iter().filter(|node| node.slot != status.slot);
-                Node {
+                NodeScrape {
                     executed_time: running.status.executed_time().get(),
                     chain_ahead_ms: running.status.chain_ahead_ms(),
                     results: running.status.results(),

@@ -13,9 +13,9 @@ use utoipa::ToSchema;
 use crate::api::http::block_cache::{BlockSummary, Item};
 use crate::api::http::certificate::CertifiedBy;
 use crate::api::http::json::{Digest, Number};
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, certificate, hash_index};
 
 /// A page ends once its blocks total this many bytes.
@@ -67,8 +67,8 @@ pub(in crate::api::http) struct BlockView {
 )]
 pub(in crate::api::http) async fn list(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let (before, limit) = (asked.take_parsed::<Height>("before")?, asked.take_limit()?);
     asked.reject_unknown()?;
@@ -120,7 +120,11 @@ pub(in crate::api::http) async fn list(
         (status = 404, description = "This node has not executed the block, or no longer has it"),
     ),
 )]
-pub(in crate::api::http) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    room: MemoryReservation,
+    asked: Params,
+) -> Result<Response, Problem> {
     asked.reject_unknown()?;
     let newest = api.executed_height();
     let height = match asked.segment(2, "block")? {

@@ -24,13 +24,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::Api;
-use crate::api::http::block_cache::Seen;
-use crate::api::http::credentials::Grant;
+use crate::api::http::block_cache::CachedBlock;
+use crate::api::http::credentials::AccessGrant;
 use crate::api::http::json::{Number, parse_version};
-use crate::api::http::params::{Asked, namespace};
+use crate::api::http::params::{Params, namespace};
 use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::{SMALL_BODY_BYTES, Visitor};
-use crate::api::http::subscriptions::{Filter, Subscription};
+use crate::api::http::rate_limit::{ClientAddr, SMALL_BODY_BYTES};
+use crate::api::http::subscriptions::{EventFilter, Subscription};
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -43,7 +43,7 @@ const CATCH_UP_THRESHOLD: u64 = 16;
 
 /// The event types that a subscriber wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kinds {
+enum EventKinds {
     Both,
     Blocks,
     Transactions,
@@ -77,25 +77,28 @@ enum Kinds {
 )]
 pub(in crate::api::http) async fn follow(
     State(api): State<Api>,
-    visitor: Visitor,
-    Extension(grant): Extension<Grant>,
-    mut asked: Asked,
+    visitor: ClientAddr,
+    Extension(grant): Extension<AccessGrant>,
+    mut asked: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let from = asked.take_parsed::<Height>("from")?.map(Cursor::from);
+    let from = asked.take_parsed::<Height>("from")?.map(EventCursor::from);
     let member = asked.take_bytes("member")?;
-    let filter = Filter {
+    let filter = EventFilter {
         member: member.map(|member| api.resolve_member(&member)).transpose()?,
         namespace: asked
             .take_bytes("namespace")?
             .map(|name| namespace(&name))
             .transpose()?,
     };
-    let words = [("blocks", Kinds::Blocks), ("transactions", Kinds::Transactions)];
-    let kinds = asked.take_choice("only", &words)?.unwrap_or(Kinds::Both);
+    let words = [
+        ("blocks", EventKinds::Blocks),
+        ("transactions", EventKinds::Transactions),
+    ];
+    let kinds = asked.take_choice("only", &words)?.unwrap_or(EventKinds::Both);
     asked.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
-    let last = last.map(|last| Cursor::after(last.as_bytes())).transpose()?;
+    let last = last.map(|last| EventCursor::after(last.as_bytes())).transpose()?;
     let (subscription, told_from) = api.subscriptions.subscribe(&filter);
     let cursor = last.or(from).unwrap_or_else(|| told_from.into());
     if cursor.height < told_from {
@@ -104,7 +107,7 @@ pub(in crate::api::http) async fn follow(
     }
     let mut beat = interval(HEARTBEAT_INTERVAL);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let follower = Follower {
+    let follower = EventStream {
         api,
         visitor,
         filter,
@@ -129,7 +132,7 @@ pub(in crate::api::http) async fn follow(
 
 /// The position of the next event to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Cursor {
+struct EventCursor {
     height: Height,
     /// The index of the next transaction to examine in that block.
     position: usize,
@@ -138,19 +141,19 @@ struct Cursor {
 }
 
 /// The state of one subscriber's stream.
-struct Follower {
+struct EventStream {
     api: Api,
-    visitor: Visitor,
-    filter: Filter,
-    kinds: Kinds,
-    cursor: Cursor,
+    visitor: ClientAddr,
+    filter: EventFilter,
+    kinds: EventKinds,
+    cursor: EventCursor,
     /// Blocks below this height must be scanned. The subscription announces matching blocks from this height on.
     scan_end: Height,
     subscription: Subscription,
     heartbeat: Interval,
 }
 
-impl From<Height> for Cursor {
+impl From<Height> for EventCursor {
     fn from(height: Height) -> Self {
         Self {
             height,
@@ -160,7 +163,7 @@ impl From<Height> for Cursor {
     }
 }
 
-impl Cursor {
+impl EventCursor {
     /// The cursor just after the event with this id.
     fn after(id: &[u8]) -> Result<Self, Problem> {
         let height = str::from_utf8(id).ok().and_then(|id| id.parse::<Height>().ok());
@@ -176,7 +179,12 @@ impl Cursor {
     }
 
     /// Builds the next chunk of events from a block, and advances to the next block when this one is complete.
-    fn next_chunk(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), certified: bool) -> Vec<u8> {
+    fn next_chunk(
+        &mut self,
+        seen: &CachedBlock,
+        (filter, kinds): (&EventFilter, EventKinds),
+        certified: bool,
+    ) -> Vec<u8> {
         let mut piece = Vec::new();
         let height = self.height;
         for (position, transaction) in seen.block.transactions().iter().enumerate().skip(self.position) {
@@ -184,7 +192,7 @@ impl Cursor {
                 continue;
             }
             self.begun = true;
-            if kinds == Kinds::Blocks {
+            if kinds == EventKinds::Blocks {
                 break;
             }
             write_event(
@@ -198,7 +206,7 @@ impl Cursor {
                 return piece;
             }
         }
-        if kinds != Kinds::Transactions && (self.begun || filter.matches_all()) {
+        if kinds != EventKinds::Transactions && (self.begun || filter.matches_all()) {
             write_event(&mut piece, "block", &height.to_string(), &json(&seen.summary()));
         }
         *self = height.next().into();
@@ -217,7 +225,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
-impl Follower {
+impl EventStream {
     /// Returns the next chunk to send, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
         loop {

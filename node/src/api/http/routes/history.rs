@@ -5,20 +5,20 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::protocol::{Answer, Call, Consistency, Unavailable, VersionEntry};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, Unavailable, VersionEntry};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Version};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::state::{not_executed, unexpected_response};
-use crate::api::http::block_cache::{Seen, SenderNames};
-use crate::api::http::cursor::Cursor;
+use crate::api::http::block_cache::{CachedBlock, SenderNames};
+use crate::api::http::cursor::PageCursor;
 use crate::api::http::json::{Digest, Number, Place, Text, format_version, parse_version};
 use crate::api::http::operation::OperationOutline;
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, operation};
 
 /// Versions that are read at a time. The two limits below are checked after each batch.
@@ -91,15 +91,15 @@ pub(in crate::api::http) struct HistoryPage {
 )]
 pub(in crate::api::http) async fn history(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
-    let cursor = Cursor::from_params(&mut asked, parse_version)?;
+    let cursor = PageCursor::from_params(&mut asked, parse_version)?;
     let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
     asked.reject_unknown()?;
     let consistency = cursor.consistency(&api, consistency);
-    let mut page = PageBuilder {
+    let mut page = HistoryPageBuilder {
         api: &api,
         namespace,
         key,
@@ -134,7 +134,7 @@ pub(in crate::api::http) async fn history(
 }
 
 /// A page under construction, and the work that it has cost so far.
-struct PageBuilder<'a> {
+struct HistoryPageBuilder<'a> {
     api: &'a Api,
     namespace: Namespace,
     key: Vec<u8>,
@@ -142,19 +142,19 @@ struct PageBuilder<'a> {
     remaining: u32,
     entries: Vec<WritingView>,
     /// The block of the last entry. Consecutive versions are often in the same block.
-    block: Option<Seen>,
+    block: Option<CachedBlock>,
     bytes_read: usize,
     bytes_listed: usize,
 }
 
-impl PageBuilder<'_> {
+impl HistoryPageBuilder<'_> {
     /// Returns the next versions, the cursor after them if there are more, and the executed height.
     async fn read_batch(
         &self,
         after: Option<Version>,
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
-        let call = Call::History {
+        let call = RequestBody::History {
             namespace: self.namespace.clone(),
             key: self.key.clone(),
             after,
@@ -162,7 +162,7 @@ impl PageBuilder<'_> {
             consistency,
         };
         match self.api.call(call).await? {
-            Answer::Versions { versions, next, height } => Ok((versions, next, height)),
+            ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }
     }
@@ -208,7 +208,7 @@ impl PageBuilder<'_> {
 }
 
 impl Origin {
-    fn new(seen: &Seen, version: Version) -> Option<Self> {
+    fn new(seen: &CachedBlock, version: Version) -> Option<Self> {
         let transaction = seen.block.transactions().get(usize::try_from(version.position).ok()?)?;
         let body = transaction.body();
         Some(Self {

@@ -7,10 +7,10 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::api::http::body::Kind;
-use crate::api::http::params::Asked;
+use crate::api::http::body::BodyFormat;
+use crate::api::http::params::Params;
 use crate::api::http::problem::{Problem, WRONG_MEDIA_TYPE};
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, body};
 
 /// Maximum size of a login body, in bytes.
@@ -42,13 +42,13 @@ pub(in crate::api::http) struct Login {
 )]
 pub(in crate::api::http) async fn log_in(
     State(api): State<Api>,
-    mut room: Room,
-    asked: Asked,
+    mut room: MemoryReservation,
+    asked: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     asked.reject_unknown()?;
-    if body::body_format(&headers)? != Kind::Json {
+    if body::body_format(&headers)? != BodyFormat::Json {
         return Err(Problem::new(
             WRONG_MEDIA_TYPE,
             "send the token as JSON: {\"token\": \"...\"}",
@@ -72,7 +72,7 @@ pub(in crate::api::http) async fn log_in(
 )]
 pub(in crate::api::http) async fn log_out(
     State(api): State<Api>,
-    asked: Asked,
+    asked: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     asked.reject_unknown()?;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::protocol::{Accused, Answer, Call, ClockStatus, DiskStatus, NodeStatus};
-use quipu_client::{Client, ClientSettings, Contact, Endpoint};
+use quipu_client::protocol::{ClockStatus, DiskStatus, MisbehavingNode, NodeStatus, RequestBody, ResponseBody};
+use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
@@ -21,9 +21,9 @@ use utoipa::ToSchema;
 use crate::api::http::Api;
 use crate::api::http::block_cache::node_name;
 use crate::api::http::json::{Digest, Number};
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::{INTERNAL, Problem};
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 
 /// Deadline of a status request to another node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -169,11 +169,11 @@ pub(in crate::api::http) struct AccusedView {
 )]
 pub(in crate::api::http) async fn network(
     State(api): State<Api>,
-    room: Room,
-    asked: Asked,
+    room: MemoryReservation,
+    asked: Params,
 ) -> Result<Response, Problem> {
     asked.reject_unknown()?;
-    let Answer::Block { block: Some(block), .. } = api.call(Call::Membership).await? else {
+    let ResponseBody::Block { block: Some(block), .. } = api.call(RequestBody::Membership).await? else {
         return Err(Problem::new(
             INTERNAL,
             "this node does not have the current membership block",
@@ -222,8 +222,8 @@ pub(in crate::api::http) async fn network(
 )]
 pub(in crate::api::http) async fn status(
     State(api): State<Api>,
-    room: Room,
-    asked: Asked,
+    room: MemoryReservation,
+    asked: Params,
 ) -> Result<Response, Problem> {
     asked.reject_unknown()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
@@ -238,7 +238,11 @@ pub(in crate::api::http) async fn status(
     tag = "network",
     responses((status = 200, description = "Each node's own report, cached for one second", body = NodesView)),
 )]
-pub(in crate::api::http) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn nodes(
+    State(api): State<Api>,
+    room: MemoryReservation,
+    asked: Params,
+) -> Result<Response, Problem> {
     asked.reject_unknown()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api
@@ -258,19 +262,19 @@ pub(in crate::api::http) async fn nodes(State(api): State<Api>, room: Room, aske
 }
 
 /// Fetches and caches the statuses of the other nodes. It authenticates with this node's key.
-pub(in crate::api::http) struct Neighbours {
+pub(in crate::api::http) struct PeerStatusCache {
     key: SecretKey,
     cached: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
 }
 
-impl Neighbours {
+impl PeerStatusCache {
     pub(in crate::api::http) fn new(key: SecretKey) -> Self {
         let told = Mutex::default();
         Self { key, cached: told }
     }
 
     /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
-    async fn get_or_fetch(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
+    async fn get_or_fetch(&self, members: &Membership, contacts: &[SeedNode], own: u32) -> Arc<[NodeStatus]> {
         let mut told = self.cached.lock().await;
         if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < STATUS_CACHE_TTL) {
             return Arc::clone(statuses);
@@ -286,7 +290,7 @@ impl Neighbours {
         statuses
     }
 
-    async fn fetch_statuses(&self, others: Vec<Endpoint>, contacts: &[Contact]) -> Vec<NodeStatus> {
+    async fn fetch_statuses(&self, others: Vec<Endpoint>, contacts: &[SeedNode]) -> Vec<NodeStatus> {
         let slots: Vec<_> = others.iter().map(|node| node.slot).collect();
         let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
             return Vec::new();
@@ -294,12 +298,12 @@ impl Neighbours {
         let mut asked = JoinSet::new();
         for slot in slots {
             let client = client.clone();
-            asked.spawn(async move { client.call_node(slot, Call::Status, STATUS_TIMEOUT).await });
+            asked.spawn(async move { client.call_node(slot, RequestBody::Status, STATUS_TIMEOUT).await });
         }
         let answers = asked.join_all().await;
         client.close().await;
         let status = |answer| match answer {
-            Ok(Answer::Status(status)) => Some(*status),
+            Ok(ResponseBody::Status(status)) => Some(*status),
             _ => None,
         };
         answers.into_iter().filter_map(status).collect()
@@ -402,8 +406,8 @@ impl From<&ClockStatus> for ClockView {
     }
 }
 
-impl From<&Accused> for AccusedView {
-    fn from(accused: &Accused) -> Self {
+impl From<&MisbehavingNode> for AccusedView {
+    fn from(accused: &MisbehavingNode) -> Self {
         Self {
             slot: accused.slot.into(),
             lie: accused.lie.clone(),

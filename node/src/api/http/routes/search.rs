@@ -13,9 +13,9 @@ use utoipa::ToSchema;
 
 use crate::api::http::Api;
 use crate::api::http::json::Digest;
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 
 /// The length of a prefix, in hex digits.
 const PREFIX_DIGITS: RangeInclusive<usize> = 4..=64;
@@ -64,8 +64,8 @@ impl FromStr for IdRange {
 )]
 pub(in crate::api::http) async fn by_id_prefix(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let (range, limit) = (asked.take_parsed::<IdRange>("prefix")?, asked.take_limit()?);
     asked.reject_unknown()?;

@@ -4,20 +4,20 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::protocol::{Answer, Call, Consistency, Entry, ExtendedCall};
+use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::proof::Question;
+use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::state::StateKey;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::cursor::Cursor;
+use crate::api::http::cursor::PageCursor;
 use crate::api::http::json::{Number, Place, Text};
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::api::http::rate_limit::Room;
+use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, freshness};
 
 /// A key of the world state with its value.
@@ -78,17 +78,17 @@ pub(in crate::api::http) struct EntryPage {
 )]
 pub(in crate::api::http) async fn list(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let namespace = asked.namespace(2)?;
-    let cursor = Cursor::from_params(&mut asked, |key| hex::decode(key).ok())?;
+    let cursor = PageCursor::from_params(&mut asked, |key| hex::decode(key).ok())?;
     let mut range = KeyRange::new(namespace.clone(), asked.take_bytes("prefix")?.unwrap_or_default());
     range.end = asked.take_bytes("end")?;
     range.reverse = asked.take_parsed("reverse")?.unwrap_or_default();
     let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
     asked.reject_unknown()?;
-    let call = ExtendedCall::ScanRange {
+    let call = ExtendedRequestBody::ScanRange {
         range,
         after: cursor.after.clone().map(Into::into),
         at: cursor.at,
@@ -96,9 +96,9 @@ pub(in crate::api::http) async fn list(
         consistency: cursor.consistency(&api, consistency),
     };
     let (entries, next, height) = match api.service.handle_extended_request(call).await {
-        Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-        Answer::Entries { entries, next, height } => (entries, next, height),
-        Answer::NotFound { height } => return Err(not_executed(height)),
+        ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
+        ResponseBody::Entries { entries, next, height } => (entries, next, height),
+        ResponseBody::NotFound { height } => return Err(not_executed(height)),
         _ => return Err(unexpected_response()),
     };
     room.json(&EntryPage {
@@ -135,19 +135,19 @@ pub(in crate::api::http) async fn list(
 )]
 pub(in crate::api::http) async fn get(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
     let (at, consistency) = (asked.take_parsed("at")?, asked.take_consistency()?);
     asked.reject_unknown()?;
-    let call = Call::Get {
+    let call = RequestBody::Get {
         namespace: namespace.clone(),
         key,
         at,
         consistency,
     };
-    let Answer::Value { entry, height } = api.call(call).await? else {
+    let ResponseBody::Value { entry, height } = api.call(call).await? else {
         return Err(unexpected_response());
     };
     let Some(entry) = entry else {
@@ -194,8 +194,8 @@ pub(in crate::api::http) async fn get(
 )]
 pub(in crate::api::http) async fn proof(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let key = StateKey::new(&asked.namespace(2)?, asked.segment(3, "key")?);
     let at: Option<Height> = asked.take_parsed("at")?;
@@ -209,19 +209,19 @@ pub(in crate::api::http) async fn proof(
         }
         api.await_fresh_block(max_age).await?;
     }
-    let call = Call::ProveState {
-        question: Question::Key(key),
+    let call = RequestBody::ProveState {
+        question: StateQuery::Key(key),
         at,
         since: None,
         limit: 1,
         consistency: Consistency::Linearizable,
     };
     match api.prove(call).await? {
-        Answer::StateProof { proof } => room.raw(proof.into_vec(), []),
-        Answer::NotCertified => {
+        ResponseBody::StateProof { proof } => room.raw(proof.into_vec(), []),
+        ResponseBody::NotCertified => {
             Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").with_retry_after(100))
         }
-        Answer::NotFound { height } => Err(not_executed(height)),
+        ResponseBody::NotFound { height } => Err(not_executed(height)),
         _ => Err(unexpected_response()),
     }
 }

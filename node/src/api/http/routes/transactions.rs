@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use base64ct::{Base64, Encoding as _};
-use quipu_client::protocol::{Answer, Call, Receipt, Rejection};
+use quipu_client::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::transaction::SignedTransaction;
@@ -21,14 +21,14 @@ use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
 use crate::api::http::block_cache::{Transaction, TransactionResult, outcome_fields};
-use crate::api::http::body::Kind;
+use crate::api::http::body::BodyFormat;
 use crate::api::http::json::Digest;
-use crate::api::http::params::Asked;
+use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::api::http::rate_limit::{Room, Visitor};
+use crate::api::http::rate_limit::{ClientAddr, MemoryReservation};
 use crate::api::http::{Api, body, freshness};
 use crate::mempool::admission;
-use crate::protocol::responder::Reply;
+use crate::protocol::responder::Responder;
 
 /// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -43,16 +43,16 @@ const MAX_BODY_BYTES: usize = MAX_TRANSACTION_BYTES / 3 * 4 + 1024;
 
 /// The value of the `wait` parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wait {
+enum WaitLevel {
     Nothing,
     Committed,
     Certified,
 }
 
-const WAIT_LEVELS: [(&str, Wait); 3] = [
-    ("committed", Wait::Committed),
-    ("certified", Wait::Certified),
-    ("none", Wait::Nothing),
+const WAIT_LEVELS: [(&str, WaitLevel); 3] = [
+    ("committed", WaitLevel::Committed),
+    ("certified", WaitLevel::Certified),
+    ("none", WaitLevel::Nothing),
 ];
 
 /// A signed transaction in JSON.
@@ -105,14 +105,14 @@ enum PendingStatus {
 )]
 pub(in crate::api::http) async fn submit(
     State(api): State<Api>,
-    visitor: Visitor,
-    mut room: Room,
-    mut asked: Asked,
+    visitor: ClientAddr,
+    mut room: MemoryReservation,
+    mut asked: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let (wait, until) = (
-        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(Wait::Committed),
+        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Committed),
         take_deadline(&mut asked)?,
     );
     asked.reject_unknown()?;
@@ -121,8 +121,8 @@ pub(in crate::api::http) async fn submit(
     let patience = until.saturating_duration_since(Instant::now());
     let sent = body::read(body, MAX_BODY_BYTES, &mut room).await?;
     let transaction = match kind {
-        Kind::Bytes => sent,
-        Kind::Json => {
+        BodyFormat::Bytes => sent,
+        BodyFormat::Json => {
             let Submission { transaction } = body::json(&sent)?;
             let decoded = Base64::decode_vec(&transaction);
             decoded.map_err(|error| Problem::invalid(format!("'transaction' is not base64: {error}")))?
@@ -131,24 +131,24 @@ pub(in crate::api::http) async fn submit(
     let id = SignedTransaction::id_of(&transaction)
         .ok_or_else(|| Rejection::Malformed("it is shorter than a signature".to_owned()))?;
     let (answer, answered) = oneshot::channel();
-    let reply = Reply::new(|with| drop(answer.send(with)));
+    let reply = Responder::new(|with| drop(answer.send(with)));
     api.service.submit_from(visitor.address(), transaction, reply);
     // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.
-    let until = if wait == Wait::Nothing {
+    let until = if wait == WaitLevel::Nothing {
         deadline_after(REJECTION_WAIT)
     } else {
         deadline_after(patience)
     };
     let answer = timeout_at(until, answered).await.ok().and_then(Result::ok);
     match answer {
-        Some(Answer::Executed(receipt)) => {
-            if wait == Wait::Certified {
+        Some(ResponseBody::Executed(receipt)) => {
+            if wait == WaitLevel::Certified {
                 api.await_certified(receipt.version.height, until).await;
             }
             room.json(&api.transaction_result(&receipt)?)
         }
-        Some(Answer::Rejected(rejection)) => Err(rejection.into()),
-        Some(Answer::Unavailable(unavailable)) => Err(unavailable.into()),
+        Some(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
+        Some(ResponseBody::Unavailable(unavailable)) => Err(unavailable.into()),
         _ => {
             let (id, status) = (id.into(), PendingStatus::Pending);
             let answer = room.json(&Pending { id, status })?;
@@ -180,20 +180,20 @@ pub(in crate::api::http) async fn submit(
 )]
 pub(in crate::api::http) async fn get(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let id = TransactionId(asked.parse_segment(2, "id")?);
     let (wait, until) = (
-        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(Wait::Nothing),
+        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Nothing),
         take_deadline(&mut asked)?,
     );
     asked.reject_unknown()?;
     let receipt = api
-        .find_transaction(id, (wait != Wait::Nothing).then_some(until))
+        .find_transaction(id, (wait != WaitLevel::Nothing).then_some(until))
         .await?;
     let (height, position) = (receipt.version.height, receipt.version.position);
-    if wait == Wait::Certified {
+    if wait == WaitLevel::Certified {
         api.await_certified(height, until).await;
     }
     let seen = api.blocks.block(height)?.ok_or_else(|| not_found(id))?;
@@ -230,8 +230,8 @@ pub(in crate::api::http) async fn get(
 )]
 pub(in crate::api::http) async fn receipt(
     State(api): State<Api>,
-    room: Room,
-    mut asked: Asked,
+    room: MemoryReservation,
+    mut asked: Params,
 ) -> Result<Response, Problem> {
     let id = TransactionId(asked.parse_segment(2, "id")?);
     let max_age = freshness::take_max_age(&mut asked)?;
@@ -242,15 +242,15 @@ pub(in crate::api::http) async fn receipt(
         api.await_fresh_block(max_age).await?;
     }
     match api
-        .prove(Call::Prove {
+        .prove(RequestBody::Prove {
             id,
             newest,
             since: None,
         })
         .await?
     {
-        Answer::Proof { receipt } => room.raw(receipt.into_vec(), []),
-        Answer::NotCertified => Err(Problem::new(
+        ResponseBody::Proof { receipt } => room.raw(receipt.into_vec(), []),
+        ResponseBody::NotCertified => Err(Problem::new(
             NOT_CERTIFIED,
             format!("transaction {id} is executed, but not certified yet"),
         )
@@ -260,7 +260,7 @@ pub(in crate::api::http) async fn receipt(
 }
 
 /// Removes the `timeout` parameter and converts it to a deadline.
-fn take_deadline(asked: &mut Asked) -> Result<Instant, Problem> {
+fn take_deadline(asked: &mut Params) -> Result<Instant, Problem> {
     let seconds: Option<u32> = asked.take_parsed("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
@@ -286,7 +286,7 @@ fn not_found(id: TransactionId) -> Problem {
 
 impl Api {
     /// Looks up a transaction. If `until` is given, waits until then for it to be executed.
-    async fn find_transaction(&self, id: TransactionId, until: Option<Instant>) -> Result<Receipt, Problem> {
+    async fn find_transaction(&self, id: TransactionId, until: Option<Instant>) -> Result<TransactionStatus, Problem> {
         let (mut executed, mut pause) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
         while let Some(until) = until {
             executed.mark_unchanged();
@@ -306,13 +306,13 @@ impl Api {
             pause = pause.saturating_mul(2).min(MAX_POLL_INTERVAL);
         }
         // Report "not found" only after a linearizable lookup, because this node may lag.
-        match self.call(Call::Lookup { id, expires_at: None }).await? {
-            Answer::Executed(receipt) => Ok(receipt),
+        match self.call(RequestBody::Lookup { id, expires_at: None }).await? {
+            ResponseBody::Executed(receipt) => Ok(receipt),
             _ => Err(not_found(id)),
         }
     }
 
-    fn transaction_result(&self, receipt: &Receipt) -> Result<TransactionResult, Problem> {
+    fn transaction_result(&self, receipt: &TransactionStatus) -> Result<TransactionResult, Problem> {
         let (status, reason, failed_operation) = outcome_fields(receipt.outcome);
         Ok(TransactionResult {
             id: receipt.id.into(),

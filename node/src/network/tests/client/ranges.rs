@@ -2,10 +2,10 @@
 
 use std::future::ready;
 
-use quipu_client::protocol::{CLIENT_ALPN, Entry, ExtendedCall, MAX_REQUEST_BYTES, Request, Response};
+use quipu_client::protocol::{CLIENT_ALPN, Entry, ExtendedRequestBody, MAX_REQUEST_BYTES, Request, Response};
 use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_client::transport::quic;
-use quipu_client::transport::tls::Identity;
+use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::{ReadError, ReadOptions};
 use quipu_ledger::codec;
 use quipu_ledger::range::KeyRange;
@@ -15,15 +15,19 @@ use super::*;
 /// Serves the keys 3, 2 and 1, one on each page. Its height grows with each call, and each value is the height read.
 struct Growing(AtomicU64);
 
-impl CallHandler for Growing {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, _: Reply) {}
+impl RequestHandler for Growing {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, _: Responder) {}
 
-    fn call(&self, _: PublicKey, _: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        Box::pin(ready(Answer::Pending))
+    fn call(&self, _: PublicKey, _: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        Box::pin(ready(ResponseBody::Pending))
     }
 
-    fn call_extended(&self, _: PublicKey, call: ExtendedCall) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        let ExtendedCall::ScanRange { after, at, .. } = call else {
+    fn call_extended(
+        &self,
+        _: PublicKey,
+        call: ExtendedRequestBody,
+    ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        let ExtendedRequestBody::ScanRange { after, at, .. } = call else {
             panic!("unexpected call {call:?}")
         };
         let height = at.unwrap_or(Height(self.0.fetch_add(1, Ordering::Relaxed)));
@@ -31,14 +35,14 @@ impl CallHandler for Growing {
         let next = (key != [1]).then(|| key.clone().into());
         let (value, version) = (height.to_string().into_bytes(), Version::default());
         let entries = vec![Entry { key, value, version }];
-        Box::pin(ready(Answer::Entries { entries, next, height }))
+        Box::pin(ready(ResponseBody::Entries { entries, next, height }))
     }
 }
 
 /// Starts a node that offers only the first version of the protocol, accepts one connection, and answers every
 /// request with an empty page. It stops at a request that the first version does not have.
 fn start_old_node(slot: u32) -> Endpoint {
-    let tls = Identity::new(&key(slot)).unwrap().server(&[CLIENT_ALPN]).unwrap();
+    let tls = TlsIdentity::new(&key(slot)).unwrap().server(&[CLIENT_ALPN]).unwrap();
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     let socket = quic::socket(loopback()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
@@ -50,7 +54,7 @@ fn start_old_node(slot: u32) -> Endpoint {
         let mut frames = FrameReader::new(receiving, MAX_REQUEST_BYTES);
         while let Ok(Some(frame)) = frames.next().await {
             let Request { number, .. } = codec::decode(&frame, MAX_REQUEST_BYTES).unwrap();
-            let answer = Answer::Entries {
+            let answer = ResponseBody::Entries {
                 entries: Vec::new(),
                 next: None,
                 height: Height(1),
@@ -77,7 +81,7 @@ async fn a_reverse_scan_skips_an_old_node_and_stays_at_one_height() {
     let new = node(2, Arc::new(Growing(AtomicU64::new(5))));
     let endpoints = vec![start_old_node(1), endpoint(&new)];
     let client = Client::new(endpoints, &key(MEMBER), ClientSettings::default()).unwrap();
-    client.call_node(Slot(1), Call::Status, LONG).await.unwrap();
+    client.call_node(Slot(1), RequestBody::Status, LONG).await.unwrap();
     let listing = client
         .scan_range(&reversed(), &ReadOptions::default(), LONG)
         .await

@@ -15,16 +15,16 @@ use serde_json::{Value, json};
 
 use crate::output::format::{bytes_json, time_text, with_fields};
 use crate::output::json::{membership_json, node_json};
-use crate::rpc::block::Executed;
+use crate::rpc::block::BlockWithOutcomes;
 
 /// Writes the line of a block.
-pub(super) fn write(executed: &Executed, output: &mut impl Write) -> io::Result<()> {
+pub(super) fn write(executed: &BlockWithOutcomes, output: &mut impl Write) -> io::Result<()> {
     serde_json::to_writer(&mut *output, &block_json(executed))?;
     output.write_all(b"\n")
 }
 
-fn block_json(executed: &Executed) -> Value {
-    let Executed { block, outcomes } = executed;
+fn block_json(executed: &BlockWithOutcomes) -> Value {
+    let BlockWithOutcomes { block, outcomes } = executed;
     let header = block.header();
     let transactions = block.transactions().iter().enumerate();
     let transactions =

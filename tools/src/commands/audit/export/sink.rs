@@ -4,30 +4,30 @@ use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::path::Path;
 
-use crate::error::Failure;
-use crate::output::atomic_file::Draft;
+use crate::error::CliError;
+use crate::output::atomic_file::AtomicFile;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// A buffered writer for an export.
-pub(super) enum Target {
+pub(super) enum ExportSink {
     Stdout(BufWriter<Stdout>),
-    File(BufWriter<File>, Draft),
+    File(BufWriter<File>, AtomicFile),
 }
 
-impl Target {
+impl ExportSink {
     /// Opens `path`, or standard output if it is `None`. Refuses to write to a terminal unless the format is text
     /// (`can_read`).
-    pub(super) fn open(path: Option<&Path>, can_read: bool) -> Result<Self, Failure> {
+    pub(super) fn open(path: Option<&Path>, can_read: bool) -> Result<Self, CliError> {
         let Some(path) = path else {
             let out = io::stdout();
             if out.is_terminal() && !can_read {
-                return Err(Failure::usage("refusing to write a binary export to a terminal")
+                return Err(CliError::usage("refusing to write a binary export to a terminal")
                     .hint("pass --out FILE or redirect the output; for readable text, use --format ndjson"));
             }
             return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, out)));
         };
-        let (draft, file) = Draft::create(path)?;
+        let (draft, file) = AtomicFile::create(path)?;
         Ok(Self::File(BufWriter::with_capacity(BUFFER_BYTES, file), draft))
     }
 
@@ -51,7 +51,7 @@ impl Target {
     }
 }
 
-impl Write for Target {
+impl Write for ExportSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.output().write(bytes)
     }

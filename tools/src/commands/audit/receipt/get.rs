@@ -6,19 +6,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
-use quipu_ledger::receipt::{Proven, Receipt};
+use quipu_ledger::receipt::{Receipt, VerifiedReceipt};
 use serde_json::json;
 
 use super::{proven_json, proven_text};
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_block_ref, read_duration, with_fields};
 use crate::rpc::certification;
-use crate::rpc::certification::Verdict;
+use crate::rpc::certification::ProofResult;
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Fetch the receipt of a transaction and write it to a file.
@@ -40,11 +40,11 @@ pub(crate) struct Get {
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
     trust: Option<(Height, Hash)>,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Get {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         session.expect_certificates()?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
@@ -56,7 +56,7 @@ impl Get {
             .out
             .clone()
             .unwrap_or_else(|| format!("{}.receipt", self.id).into());
-        std::fs::write(&path, &bytes).map_err(|error| Failure::file(&path, "write", &error))?;
+        std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
         let (file, length) = (path.display().to_string(), bytes.len());
         let json = with_fields(
             proven_json(&proven),
@@ -66,9 +66,9 @@ impl Get {
         output.done(&json, text, format!("the receipt was written to {file}"))
     }
 
-    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(Proven, Vec<u8>)>, Failure> {
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedReceipt, Vec<u8>)>, CliError> {
         let receipt = Receipt::decode(&bytes).map_err(|error| {
-            Failure::general(
+            CliError::general(
                 "protocol",
                 format!("the node sent a receipt that cannot be decoded: {error}"),
             )
@@ -80,18 +80,18 @@ impl Get {
         Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
     }
 
-    async fn fetch_receipt(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, Failure> {
+    async fn fetch_receipt(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, CliError> {
         let id = TransactionId(self.id);
-        let call = Call::Prove {
+        let call = RequestBody::Prove {
             id,
             newest: self.newest || self.max_age.is_some(),
             since: self.trust.map(|(height, _)| height),
         };
         match certification::request_certified(session, call, wait, &format!("transaction {id}")).await? {
-            Answer::Proof { receipt } => Ok(receipt.into_vec()),
-            Answer::NotFound { height } => {
+            ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
+            ResponseBody::NotFound { height } => {
                 let text = format!("transaction {id} is not in any block up to {height}");
-                Err(Failure::new(Exit::NotFound, "not_found", text)
+                Err(CliError::new(ExitKind::NotFound, "not_found", text)
                     .hint("`quipu tx show` shows whether it can still be executed"))
             }
             other => Err(unexpected_response(&other)),

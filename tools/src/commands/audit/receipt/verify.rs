@@ -9,17 +9,17 @@ use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::receipt::{Proven, Receipt};
+use quipu_ledger::receipt::{Receipt, VerifiedReceipt};
 use quipu_ledger::result::Outcome;
 use serde_json::json;
 
 use super::{proven_json, proven_text};
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::input;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::{Output, describe};
-use crate::rpc::certification::{Demanded, verification_error};
-use crate::session::offline::Offline;
+use crate::rpc::certification::{VerifyPolicyArgs, verification_error};
+use crate::session::offline::OfflineArgs;
 
 /// Verify a receipt using only the genesis, and show what it proves and who signed it.
 ///
@@ -37,25 +37,25 @@ pub(crate) struct Verify {
     #[arg(long = "file", value_name = "FILE")]
     document: Option<PathBuf>,
     #[command(flatten)]
-    offline: Offline,
+    offline: OfflineArgs,
     #[command(flatten)]
-    demanded: Demanded,
+    demanded: VerifyPolicyArgs,
 }
 
 impl Verify {
-    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_RECEIPT_BYTES)?;
         let from = self.offline.name();
         let receipt = Receipt::decode(&bytes).map_err(|error| {
             let text = format!("{from}: not a receipt: {error}");
-            Failure::new(Exit::Verification, "false_receipt", text)
+            CliError::new(ExitKind::Verification, "false_receipt", text)
                 .hint("do not rely on it; get it again with `quipu receipt get`")
         })?;
         let proven = receipt
             .verify(&genesis, &self.demanded.policy())
             .map_err(|fault| verification_error(&from, "receipt", &fault.into()))?;
         self.check_requirements(&proven)
-            .map_err(|(code, why)| Failure::new(Exit::Verification, code, format!("{from}: {why}")))?;
+            .map_err(|(code, why)| CliError::new(ExitKind::Verification, code, format!("{from}: {why}")))?;
         let (json, text) = (proven_json(&proven), proven_text(&proven));
         match &self.document {
             None => output.data(&json, text),
@@ -72,7 +72,7 @@ impl Verify {
     }
 
     /// Checks a valid receipt against `--id` and `--applied`. Returns the error code and message if it does not match.
-    fn check_requirements(&self, proven: &Proven) -> Result<(), (&'static str, String)> {
+    fn check_requirements(&self, proven: &VerifiedReceipt) -> Result<(), (&'static str, String)> {
         let id = proven.transaction.id();
         if self.id.is_some_and(|wanted| wanted != id.0) {
             return Err((
@@ -92,7 +92,7 @@ impl Verify {
 
 /// Returns the hash of the file, and the namespace and key under which the transaction stored it. Only the last write
 /// of each key counts: a value that the same transaction overwrote or deleted was never in the state.
-fn find_hash<'p>(proven: &'p Proven, path: &Path) -> Result<(String, &'p Namespace, &'p [u8]), Failure> {
+fn find_hash<'p>(proven: &'p VerifiedReceipt, path: &Path) -> Result<(String, &'p Namespace, &'p [u8]), CliError> {
     let hash = input::hash(path)?;
     let writes = proven.transaction.body().operations.iter().filter(|it| it.writes());
     let last_writes: BTreeMap<_, _> = writes.map(|write| ((write.namespace(), write.key()), write)).collect();
@@ -102,7 +102,7 @@ fn find_hash<'p>(proven: &'p Proven, path: &Path) -> Result<(String, &'p Namespa
         None => {
             let (name, id) = (input::name(path), proven.transaction.id());
             let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
-            Err(Failure::new(Exit::Verification, "another_file", text)
+            Err(CliError::new(ExitKind::Verification, "another_file", text)
                 .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))
         }
     }

@@ -7,51 +7,51 @@
 use std::path::{Path, PathBuf};
 
 use quipu_ledger::block::Block;
-use quipu_ledger::evidence::Guilty;
-use quipu_ledger::verify::{self, Comparison, Finding, First, Level, Report, VerifyOptions};
+use quipu_ledger::evidence::VerifiedEvidence;
+use quipu_ledger::verify::{self, AuditFinding, Comparison, DivergentBlock, Level, VerifyOptions, VerifyReport};
 use serde_json::{Value, json};
 
-use super::source::{Asker, Place};
+use super::source::{ChainLocation, RemoteAccess};
 use super::{finding_json, with_progress};
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::time_text;
 
 /// The result of reading two chains together, before the first one has been verified.
-pub(super) struct Pair<'p> {
-    ours: &'p Place,
+pub(super) struct ChainPair<'p> {
+    ours: &'p ChainLocation,
     /// The display name of the other chain.
     name: String,
     /// The header-level verification of the other chain.
-    report: Report,
+    report: VerifyReport,
     comparison: Comparison,
 }
 
 /// The complete result of a comparison.
-pub(super) struct Compared {
+pub(super) struct ComparisonReport {
     name: String,
-    report: Report,
+    report: VerifyReport,
     comparison: Comparison,
     /// Set if both chains have final blocks above their last common block.
-    conflict: Option<Finding>,
-    equivocators: Vec<Liar>,
+    conflict: Option<AuditFinding>,
+    equivocators: Vec<Equivocator>,
 }
 
 /// A node that has signed conflicting statements.
-struct Liar {
-    guilty: Guilty,
+struct Equivocator {
+    guilty: VerifiedEvidence,
     /// The evidence file, if `--evidence` was given.
     file: Option<PathBuf>,
 }
 
 /// Compares two chains, and verifies the headers of `other`.
 pub(super) fn compare<'p>(
-    ours: &'p Place,
-    other: &Place,
-    asker: &dyn Fn() -> Result<Asker, Failure>,
+    ours: &'p ChainLocation,
+    other: &ChainLocation,
+    asker: &dyn Fn() -> Result<RemoteAccess, CliError>,
     genesis: &Block,
     output: Output,
-) -> Result<Pair<'p>, Failure> {
+) -> Result<ChainPair<'p>, CliError> {
     let level = Level::Headers;
     let options = VerifyOptions {
         level,
@@ -64,7 +64,7 @@ pub(super) fn compare<'p>(
             })?)
         })
     })?;
-    Ok(Pair {
+    Ok(ChainPair {
         ours,
         name: other.to_string(),
         report,
@@ -72,7 +72,7 @@ pub(super) fn compare<'p>(
     })
 }
 
-impl Liar {
+impl Equivocator {
     /// Finds the misbehaviour that can be proven to anyone with the genesis, and writes the evidence to `evidence`. The
     /// copy in `dir` may be needed to prove which node had a key.
     fn find_all(
@@ -80,7 +80,7 @@ impl Liar {
         genesis: &Block,
         dir: Option<&Path>,
         evidence: Option<&Path>,
-    ) -> Result<Vec<Self>, Failure> {
+    ) -> Result<Vec<Self>, CliError> {
         let mut liars: Vec<Self> = Vec::new();
         for lie in &comparison.lies {
             let Some((proof, guilty)) = verify::prove(lie, genesis, dir) else {
@@ -93,14 +93,14 @@ impl Liar {
                 continue;
             }
             if let Some(file) = &file {
-                std::fs::write(file, proof.encode()).map_err(|error| Failure::file(file, "write", &error))?;
+                std::fs::write(file, proof.encode()).map_err(|error| CliError::file(file, "write", &error))?;
             }
             liars.push(Self { guilty, file });
         }
         Ok(liars)
     }
 
-    fn is_same_offence(&self, other: &Guilty) -> bool {
+    fn is_same_offence(&self, other: &VerifiedEvidence) -> bool {
         (self.guilty.slot, self.guilty.said.code()) == (other.slot, other.said.code())
     }
 
@@ -116,36 +116,36 @@ impl Liar {
     }
 }
 
-impl Compared {
+impl ComparisonReport {
     /// Completes the comparison with the report on the first chain, and writes any evidence to the directory
     /// `evidence`.
     pub(super) fn new(
-        pair: Pair<'_>,
-        ours: &Report,
+        pair: ChainPair<'_>,
+        ours: &VerifyReport,
         genesis: &Block,
         evidence: Option<&Path>,
-    ) -> Result<Self, Failure> {
-        let Pair {
+    ) -> Result<Self, CliError> {
+        let ChainPair {
             name,
             report,
             comparison,
             ..
         } = pair;
         let dir = match pair.ours {
-            Place::Copy(dir) => Some(dir.as_path()),
-            Place::Export(_) | Place::Node(_) => None,
+            ChainLocation::Copy(dir) => Some(dir.as_path()),
+            ChainLocation::Export(_) | ChainLocation::Node(_) => None,
         };
         Ok(Self {
             name,
             conflict: comparison.conflict(ours, &report),
-            equivocators: Liar::find_all(&comparison, genesis, dir, evidence)?,
+            equivocators: Equivocator::find_all(&comparison, genesis, dir, evidence)?,
             report,
             comparison,
         })
     }
 
     /// Fails on the first of: a conflict between the chains, a finding in the other chain, or proven misbehaviour.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), CliError> {
         let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
             (Some(finding), _) => (
                 finding,
@@ -163,18 +163,18 @@ impl Compared {
             }
         };
         let text = format!("comparing with {} failed: {finding}", self.name);
-        Err(Failure::new(Exit::Verification, "verification_failed", text).hint(hint))
+        Err(CliError::new(ExitKind::Verification, "verification_failed", text).hint(hint))
     }
 
     /// Equivocation is an error regardless of which chain is the real one.
-    fn misbehaviour_error(&self, Liar { guilty, .. }: &Liar) -> Failure {
+    fn misbehaviour_error(&self, Equivocator { guilty, .. }: &Equivocator) -> CliError {
         let text = format!("comparing with {} revealed misbehaviour: {guilty}", self.name);
-        Failure::new(Exit::Verification, "lie", text)
+        CliError::new(ExitKind::Verification, "lie", text)
             .hint("send the evidence to the other organisations; anyone with the genesis can verify it")
     }
 
     pub(super) fn json(&self) -> Value {
-        let side = |first: &Option<First>| {
+        let side = |first: &Option<DivergentBlock>| {
             first.map(|first| {
                 json!({
                     "height": first.id.height.to_string(),
@@ -195,7 +195,7 @@ impl Compared {
             "height": self.report.height.to_string(),
             "tip": self.report.tip.to_string(),
             "certified": self.report.certified.map(|height| height.to_string()),
-            "liars": self.equivocators.iter().map(Liar::json).collect::<Vec<_>>(),
+            "liars": self.equivocators.iter().map(Equivocator::json).collect::<Vec<_>>(),
             "findings": findings.map(finding_json).collect::<Vec<_>>(),
         })
     }
@@ -211,7 +211,7 @@ impl Compared {
     }
 
     /// The text that follows the report `ours` on this chain.
-    pub(super) fn text(&self, ours: &Report) -> String {
+    pub(super) fn text(&self, ours: &VerifyReport) -> String {
         let Comparison {
             common,
             ours: here,
@@ -236,7 +236,7 @@ impl Compared {
             text.push_str(&format!("\n  here        {}", describe_branch(here, ours)));
             text.push_str(&format!("\n  there       {}", describe_branch(there, &self.report)));
         }
-        for Liar { guilty, file } in &self.equivocators {
+        for Equivocator { guilty, file } in &self.equivocators {
             text.push_str(&format!("\nproven        {guilty}"));
             let file = file.as_ref().map(|file| file.display().to_string());
             let evidence = file.unwrap_or_else(|| "not written: pass a directory with --evidence".to_owned());
@@ -250,8 +250,8 @@ impl Compared {
 }
 
 /// Describes the first block on one side of a fork, and how much of that side is final.
-fn describe_branch(first: &First, report: &Report) -> String {
-    let First { id, proposer, time } = first;
+fn describe_branch(first: &DivergentBlock, report: &VerifyReport) -> String {
+    let DivergentBlock { id, proposer, time } = first;
     let last = report.certified.max(Some(report.committed));
     let last = last.filter(|last| *last >= id.height);
     let how = match (last, report.certified) {

@@ -8,17 +8,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_client::protocol::{Answer, Call, NodeStatus, Supply, SupplyCall};
+use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
-use quipu_ledger::sync::{HeaderLink, HeaderRun};
-use quipu_ledger::verify::{Finding, Level, Place, RawBlock, Source};
+use quipu_ledger::sync::{HeaderBatch, HeaderLink};
+use quipu_ledger::verify::{AuditFinding, BlockSource, FindingLocation, Level, RawBlock};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-use super::source::Asker;
-use crate::error::Failure;
+use super::source::RemoteAccess;
+use crate::error::CliError;
 use crate::session::{known_network, runtime, unexpected_response};
 
 /// Number of blocks requested concurrently.
@@ -27,26 +27,31 @@ const BLOCK_BATCH_SIZE: u64 = 16;
 const PREFETCH_BATCHES: usize = 2;
 
 /// The chain of a running node, at least up to the last block that it had executed when this was opened.
-pub(super) struct Remote {
+pub(super) struct RemoteChain {
     runtime: Runtime,
-    node: Node,
+    node: QueriedNode,
     last: Height,
-    batches: Receiver<Result<Vec<RawBlock>, Failure>>,
+    batches: Receiver<Result<Vec<RawBlock>, CliError>>,
     buffered: VecDeque<RawBlock>,
-    failed: Option<Failure>,
+    failed: Option<CliError>,
 }
 
 /// A client for the node whose chain is read.
 #[derive(Clone)]
-struct Node {
+struct QueriedNode {
     client: Client,
     endpoint: Endpoint,
     wait: Duration,
 }
 
-impl Remote {
+impl RemoteChain {
     /// Starts fetching the data that verification at `level` needs.
-    pub(super) fn open(endpoint: Endpoint, genesis: &Block, asker: &Asker, level: Level) -> Result<Self, Failure> {
+    pub(super) fn open(
+        endpoint: Endpoint,
+        genesis: &Block,
+        asker: &RemoteAccess,
+        level: Level,
+    ) -> Result<Self, CliError> {
         let runtime = runtime()?;
         // A node given as KEY@HOST:PORT has no slot and must present that key. A node from the genesis may have rotated
         // its key.
@@ -56,7 +61,7 @@ impl Remote {
             let network = known_network(genesis.clone(), &asker.contacts).only(&endpoint.name);
             Client::for_network(network, &asker.key, ClientSettings::default())?
         };
-        let node = Node {
+        let node = QueriedNode {
             client,
             endpoint,
             wait: asker.wait,
@@ -75,23 +80,23 @@ impl Remote {
     }
 
     /// Closes the connection. Fails if a request failed.
-    pub(super) fn close(self) -> Result<(), Failure> {
+    pub(super) fn close(self) -> Result<(), CliError> {
         self.runtime.block_on(self.node.client.close());
         self.runtime.shutdown_background();
         self.failed.map_or(Ok(()), Err)
     }
 }
 
-impl Source for Remote {
-    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+impl BlockSource for RemoteChain {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
         while self.buffered.is_empty() {
             match self.batches.blocking_recv() {
                 Some(Ok(blocks)) => self.buffered.extend(blocks),
                 Some(Err(failure)) => {
                     let detail = failure.message.clone();
                     self.failed = Some(failure);
-                    return Err(Finding {
-                        place: Place::Height(height),
+                    return Err(AuditFinding {
+                        place: FindingLocation::Height(height),
                         kind: "unavailable",
                         detail,
                     });
@@ -111,10 +116,10 @@ impl Source for Remote {
         self.last
     }
 
-    fn beyond(&mut self, end: Height) -> Vec<Finding> {
+    fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
         let lacks = end <= self.last && self.failed.is_none();
-        let finding = lacks.then(|| Finding {
-            place: Place::Height(end),
+        let finding = lacks.then(|| AuditFinding {
+            place: FindingLocation::Height(end),
             kind: "truncated",
             detail: format!(
                 "the node does not serve this block, but reports that it has executed block {}",
@@ -125,23 +130,23 @@ impl Source for Remote {
     }
 }
 
-impl Node {
-    async fn call(&self, call: Call) -> Result<Answer, Failure> {
+impl QueriedNode {
+    async fn call(&self, call: RequestBody) -> Result<ResponseBody, CliError> {
         match self.client.call_node(self.endpoint.slot, call, self.wait).await? {
-            Answer::Unavailable(unavailable) => Err(unavailable.into()),
+            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             answer => Ok(answer),
         }
     }
 
-    async fn status(&self) -> Result<NodeStatus, Failure> {
-        match self.call(Call::Status).await? {
-            Answer::Status(status) => Ok(*status),
+    async fn status(&self) -> Result<NodeStatus, CliError> {
+        match self.call(RequestBody::Status).await? {
+            ResponseBody::Status(status) => Ok(*status),
             other => Err(unexpected_response(&other)),
         }
     }
 
     /// Sends all blocks up to `last` to the channel, in order. Stops on an error or if the receiver is dropped.
-    async fn fetch(self, last: Height, level: Level, send: Sender<Result<Vec<RawBlock>, Failure>>) {
+    async fn fetch(self, last: Height, level: Level, send: Sender<Result<Vec<RawBlock>, CliError>>) {
         let mut next = Height::ZERO;
         let mut certified = level == Level::Headers;
         while next <= last {
@@ -167,12 +172,12 @@ impl Node {
 
     /// Fetches a batch of headers from `first` that ends in a certified one. Empty if the node has no certificate for
     /// the next headers.
-    async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, Failure> {
-        let run = match self.call(Call::Supply(SupplyCall::Headers { first })).await? {
-            Answer::Supply(Supply::Headers(run)) => run,
+    async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, CliError> {
+        let run = match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
+            ResponseBody::Supply(SyncResponse::Headers(run)) => run,
             other => return Err(unexpected_response(&other)),
         };
-        let Some(HeaderRun { links, certificate }) = run.map(|run| *run) else {
+        let Some(HeaderBatch { links, certificate }) = run.map(|run| *run) else {
             return Ok(Vec::new());
         };
         let mut blocks = Vec::with_capacity(links.len());
@@ -194,7 +199,7 @@ impl Node {
         Ok(blocks)
     }
 
-    async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, Failure> {
+    async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, CliError> {
         let last = last.min(first.plus(BLOCK_BATCH_SIZE.saturating_sub(1)));
         let ask = |height| {
             let node = self.clone();
@@ -203,21 +208,21 @@ impl Node {
         let asked: Vec<_> = (first.get()..=last.get()).map(ask).collect();
         let mut blocks = Vec::with_capacity(asked.len());
         for answer in asked {
-            let block = answer.await.map_err(|error| Failure::general("system", error))?;
+            let block = answer.await.map_err(|error| CliError::general("system", error))?;
             blocks.extend(block?);
         }
         Ok(blocks)
     }
 
-    async fn block(&self, height: Height) -> Result<Option<RawBlock>, Failure> {
+    async fn block(&self, height: Height) -> Result<Option<RawBlock>, CliError> {
         let height = Some(height);
-        let bytes = match self.call(Call::Block { height }).await? {
-            Answer::Block { block, .. } => block,
+        let bytes = match self.call(RequestBody::Block { height }).await? {
+            ResponseBody::Block { block, .. } => block,
             other => return Err(unexpected_response(&other)),
         };
         let block = bytes.map(|bytes| RawBlock::decode(&bytes)).transpose();
         block.map_err(|error| {
-            Failure::general(
+            CliError::general(
                 "protocol",
                 format!("the node sent a block that cannot be decoded: {error}"),
             )

@@ -7,19 +7,19 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quipu_client::{Contact, Endpoint};
+use quipu_client::{Endpoint, SeedNode};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::Block;
-use quipu_ledger::verify::{Chain, Finding, Level, Source};
+use quipu_ledger::verify::{AuditFinding, BlockSource, Level, OpenedCopy};
 
 use super::open_export;
-use super::remote::Remote;
-use crate::error::{Exit, Failure};
+use super::remote::RemoteChain;
+use crate::error::{CliError, ExitKind};
 use crate::output::format::read_contact;
 
 /// Where a chain is read from.
-pub(super) enum Place {
+pub(super) enum ChainLocation {
     /// A copy on this machine.
     Copy(PathBuf),
     /// An export in a file or a pipe.
@@ -29,15 +29,15 @@ pub(super) enum Place {
 }
 
 /// The key, request timeout and seed nodes used to query running nodes.
-pub(super) struct Asker {
+pub(super) struct RemoteAccess {
     pub(super) key: SecretKey,
     pub(super) wait: Duration,
-    pub(super) contacts: Vec<Contact>,
+    pub(super) contacts: Vec<SeedNode>,
 }
 
-impl Place {
+impl ChainLocation {
     /// Resolves `text` to a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
-    pub(super) fn resolve(text: &str, genesis: &Genesis) -> Result<Self, Failure> {
+    pub(super) fn resolve(text: &str, genesis: &Genesis) -> Result<Self, CliError> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
         Ok(match nodes.find(|node| node.name == text) {
@@ -47,7 +47,7 @@ impl Place {
             None => {
                 let contact = read_contact(text).map_err(|_| {
                     let what = format!("{text} is not a directory, a file or the name of a node in the genesis");
-                    Failure::general("no_store", what)
+                    CliError::general("no_store", what)
                         .hint("specify a node that joined after the genesis as KEY@HOST:PORT")
                 })?;
                 Self::Node(contact.endpoint())
@@ -59,13 +59,13 @@ impl Place {
     pub(super) fn read<T>(
         &self,
         genesis: &Block,
-        asker: &dyn Fn() -> Result<Asker, Failure>,
+        asker: &dyn Fn() -> Result<RemoteAccess, CliError>,
         level: Level,
-        use_it: impl FnOnce(&mut dyn Source) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        use_it: impl FnOnce(&mut dyn BlockSource) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         match self {
             Self::Copy(dir) => {
-                let chain = Chain::open(dir)?.map_err(|finding| self.corruption_error(&finding))?;
+                let chain = OpenedCopy::open(dir)?.map_err(|finding| self.corruption_error(&finding))?;
                 let mut blocks = chain.blocks(level).map_err(|finding| self.corruption_error(&finding))?;
                 let made = use_it(&mut blocks);
                 chain.check_environment()?;
@@ -74,7 +74,7 @@ impl Place {
             Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, use_it)?
                 .map_err(|finding| self.corruption_error(&finding))?,
             Self::Node(endpoint) => {
-                let mut remote = Remote::open(endpoint.clone(), genesis, &asker()?, level)?;
+                let mut remote = RemoteChain::open(endpoint.clone(), genesis, &asker()?, level)?;
                 let made = use_it(&mut remote);
                 remote.close()?;
                 made
@@ -82,14 +82,14 @@ impl Place {
         }
     }
 
-    fn corruption_error(&self, finding: &Finding) -> Failure {
+    fn corruption_error(&self, finding: &AuditFinding) -> CliError {
         let text = format!("{self} cannot be read as a chain: {finding}");
-        Failure::new(Exit::Verification, "verification_failed", text)
+        CliError::new(ExitKind::Verification, "verification_failed", text)
             .hint("verify it on its own to see how much of it is intact")
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ChainLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Copy(path) | Self::Export(path) => write!(f, "{}", path.display()),

@@ -3,19 +3,19 @@
 use quipu_client::ReadOptions;
 use quipu_crypto::id::Height;
 
-use crate::args::Reading;
-use crate::error::{Exit, Failure};
+use crate::args::ReadArgs;
+use crate::error::{CliError, ExitKind};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// The hint names at most this many namespaces.
 const MAX_LISTED: usize = 10;
 
-impl Reading {
+impl ReadArgs {
     /// Fails with exit code 4 if the namespace is not in the current membership and has no keys at height `at` (or
     /// now). A removed namespace that still has keys passes, and so does any namespace if no node answers.
     ///
     /// Call this inside [`Session::run`], after a read has found nothing.
-    pub(crate) async fn expect_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), Failure> {
+    pub(crate) async fn expect_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
         let wait = session.timeout.unwrap_or(READ_TIMEOUT);
         let Some(membership) = session.membership(self.consistency.into(), wait).await else {
             return Ok(());
@@ -37,6 +37,6 @@ impl Reading {
             count => format!("pass one of the {count} with --namespace: {}, ...", names.join(", ")),
         };
         let message = format!("there is no namespace '{}' in this network", self.namespace);
-        Err(Failure::new(Exit::NotFound, "not_found", message).hint(hint))
+        Err(CliError::new(ExitKind::NotFound, "not_found", message).hint(hint))
     }
 }

@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use clap::Args;
 use quipu_ledger::operation::Namespace;
 
-use super::send::Sending;
-use crate::args::Global;
-use crate::error::Failure;
+use super::send::SendArgs;
+use crate::args::GlobalArgs;
+use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::read_namespace;
@@ -33,20 +33,20 @@ pub(crate) struct Apply {
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
     #[command(flatten)]
-    sending: Sending,
+    sending: SendArgs,
 }
 
 impl Apply {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let name = input::name(&self.file);
         let bytes = input::read(&self.file, MAX_FILE_BYTES)?.ok_or_else(|| {
-            Failure::usage(format!(
+            CliError::usage(format!(
                 "{name}: a file of operations has at most {MAX_FILE_BYTES} bytes"
             ))
             .hint("split it into several transactions, or use `quipu tx import`")
         })?;
         let operations = file::parse(&bytes, &self.namespace).map_err(|problem| {
-            Failure::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
+            CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
         })?;
         self.sending.run(global, output, &operations)
     }

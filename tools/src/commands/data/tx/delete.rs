@@ -3,23 +3,23 @@
 use clap::Args;
 use quipu_ledger::operation::Operation;
 
-use super::send::Sending;
-use super::target::Target;
-use crate::args::Global;
-use crate::error::Failure;
+use super::send::SendArgs;
+use super::target::KeyArgs;
+use crate::args::GlobalArgs;
+use crate::error::CliError;
 use crate::output::Output;
 
 /// Delete a key, in one signed transaction, and wait until it is executed.
 #[derive(Args, Debug)]
 pub(crate) struct Delete {
     #[command(flatten)]
-    target: Target,
+    target: KeyArgs,
     #[command(flatten)]
-    sending: Sending,
+    sending: SendArgs,
 }
 
 impl Delete {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let delete = |namespace, key| Operation::Delete { namespace, key };
         self.sending.run(global, output, &self.target.operations(delete)?)
     }

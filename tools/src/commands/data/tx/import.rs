@@ -13,19 +13,19 @@ use clap::Args;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::transaction::SignedTransaction;
 
-use self::entries::Entries;
-use self::survey::Survey;
-use super::pipeline::{Content, Delivery, Parcel};
-use super::signed_file::{Reader, Writer};
+use self::entries::ImportEntries;
+use self::survey::ImportReport;
+use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
+use super::signed_file::{SignedFileReader, SignedFileWriter};
 use super::submit::current_executed_height;
-use super::wait::Wait;
-use crate::args::{Global, Identity, path_parser};
-use crate::error::{Exit, Failure};
+use super::wait::WaitArgs;
+use crate::args::{GlobalArgs, IdentityArgs, path_parser};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
-use crate::records::{Input, ReadOptions};
-use crate::rpc::signer::Signer;
+use crate::records::{RecordFileArgs, RecordInput};
+use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, Session};
 
 /// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
@@ -43,7 +43,7 @@ pub(crate) struct Import {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    read: ReadOptions,
+    read: RecordFileArgs,
     /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
@@ -57,27 +57,27 @@ pub(crate) struct Import {
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     expires_in: Option<Duration>,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
     /// The key file of a member (default for a development network: its client.key).
     #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
     identity: Option<PathBuf>,
 }
 
 impl Import {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if self.dry_run {
-            let survey = self.check_input(&Input::open(&self.file)?, output)?;
+            let survey = self.check_input(&RecordInput::open(&self.file)?, output)?;
             return output.data(&survey.json(), survey.text());
         }
         let session = Session::open(
             global,
-            &Identity {
+            &IdentityArgs {
                 key: self.identity.clone(),
             },
         )?;
         self.wait.check(&session)?;
-        let mut signer = Signer::new(&session, self.expires_in);
-        let input = Input::open(&self.file)?;
+        let mut signer = TransactionSigner::new(&session, self.expires_in);
+        let input = RecordInput::open(&self.file)?;
         let survey = self.check_input(&input, output)?;
         let (save, kept) = self.open_save_file(&session)?;
         let source = self.source(&input, &session, kept)?;
@@ -88,7 +88,7 @@ impl Import {
                 None
             };
             signer.follow_chain_time(&session, output).await;
-            let mut delivery = Delivery {
+            let mut delivery = BulkSubmitter {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),
                 signer,
@@ -109,28 +109,28 @@ impl Import {
         waited.check()
     }
 
-    fn entries(&self, input: &Input) -> Result<Entries, Failure> {
-        Entries::open(input, &self.read, &self.field, self.value.as_deref())
+    fn entries(&self, input: &RecordInput) -> Result<ImportEntries, CliError> {
+        ImportEntries::open(input, &self.read, &self.field, self.value.as_deref())
     }
 
     /// Checks the whole input, and prints the notes and warnings about it.
-    fn check_input(&self, input: &Input, output: Output) -> Result<Survey, Failure> {
+    fn check_input(&self, input: &RecordInput, output: Output) -> Result<ImportReport, CliError> {
         let spinner = Progress::spinner(output, "checking");
-        let survey = Survey::run(input, self.entries(input)?, &self.namespace)?;
+        let survey = ImportReport::run(input, self.entries(input)?, &self.namespace)?;
         drop(spinner);
         survey.findings.show(output);
         Ok(survey)
     }
 
     /// Opens the `--save` file, if any, and returns it with the number of transactions that it already has.
-    fn open_save_file(&self, session: &Session) -> Result<(Option<Writer>, u64), Failure> {
+    fn open_save_file(&self, session: &Session) -> Result<(Option<SignedFileWriter>, u64), CliError> {
         let network = session.genesis.network_id();
         match &self.save {
             Some(path) if self.resume && path.exists() => {
-                let (writer, kept) = Writer::resume(path, network)?;
+                let (writer, kept) = SignedFileWriter::resume(path, network)?;
                 Ok((Some(writer), kept))
             }
-            Some(path) => Writer::create(path, network).map(|writer| (Some(writer), 0)),
+            Some(path) => SignedFileWriter::create(path, network).map(|writer| (Some(writer), 0)),
             None => Ok((None, 0)),
         }
     }
@@ -138,13 +138,13 @@ impl Import {
     /// The transactions to send: the `kept` saved ones, checked against the input, then the remaining records.
     fn source(
         &self,
-        input: &Input,
+        input: &RecordInput,
         session: &Session,
         kept: u64,
-    ) -> Result<Box<dyn Iterator<Item = Result<Parcel, Failure>> + Send>, Failure> {
+    ) -> Result<Box<dyn Iterator<Item = Result<BulkItem, CliError>> + Send>, CliError> {
         let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
         let mut saved = match &self.save {
-            Some(path) if kept > 0 => Some(Reader::open(path, session.genesis.network_id())?),
+            Some(path) if kept > 0 => Some(SignedFileReader::open(path, session.genesis.network_id())?),
             _ => None,
         };
         let mut left = kept;
@@ -154,14 +154,14 @@ impl Import {
             let label = format!("line {line}");
             let wish = record.into_operations(&namespace);
             let Some(reader) = saved.as_mut().filter(|_| left > 0) else {
-                return Ok(Parcel {
+                return Ok(BulkItem {
                     label,
-                    content: Content::Unsigned(wish),
+                    content: BulkPayload::Unsigned(wish),
                 });
             };
             left = left.saturating_sub(1);
             let missing = || {
-                Err(Failure::general(
+                Err(CliError::general(
                     "resume",
                     "the --save file was truncated while it was being read",
                 ))
@@ -172,20 +172,20 @@ impl Import {
                     "{}: line {line} differs from the transaction that was saved for it",
                     file.display()
                 );
-                return Err(Failure::general("resume", text)
+                return Err(CliError::general("resume", text)
                     .hint("resume with the same file and options as the interrupted import"));
             }
-            Ok(Parcel {
+            Ok(BulkItem {
                 label,
-                content: Content::Signed(transaction),
+                content: BulkPayload::Signed(transaction),
             })
         });
         Ok(Box::new(parcels))
     }
 
     /// Adds a hint on how to resume an interrupted import.
-    fn add_resume_hint(&self, failure: Failure) -> Failure {
-        if failure.exit != Exit::Unavailable {
+    fn add_resume_hint(&self, failure: CliError) -> CliError {
+        if failure.exit != ExitKind::Unavailable {
             return failure;
         }
         match &self.save {

@@ -11,7 +11,7 @@ use std::hash::Hash;
 pub(super) type Ticket = u64;
 
 /// A queue that releases items of type `T` in arrival order for each key `K`.
-pub(super) struct Order<K, T> {
+pub(super) struct KeyOrderQueue<K, T> {
     queues: HashMap<K, VecDeque<Ticket>>,
     /// Blocked items, each with the number of key queues in which it is not yet first.
     waiting: HashMap<Ticket, (usize, T)>,
@@ -20,7 +20,7 @@ pub(super) struct Order<K, T> {
     next: Ticket,
 }
 
-impl<K: Clone + Eq + Hash, T> Order<K, T> {
+impl<K: Clone + Eq + Hash, T> KeyOrderQueue<K, T> {
     pub(super) fn new() -> Self {
         Self {
             queues: HashMap::new(),
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn one_key_goes_in_order_and_others_pass() {
-        let mut order = Order::new();
+        let mut order = KeyOrderQueue::new();
         for (keys, name) in [
             (vec!['a'], 1),
             (vec!['a'], 2),
@@ -129,7 +129,7 @@ mod tests {
                 .wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % below
         };
-        let mut order = Order::new();
+        let mut order = KeyOrderQueue::new();
         let mut out: Vec<(Ticket, Vec<u64>)> = Vec::new();
         let mut last: HashMap<u64, Ticket> = HashMap::new();
         let mut count = 0;

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::{Receipt, Rejection};
+use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
@@ -16,13 +16,13 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::key_order::{Order, Ticket};
-use super::signed_file::Writer;
-use crate::error::{Exit, Failure};
+use super::key_order::{KeyOrderQueue, Ticket};
+use super::signed_file::SignedFileWriter;
+use crate::error::{CliError, ExitKind};
 use crate::output::describe;
 use crate::output::progress::Progress;
-use crate::rpc::signer::Signer;
-use crate::rpc::submit::{Fate, submit_until_final_with};
+use crate::rpc::signer::TransactionSigner;
+use crate::rpc::submit::{FinalStatus, submit_until_final_with};
 
 /// Maximum number of transactions sent and awaiting a response.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -34,14 +34,14 @@ const SIGN_BATCH_SIZE: usize = 512;
 const MAX_REPORTED_FAILURES: usize = 5;
 
 /// One transaction to send.
-pub(super) struct Parcel {
+pub(super) struct BulkItem {
     /// Identifies the transaction in error messages, for example by its line.
     pub(super) label: String,
-    pub(super) content: Content,
+    pub(super) content: BulkPayload,
 }
 
 /// A transaction to send, signed or not.
-pub(super) enum Content {
+pub(super) enum BulkPayload {
     /// Operations that still have to be signed.
     Unsigned(Vec<Operation>),
     /// A transaction that was signed earlier.
@@ -50,7 +50,7 @@ pub(super) enum Content {
 
 /// The totals of a bulk submission.
 #[derive(Debug, Default)]
-pub(super) struct Summary {
+pub(super) struct BulkSummary {
     pub(super) submitted: u64,
     pub(super) applied: u64,
     pub(super) failed: u64,
@@ -61,40 +61,40 @@ pub(super) struct Summary {
     pub(super) seconds: f64,
     /// The messages of the first failures.
     pub(super) reasons: Vec<String>,
-    pub(super) last: Option<Receipt>,
+    pub(super) last: Option<TransactionStatus>,
 }
 
 /// The settings and resources of a bulk submission.
-pub(super) struct Delivery {
+pub(super) struct BulkSubmitter {
     pub(super) client: Client,
     /// The timeout of each transaction.
     pub(super) wait: Duration,
-    pub(super) signer: Signer,
-    pub(super) save: Option<Writer>,
+    pub(super) signer: TransactionSigner,
+    pub(super) save: Option<SignedFileWriter>,
     /// Transactions executed at or below this height were executed before this run.
     pub(super) before: Option<Height>,
     pub(super) progress: Progress,
 }
 
 /// A transaction's label, the transaction, and whether it was signed in this run.
-type Labelled = (String, SignedTransaction, bool);
+type LabelledTransaction = (String, SignedTransaction, bool);
 type Key = (Namespace, Vec<u8>);
 
 /// The state of a running bulk submission.
-struct Run<'d> {
-    delivery: &'d mut Delivery,
-    order: Order<Key, Labelled>,
-    in_flight: JoinSet<(Ticket, Labelled, Result<Fate, Failure>)>,
-    summary: Summary,
-    failure: Option<Failure>,
+struct BulkRun<'d> {
+    delivery: &'d mut BulkSubmitter,
+    order: KeyOrderQueue<Key, LabelledTransaction>,
+    in_flight: JoinSet<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>)>,
+    summary: BulkSummary,
+    failure: Option<CliError>,
 }
 
-impl Delivery {
+impl BulkSubmitter {
     /// Sends everything that `source` yields, reading it on a blocking thread. Returns the totals, and the error if the
     /// run ended early.
-    pub(super) async fn run<S>(&mut self, source: S) -> (Summary, Result<(), Failure>)
+    pub(super) async fn run<S>(&mut self, source: S) -> (BulkSummary, Result<(), CliError>)
     where
-        S: Iterator<Item = Result<Parcel, Failure>> + Send + 'static,
+        S: Iterator<Item = Result<BulkItem, CliError>> + Send + 'static,
     {
         let begun = Instant::now();
         let (parcels, mut incoming) = mpsc::channel(SIGN_BATCH_SIZE);
@@ -106,11 +106,11 @@ impl Delivery {
                 }
             }
         });
-        let mut run = Run {
+        let mut run = BulkRun {
             delivery: self,
-            order: Order::new(),
+            order: KeyOrderQueue::new(),
             in_flight: JoinSet::new(),
-            summary: Summary::default(),
+            summary: BulkSummary::default(),
             failure: None,
         };
         run.drive(&mut incoming).await;
@@ -122,8 +122,8 @@ impl Delivery {
     }
 }
 
-impl Run<'_> {
-    async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<Parcel, Failure>>) {
+impl BulkRun<'_> {
+    async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<BulkItem, CliError>>) {
         let mut more = true;
         while (self.failure.is_none() && (more || self.order.len() > 0)) || !self.in_flight.is_empty() {
             let hungry = more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
@@ -146,20 +146,20 @@ impl Run<'_> {
     }
 
     /// Signs and saves a batch in source order, and queues it for sending.
-    fn enqueue_batch(&mut self, batch: Vec<Result<Parcel, Failure>>) -> Result<(), Failure> {
-        let mut signed: Vec<Labelled> = Vec::with_capacity(batch.len());
+    fn enqueue_batch(&mut self, batch: Vec<Result<BulkItem, CliError>>) -> Result<(), CliError> {
+        let mut signed: Vec<LabelledTransaction> = Vec::with_capacity(batch.len());
         let mut made = Vec::new();
         let mut broken = None;
         for parcel in batch {
             match parcel {
                 Err(failure) => broken = Some(failure),
-                Ok(Parcel {
+                Ok(BulkItem {
                     label,
-                    content: Content::Signed(transaction),
+                    content: BulkPayload::Signed(transaction),
                 }) => signed.push((label, transaction, false)),
-                Ok(Parcel {
+                Ok(BulkItem {
                     label,
-                    content: Content::Unsigned(operations),
+                    content: BulkPayload::Unsigned(operations),
                 }) => {
                     let transaction = self.delivery.signer.sign(operations, Vec::new())?;
                     made.push(transaction.clone());
@@ -197,11 +197,14 @@ impl Run<'_> {
         }
     }
 
-    fn on_task_finished(&mut self, landed: Result<(Ticket, Labelled, Result<Fate, Failure>), tokio::task::JoinError>) {
+    fn on_task_finished(
+        &mut self,
+        landed: Result<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>), tokio::task::JoinError>,
+    ) {
         let (ticket, (label, transaction, _), fate) = match landed {
             Ok(landed) => landed,
             Err(error) => {
-                let failure = Failure::general("internal", format!("an internal task failed: {error}"));
+                let failure = CliError::general("internal", format!("an internal task failed: {error}"));
                 self.failure.get_or_insert(failure);
                 return;
             }
@@ -219,10 +222,10 @@ impl Run<'_> {
         }
     }
 
-    fn record_outcome(&mut self, label: &str, operations: &[Operation], fate: &Fate) {
+    fn record_outcome(&mut self, label: &str, operations: &[Operation], fate: &FinalStatus) {
         let summary = &mut self.summary;
         let (counter, reason) = match fate {
-            Fate::Executed(receipt) => {
+            FinalStatus::Executed(receipt) => {
                 summary.last = Some(*receipt);
                 match receipt.outcome {
                     _ if self
@@ -237,7 +240,7 @@ impl Run<'_> {
                 }
             }
             // Unlike other rejections, this one is temporary: a saved transaction can be submitted again later.
-            Fate::Rejected(rejection @ Rejection::ExpiryTooFar { expires_at, latest }) => {
+            FinalStatus::Rejected(rejection @ Rejection::ExpiryTooFar { expires_at, latest }) => {
                 let minutes = expires_at.get().saturating_sub(latest.get()).div_ceil(60_000);
                 let reason = describe::rejection(rejection, operations);
                 (
@@ -245,8 +248,8 @@ impl Run<'_> {
                     Some(format!("{reason}; it becomes valid in {minutes} min")),
                 )
             }
-            Fate::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
-            Fate::Expired => (
+            FinalStatus::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
+            FinalStatus::Expired => (
                 &mut summary.failed,
                 Some("it expired and will never be executed".to_owned()),
             ),
@@ -260,7 +263,7 @@ impl Run<'_> {
     }
 }
 
-impl Summary {
+impl BulkSummary {
     pub(super) fn json(&self) -> Value {
         json!({
             "submitted": self.submitted.to_string(),
@@ -285,7 +288,7 @@ impl Summary {
     }
 
     /// Fails with exit code 6 if any transaction failed.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), CliError> {
         if self.failed == 0 {
             return Ok(());
         }
@@ -294,6 +297,6 @@ impl Summary {
             "{} of {} transactions had no effect; the first failures:\n  {shown}",
             self.failed, self.submitted
         );
-        Err(Failure::new(Exit::Rejected, "transactions_failed", text))
+        Err(CliError::new(ExitKind::Rejected, "transactions_failed", text))
     }
 }

@@ -6,10 +6,10 @@ use clap::Args;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::Operation;
 
-use super::send::Sending;
-use super::target::Target;
-use crate::args::Global;
-use crate::error::Failure;
+use super::send::SendArgs;
+use super::target::KeyArgs;
+use crate::args::GlobalArgs;
+use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::read_bytes;
@@ -18,7 +18,7 @@ use crate::output::format::read_bytes;
 #[derive(Args, Debug)]
 pub(crate) struct Put {
     #[command(flatten)]
-    target: Target,
+    target: KeyArgs,
     /// The new value.
     #[arg(required_unless_present_any = ["value_file", "hash_file"], conflicts_with_all = ["value_file", "hash_file"])]
     value: Option<String>,
@@ -30,17 +30,17 @@ pub(crate) struct Put {
     #[arg(long, value_name = "FILE")]
     hash_file: Option<PathBuf>,
     #[command(flatten)]
-    sending: Sending,
+    sending: SendArgs,
 }
 
 impl Put {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let value = self.value()?;
         let put = |namespace, key| Operation::Put { namespace, key, value };
         self.sending.run(global, output, &self.target.operations(put)?)
     }
 
-    fn value(&self) -> Result<Vec<u8>, Failure> {
+    fn value(&self) -> Result<Vec<u8>, CliError> {
         if let Some(path) = &self.hash_file {
             return input::hash(path).map(String::into_bytes);
         }
@@ -49,7 +49,7 @@ impl Put {
         };
         let value = input::read(path, MAX_TRANSACTION_BYTES)?.ok_or_else(|| {
             let name = input::name(path);
-            Failure::usage(format!(
+            CliError::usage(format!(
                 "{name}: exceeds the maximum transaction size ({MAX_TRANSACTION_BYTES} bytes)"
             ))
             .hint("keep the file elsewhere, and store its hash with --hash-file")

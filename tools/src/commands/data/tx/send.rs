@@ -11,21 +11,21 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use serde_json::json;
 
-use super::signed_file::Writer;
-use super::wait::{Wait, Waited};
+use super::signed_file::SignedFileWriter;
+use super::wait::{CertificationStatus, WaitArgs};
 use super::{outcome_text, require_applied, status_json, status_sentence};
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_duration, time_text};
 use crate::output::{Output, describe};
 use crate::rpc::chain_time;
-use crate::rpc::signer::Signer;
-use crate::rpc::submit::{Fate, submit_until_final_with};
+use crate::rpc::signer::TransactionSigner;
+use crate::rpc::submit::{FinalStatus, submit_until_final_with};
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 /// Options shared by `tx put`, `tx delete` and `tx apply`.
 #[derive(Args, Debug)]
-pub(super) struct Sending {
+pub(super) struct SendArgs {
     /// A free-form note, stored permanently in the chain with the transaction; at most 1024 bytes (default: none).
     #[arg(long, default_value = "", hide_default_value = true)]
     memo: String,
@@ -42,13 +42,13 @@ pub(super) struct Sending {
     #[arg(long, requires = "save", conflicts_with = "level")]
     offline: bool,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
-impl Sending {
-    pub(super) fn run(&self, global: &Global, output: Output, operations: &[Operation]) -> Result<(), Failure> {
+impl SendArgs {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output, operations: &[Operation]) -> Result<(), CliError> {
         // Opening a session only reads files. It connects at its first call.
         let session = Session::open(global, &self.identity)?;
         if let (true, Some(path)) = (self.offline, &self.save) {
@@ -58,28 +58,28 @@ impl Sending {
         let (id, fate, waited) = session.run(async {
             let (id, fate) = self.send(&session, global, output, operations).await?;
             let waited = match &fate {
-                Fate::Executed(receipt) => {
+                FinalStatus::Executed(receipt) => {
                     self.wait
                         .wait_for_block(&session, global, receipt.version.height)
                         .await?
                 }
-                Fate::Rejected(_) | Fate::Expired => Waited::NotRequested,
+                FinalStatus::Rejected(_) | FinalStatus::Expired => CertificationStatus::NotRequested,
             };
             Ok((id, fate, waited))
         })?;
         match fate {
-            Fate::Executed(receipt) => {
+            FinalStatus::Executed(receipt) => {
                 let (json, text) = (status_json(&receipt), outcome_text(&receipt, operations));
                 output.done(&waited.add_to(json), waited.text(text), status_sentence(&receipt))?;
                 require_applied(&receipt, operations)?;
                 waited.check()
             }
-            Fate::Rejected(rejection) => Err(Failure {
+            FinalStatus::Rejected(rejection) => Err(CliError {
                 message: describe::rejection(&rejection, operations),
                 ..rejection.into()
             }),
-            Fate::Expired => Err(Failure::new(
-                Exit::Rejected,
+            FinalStatus::Expired => Err(CliError::new(
+                ExitKind::Rejected,
                 "expired",
                 format!("transaction {id} expired and will never be executed"),
             )),
@@ -87,10 +87,15 @@ impl Sending {
     }
 
     /// Signs the transaction, and saves it if a file was given.
-    fn sign(&self, session: &Session, signer: &Signer, operations: &[Operation]) -> Result<SignedTransaction, Failure> {
+    fn sign(
+        &self,
+        session: &Session,
+        signer: &TransactionSigner,
+        operations: &[Operation],
+    ) -> Result<SignedTransaction, CliError> {
         let transaction = signer.sign(operations.to_vec(), self.memo.as_bytes().to_vec())?;
         if let Some(path) = &self.save {
-            Writer::create(path, session.genesis.network_id())?.append(std::slice::from_ref(&transaction))?;
+            SignedFileWriter::create(path, session.genesis.network_id())?.append(std::slice::from_ref(&transaction))?;
         }
         Ok(transaction)
     }
@@ -102,12 +107,12 @@ impl Sending {
         output: Output,
         operations: &[Operation],
         path: &Path,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CliError> {
         let max_lifetime_ms = session.genesis.membership().parameters.max_lifetime_ms;
         // Transferring the file takes time, so use most of the lifetime. The remaining tenth allows for a clock that is
         // ahead of the nodes' clocks.
         let default = Duration::from_millis(max_lifetime_ms.saturating_sub(max_lifetime_ms / 10));
-        let signer = Signer::new(session, Some(self.expires_in.unwrap_or(default)));
+        let signer = TransactionSigner::new(session, Some(self.expires_in.unwrap_or(default)));
         let transaction = self.sign(session, &signer, operations)?;
         let (id, expires_at, file) = (transaction.id(), transaction.body().expires_at, path.display());
         let valid_from = TimeMs(expires_at.get().saturating_sub(max_lifetime_ms));
@@ -138,31 +143,31 @@ impl Sending {
     async fn send(
         &self,
         session: &Session,
-        global: &Global,
+        global: &GlobalArgs,
         output: Output,
         operations: &[Operation],
-    ) -> Result<(TransactionId, Fate), Failure> {
+    ) -> Result<(TransactionId, FinalStatus), CliError> {
         let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
-        let mut signer = Signer::new(session, self.expires_in);
+        let mut signer = TransactionSigner::new(session, self.expires_in);
         let lookup_wait = timeout
             .checked_div(4)
             .unwrap_or_default()
             .min(chain_time::CHAIN_TIME_TIMEOUT);
         signer.follow_max_lifetime(session, lookup_wait).await;
         let wait = timeout.saturating_sub(started.elapsed());
-        let send = async |signer: &Signer| {
+        let send = async |signer: &TransactionSigner| {
             let transaction = self.sign(session, signer, operations)?;
             let fate = submit_until_final_with(&session.client, &transaction, wait, true).await?;
-            Ok::<_, Failure>((transaction, fate))
+            Ok::<_, CliError>((transaction, fate))
         };
         let (mut transaction, mut fate) = send(&signer).await?;
         let expires_at = transaction.body().expires_at;
-        if matches!(fate, Fate::Rejected(Rejection::Expired { .. }))
+        if matches!(fate, FinalStatus::Rejected(Rejection::Expired { .. }))
             && clock::wall() < expires_at
             && signer.follow_chain_time(session, output).await >= Some(expires_at)
         {
             if let Some(path) = &self.save {
-                std::fs::remove_file(path).map_err(|error| Failure::file(path, "replace", &error))?;
+                std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error))?;
             }
             (transaction, fate) = send(&signer).await?;
         }

@@ -6,19 +6,19 @@
 use std::path::Path;
 
 use clap::Args;
-use quipu_client::protocol::{Answer, Call, Receipt};
+use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use serde_json::json;
 
-use super::signed_file::Reader;
+use super::signed_file::SignedFileReader;
 use super::status_text;
-use crate::args::{Global, Identity};
-use crate::error::{Exit, Failure};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::time_text;
-use crate::rpc::origin::Origin;
-use crate::rpc::origin::fetch::Origins;
+use crate::rpc::origin::TransactionOrigin;
+use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
@@ -32,26 +32,26 @@ pub(crate) struct Show {
     #[arg(long, value_name = "MS")]
     expires_at: Option<TimeMs>,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Show {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         let (id, expires_at) = self.id_and_expiry(&session)?;
-        let call = Call::Lookup { id, expires_at };
+        let call = RequestBody::Lookup { id, expires_at };
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let (answer, origin) = session.run(async {
             let answer = session.call(call, wait).await?;
             let origin = match &answer {
-                Answer::Executed(receipt) => Origins::new(&session, wait).of_status(receipt).await?,
+                ResponseBody::Executed(receipt) => OriginFetcher::new(&session, wait).of_status(receipt).await?,
                 _ => None,
             };
             Ok((answer, origin))
         })?;
         let (status, text) = match answer {
-            Answer::Executed(receipt) => return show_executed(&receipt, origin.as_ref(), output),
-            Answer::Possible { time, height } => {
+            ResponseBody::Executed(receipt) => return show_executed(&receipt, origin.as_ref(), output),
+            ResponseBody::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
                 (
@@ -59,11 +59,11 @@ impl Show {
                     format!("is not in any block up to {height} ({now}); it may still be executed{until}"),
                 )
             }
-            Answer::Never { height } => (
+            ResponseBody::Never { height } => (
                 "never",
                 format!("expired and is not in any block up to {height}: it will never be executed"),
             ),
-            Answer::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
+            ResponseBody::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
             other => return Err(unexpected_response(&other)),
         };
         if output.is_json() {
@@ -78,10 +78,10 @@ impl Show {
             "never" => "create a new transaction if you still want the change",
             _ => "to find out whether it can still be executed, pass the file written by --save, or --expires-at",
         };
-        Err(Failure::new(Exit::NotFound, status, format!("transaction {id} {text}")).hint(hint))
+        Err(CliError::new(ExitKind::NotFound, status, format!("transaction {id} {text}")).hint(hint))
     }
 
-    fn id_and_expiry(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), Failure> {
+    fn id_and_expiry(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), CliError> {
         if let Ok(id) = self.transaction.parse::<Hash>() {
             return Ok((TransactionId(id), self.expires_at));
         }
@@ -91,27 +91,31 @@ impl Show {
                 "'{}' is neither a transaction id (64 hex digits) nor a file",
                 self.transaction
             );
-            return Err(Failure::usage(text));
+            return Err(CliError::usage(text));
         }
-        let mut reader = Reader::open(path, session.genesis.network_id())?;
+        let mut reader = SignedFileReader::open(path, session.genesis.network_id())?;
         let first = reader.next().transpose()?;
         match (first, reader.next().transpose()?) {
             (Some(one), None) => Ok((one.id(), Some(one.body().expires_at))),
             (Some(_), Some(_)) => Err(
-                Failure::usage(format!("{}: holds several transactions", path.display())).hint(
+                CliError::usage(format!("{}: holds several transactions", path.display())).hint(
                     "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
                          twice",
                 ),
             ),
-            (None, _) => Err(Failure::usage(format!("{}: holds no transaction", path.display()))),
+            (None, _) => Err(CliError::usage(format!("{}: holds no transaction", path.display()))),
         }
     }
 }
 
-fn show_executed(receipt: &Receipt, origin: Option<&Origin>, output: Output) -> Result<(), Failure> {
+fn show_executed(
+    receipt: &TransactionStatus,
+    origin: Option<&TransactionOrigin>,
+    output: Output,
+) -> Result<(), CliError> {
     let details = origin.map(|origin| origin.lines(receipt.outcome)).unwrap_or_default();
     output.data(
-        &Origin::transaction_json(origin, receipt),
+        &TransactionOrigin::transaction_json(origin, receipt),
         status_text(receipt) + &details,
     )?;
     if origin.is_none() {

@@ -12,7 +12,7 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// First word of the header line.
 const MAGIC: &str = "quipu-transactions";
@@ -23,17 +23,17 @@ const MAX_LINE: usize = 2 * MAX_TRANSACTION_BYTES + 16;
 
 /// Appends transactions to a new file.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct SignedFileWriter {
     file: File,
     path: PathBuf,
 }
 
-impl Writer {
+impl SignedFileWriter {
     /// Creates a file for transactions of `network`. Fails if it exists.
-    pub(super) fn create(path: &Path, network: NetworkId) -> Result<Self, Failure> {
+    pub(super) fn create(path: &Path, network: NetworkId) -> Result<Self, CliError> {
         let made = OpenOptions::new().write(true).create_new(true).open(path);
         let file = made.map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => Failure::general(
+            io::ErrorKind::AlreadyExists => CliError::general(
                 "exists",
                 format!("{}: already exists and will not be overwritten", path.display()),
             )
@@ -41,7 +41,7 @@ impl Writer {
                 "send its transactions with `quipu tx submit {}`, or choose another name",
                 path.display()
             )),
-            _ => Failure::file(path, "write", &error),
+            _ => CliError::file(path, "write", &error),
         })?;
         let mut writer = Self {
             file,
@@ -53,15 +53,15 @@ impl Writer {
             .filter(|folder| !folder.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
         let synced = File::open(folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|error| Failure::file(folder, "sync", &error))?;
+        synced.map_err(|error| CliError::file(folder, "sync", &error))?;
         Ok(writer)
     }
 
     /// Opens an existing file for appending, and truncates a torn last line. Also returns the number of transactions in
     /// it.
-    pub(super) fn resume(path: &Path, network: NetworkId) -> Result<(Self, u64), Failure> {
-        let failed = |error: io::Error| Failure::file(path, "write", &error);
-        let mut reader = Reader::open(path, network)?;
+    pub(super) fn resume(path: &Path, network: NetworkId) -> Result<(Self, u64), CliError> {
+        let failed = |error: io::Error| CliError::file(path, "write", &error);
+        let mut reader = SignedFileReader::open(path, network)?;
         let mut count = 0_u64;
         let mut whole = reader.bytes;
         while let Some(transaction) = reader.next() {
@@ -86,7 +86,7 @@ impl Writer {
     }
 
     /// Appends `transactions` and syncs the file.
-    pub(super) fn append(&mut self, transactions: &[SignedTransaction]) -> Result<(), Failure> {
+    pub(super) fn append(&mut self, transactions: &[SignedTransaction]) -> Result<(), CliError> {
         let mut lines = String::new();
         for transaction in transactions {
             let bytes = transaction.bytes();
@@ -95,14 +95,14 @@ impl Writer {
         self.write(lines.as_bytes())
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         let written = self.file.write_all(bytes).and_then(|()| self.file.sync_data());
-        written.map_err(|error| Failure::file(&self.path, "write", &error))
+        written.map_err(|error| CliError::file(&self.path, "write", &error))
     }
 }
 
 /// Reads transactions one by one.
-pub(super) struct Reader {
+pub(super) struct SignedFileReader {
     lines: BufReader<File>,
     path: PathBuf,
     line: u64,
@@ -114,10 +114,10 @@ pub(super) struct Reader {
     torn: bool,
 }
 
-impl Reader {
+impl SignedFileReader {
     /// Opens `path` and checks that its header is for `network`.
-    pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, Failure> {
-        let file = File::open(path).map_err(|error| Failure::file(path, "read", &error))?;
+    pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, CliError> {
+        let file = File::open(path).map_err(|error| CliError::file(path, "read", &error))?;
         let mut reader = Self {
             lines: BufReader::new(file),
             path: path.to_owned(),
@@ -135,21 +135,21 @@ impl Reader {
                     "{}: its transactions are for network {of}, but this network is {network}",
                     path.display()
                 );
-                Err(Failure::general("wrong_network", text).hint("choose the network with --network"))
+                Err(CliError::general("wrong_network", text).hint("choose the network with --network"))
             }
             [MAGIC, version, ..] => {
                 let text = format!(
                     "{}: has format version {version}, but this program reads version {VERSION}",
                     path.display()
                 );
-                Err(Failure::general("format", text).hint("use the version of quipu that wrote it"))
+                Err(CliError::general("format", text).hint("use the version of quipu that wrote it"))
             }
             _ => {
                 let text = format!(
                     "{}: is not a file of signed transactions (the header line is missing)",
                     path.display()
                 );
-                Err(Failure::general("format", text)
+                Err(CliError::general("format", text)
                     .hint("`tx put --save FILE` writes one; for a list of operations, use `quipu tx apply`"))
             }
         }
@@ -160,12 +160,12 @@ impl Reader {
         self.torn
     }
 
-    fn next_line(&mut self) -> Result<Option<String>, Failure> {
+    fn next_line(&mut self) -> Result<Option<String>, CliError> {
         self.line = self.line.saturating_add(1);
         let mut bytes = Vec::new();
         let cap = u64::try_from(MAX_LINE).unwrap_or(u64::MAX);
         let read = (&mut self.lines).take(cap).read_until(b'\n', &mut bytes);
-        let read = read.map_err(|error| Failure::file(&self.path, "read", &error))?;
+        let read = read.map_err(|error| CliError::file(&self.path, "read", &error))?;
         if read == 0 {
             return Ok(None);
         }
@@ -180,7 +180,7 @@ impl Reader {
     }
 
     /// Reads the next transaction. Returns `None` at the end of the file or at a torn last line.
-    fn read(&mut self) -> Result<Option<SignedTransaction>, Failure> {
+    fn read(&mut self) -> Result<Option<SignedTransaction>, CliError> {
         let Some(line) = self.next_line()? else { return Ok(None) };
         match decode(&line) {
             Ok(transaction) => Ok(Some(transaction)),
@@ -192,8 +192,8 @@ impl Reader {
         }
     }
 
-    fn format_error(&self, problem: &str) -> Failure {
-        Failure::general(
+    fn format_error(&self, problem: &str) -> CliError {
+        CliError::general(
             "format",
             format!("{}: line {} {problem}", self.path.display(), self.line),
         )
@@ -214,8 +214,8 @@ fn decode(line: &str) -> Result<SignedTransaction, String> {
     SignedTransaction::decode(bytes).map_err(|error| format!("is not a signed transaction: {error}"))
 }
 
-impl Iterator for Reader {
-    type Item = Result<SignedTransaction, Failure>;
+impl Iterator for SignedFileReader {
+    type Item = Result<SignedTransaction, CliError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read().transpose()
@@ -255,14 +255,14 @@ mod tests {
 
     fn written(path: &Path) -> Vec<SignedTransaction> {
         let all: Vec<SignedTransaction> = (1..=3).map(transaction).collect();
-        let mut writer = Writer::create(path, NETWORK).unwrap();
+        let mut writer = SignedFileWriter::create(path, NETWORK).unwrap();
         writer.append(&all[..2]).unwrap();
         writer.append(&all[2..]).unwrap();
         all
     }
 
-    fn read(path: &Path) -> Result<(Vec<SignedTransaction>, bool), Failure> {
-        let mut reader = Reader::open(path, NETWORK)?;
+    fn read(path: &Path) -> Result<(Vec<SignedTransaction>, bool), CliError> {
+        let mut reader = SignedFileReader::open(path, NETWORK)?;
         let all: Vec<SignedTransaction> = reader.by_ref().collect::<Result<_, _>>()?;
         Ok((all, reader.torn()))
     }
@@ -273,7 +273,7 @@ mod tests {
         let path = dir.path().join("saved");
         let all = written(&path);
         assert_eq!(read(&path).unwrap(), (all, false));
-        assert_eq!(Writer::create(&path, NETWORK).unwrap_err().code, "exists");
+        assert_eq!(SignedFileWriter::create(&path, NETWORK).unwrap_err().code, "exists");
     }
 
     #[test]
@@ -291,7 +291,7 @@ mod tests {
             let ends = got.len() == whole + 1;
             assert_eq!(got, all[..whole + usize::from(ends)]);
             assert_eq!(torn, bytes[cut - 1] != b'\n' && !ends, "cut at {cut}");
-            let (mut writer, count) = Writer::resume(&path, NETWORK).unwrap();
+            let (mut writer, count) = SignedFileWriter::resume(&path, NETWORK).unwrap();
             writer.append(&all[usize::try_from(count).unwrap()..]).unwrap();
             assert_eq!(std::fs::read(&path).unwrap(), bytes, "resumed at {cut}");
         }

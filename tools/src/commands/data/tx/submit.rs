@@ -4,20 +4,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::protocol::{Answer, Call, Consistency};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
 
-use super::pipeline::{Content, Delivery, Parcel};
-use super::signed_file::Reader;
-use super::wait::Wait;
+use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
+use super::signed_file::SignedFileReader;
+use super::wait::WaitArgs;
 use super::{outcome_text, require_applied, status_json, status_sentence};
-use crate::args::{Global, Identity};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::output::progress::Progress;
-use crate::rpc::signer::Signer;
+use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
 
 /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
@@ -26,19 +26,19 @@ pub(crate) struct Submit {
     /// A file written by the --save option of `tx put`, `tx delete`, `tx apply` or `tx import`.
     file: PathBuf,
     #[command(flatten)]
-    wait: Wait,
+    wait: WaitArgs,
     #[command(flatten)]
-    identity: Identity,
+    identity: IdentityArgs,
 }
 
 impl Submit {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
         let network = session.genesis.network_id();
         // Read the whole file first, so that a corrupt file is reported before anything is sent.
         let (mut count, mut last) = (0_u64, None);
-        let mut reader = Reader::open(&self.file, network)?;
+        let mut reader = SignedFileReader::open(&self.file, network)?;
         for transaction in &mut reader {
             last = Some(transaction?);
             count = count.saturating_add(1);
@@ -49,15 +49,15 @@ impl Submit {
         }
         let Some(last) = last else {
             let text = format!("{}: holds no transaction", self.file.display());
-            return Err(Failure::general("empty", text));
+            return Err(CliError::general("empty", text));
         };
-        let source = Reader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
+        let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
         let (summary, result, waited) = session.run(async {
             let before = current_executed_height(&session, global.timeout).await?;
-            let mut delivery = Delivery {
+            let mut delivery = BulkSubmitter {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),
-                signer: Signer::new(&session, None),
+                signer: TransactionSigner::new(&session, None),
                 save: None,
                 before: Some(before),
                 progress: Progress::new(output, "submitting", count),
@@ -88,19 +88,19 @@ impl Submit {
     }
 }
 
-fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> Parcel {
-    Parcel {
+fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> BulkItem {
+    BulkItem {
         label: transaction.id().to_string(),
-        content: Content::Signed(transaction),
+        content: BulkPayload::Signed(transaction),
     }
 }
 
 /// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and
 /// every transaction first sent later is above it.
-pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, Failure> {
+pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, CliError> {
     // The key is arbitrary: only the height in the response is used.
     let namespace = Namespace::new("default")?;
-    let call = Call::Get {
+    let call = RequestBody::Get {
         namespace,
         key: vec![0],
         at: None,
@@ -110,7 +110,7 @@ pub(super) async fn current_executed_height(session: &Session, timeout: Option<D
         .call(call, timeout.unwrap_or(READ_TIMEOUT.saturating_mul(3)))
         .await?
     {
-        Answer::Value { height, .. } => Ok(height),
+        ResponseBody::Value { height, .. } => Ok(height),
         other => Err(unexpected_response(&other)),
     }
 }

@@ -3,12 +3,12 @@
 use clap::Args;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::format::{read_bytes, read_namespace, read_version};
 
 /// The key to change, and at most one condition on it.
 #[derive(Args, Debug)]
-pub(super) struct Target {
+pub(super) struct KeyArgs {
     /// The key to change.
     key: String,
     /// The namespace to write to.
@@ -32,12 +32,12 @@ pub(super) struct Target {
     if_value: Option<String>,
 }
 
-impl Target {
+impl KeyArgs {
     /// The `require` for the condition, if there is one, followed by the operation that `write` makes.
     pub(super) fn operations(
         &self,
         write: impl FnOnce(Namespace, Vec<u8>) -> Operation,
-    ) -> Result<Vec<Operation>, Failure> {
+    ) -> Result<Vec<Operation>, CliError> {
         let key = read_bytes(&self.key, self.hex)?;
         let require = self.condition()?.map(|condition| Operation::Require {
             namespace: self.namespace.clone(),
@@ -50,7 +50,7 @@ impl Target {
             .collect())
     }
 
-    fn condition(&self) -> Result<Option<Condition>, Failure> {
+    fn condition(&self) -> Result<Option<Condition>, CliError> {
         Ok(match (&self.if_version, &self.if_value) {
             _ if self.if_absent => Some(Condition::Absent),
             _ if self.if_present => Some(Condition::Present),

@@ -5,30 +5,30 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use serde_json::{Value, json};
 
 use super::submit::current_executed_height;
-use crate::args::Global;
-use crate::error::{Exit, Failure};
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind};
 use crate::output::format::with_fields;
 use crate::rpc::recoveries;
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
-pub(super) struct Wait {
+pub(super) struct WaitArgs {
     /// The confirmation level to wait for. With `certified`, any copy of the ledger that has the certificate can prove
     /// the transaction. Exits with code 5 if it is committed but no certificate arrives within --timeout (default:
     /// 10s).
     #[arg(long = "wait", value_enum, value_name = "LEVEL", default_value_t)]
-    level: Level,
+    level: ConfirmationLevel,
 }
 
 /// Confirmation level of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Level {
+enum ConfirmationLevel {
     /// Stored on disk by a majority, and executed.
     #[default]
     Committed,
@@ -38,7 +38,7 @@ enum Level {
 
 /// The result of waiting for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Waited {
+pub(super) enum CertificationStatus {
     /// Certification was not requested.
     NotRequested,
     /// Everything up to this height is certified.
@@ -52,10 +52,10 @@ pub(super) enum Waited {
     TimedOut(Height),
 }
 
-impl Wait {
+impl WaitArgs {
     /// Fails if certification is requested on a network without certificates.
-    pub(super) fn check(self, session: &Session) -> Result<(), Failure> {
-        if self.level == Level::Committed {
+    pub(super) fn check(self, session: &Session) -> Result<(), CliError> {
+        if self.level == ConfirmationLevel::Committed {
             return Ok(());
         }
         session
@@ -67,37 +67,41 @@ impl Wait {
     pub(super) async fn wait_for_block(
         self,
         session: &Session,
-        global: &Global,
+        global: &GlobalArgs,
         height: Height,
-    ) -> Result<Waited, Failure> {
-        if self.level == Level::Committed {
-            return Ok(Waited::NotRequested);
+    ) -> Result<CertificationStatus, CliError> {
+        if self.level == ConfirmationLevel::Committed {
+            return Ok(CertificationStatus::NotRequested);
         }
         let (begun, wait) = (Instant::now(), global.timeout.unwrap_or(READ_TIMEOUT));
         loop {
             let left = wait.saturating_sub(begun.elapsed());
             if left.is_zero() {
-                return Ok(Waited::TimedOut(height));
+                return Ok(CertificationStatus::TimedOut(height));
             }
-            match session.call(Call::AwaitCertified { height }, left).await {
-                Ok(Answer::Certified { height: newest }) if newest >= height => {
+            match session.call(RequestBody::AwaitCertified { height }, left).await {
+                Ok(ResponseBody::Certified { height: newest }) if newest >= height => {
                     let recovered = last_recovery(session, height, left).await?;
                     let height = newest;
-                    return Ok(Waited::Certified { height, recovered });
+                    return Ok(CertificationStatus::Certified { height, recovered });
                 }
-                Ok(Answer::Certified { .. }) => {}
+                Ok(ResponseBody::Certified { .. }) => {}
                 Ok(other) => return Err(unexpected_response(&other)),
                 // No node is reachable, or the nodes are busy.
-                Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(RETRY_DELAY).await,
+                Err(failure) if failure.exit == ExitKind::Unavailable => tokio::time::sleep(RETRY_DELAY).await,
                 Err(failure) => return Err(failure),
             }
         }
     }
 
     /// Waits until all transactions acknowledged so far reach the requested level.
-    pub(super) async fn wait_for_all(self, session: &Session, global: &Global) -> Result<Waited, Failure> {
-        if self.level == Level::Committed {
-            return Ok(Waited::NotRequested);
+    pub(super) async fn wait_for_all(
+        self,
+        session: &Session,
+        global: &GlobalArgs,
+    ) -> Result<CertificationStatus, CliError> {
+        if self.level == ConfirmationLevel::Committed {
+            return Ok(CertificationStatus::NotRequested);
         }
         let last = current_executed_height(session, global.timeout).await?;
         self.wait_for_block(session, global, last).await
@@ -105,9 +109,10 @@ impl Wait {
 }
 
 /// The height of the last forced recovery up to the block at `height`.
-async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, Failure> {
+async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, CliError> {
     let height = Some(height);
-    let (found, _) = crate::rpc::block::decode_block_response(session.call(Call::Block { height }, wait).await?)?;
+    let (found, _) =
+        crate::rpc::block::decode_block_response(session.call(RequestBody::Block { height }, wait).await?)?;
     let Some(found) = found else { return Ok(None) };
     let recoveries = recoveries::fetch_recoveries(&session.client, found.block.header().membership, wait).await?;
     Ok(recoveries.last().map(|last| last.height))
@@ -116,7 +121,7 @@ async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Res
 /// Delay before retrying while the nodes are unavailable.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl Waited {
+impl CertificationStatus {
     /// Adds the certified height to the JSON output, if certification was requested.
     pub(super) fn add_to(self, answer: Value) -> Value {
         let (certified, recovered) = match self {
@@ -146,11 +151,11 @@ impl Waited {
     }
 
     /// Fails with exit code 5 if the certificate did not arrive in time.
-    pub(super) fn check(self) -> Result<(), Failure> {
+    pub(super) fn check(self) -> Result<(), CliError> {
         let Self::TimedOut(height) = self else { return Ok(()) };
         let text =
             format!("committed at height {height}, but not certified yet: timed out waiting for the certificate");
-        Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
+        Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(
             "it stays committed, so there is no need to resend it; `quipu network status` shows each node's \
                  certified height",
         ))
@@ -163,7 +168,7 @@ mod tests {
 
     #[test]
     fn what_is_committed_and_not_certified_in_time_is_told_as_both() {
-        let waited = Waited::TimedOut(Height(7));
+        let waited = CertificationStatus::TimedOut(Height(7));
         assert_eq!(
             waited.add_to(json!({"status": "applied"})),
             json!({"status": "applied", "certified": null})
@@ -171,13 +176,13 @@ mod tests {
         let failure = waited.check().unwrap_err();
         assert_eq!(
             (failure.exit, failure.code.as_ref()),
-            (Exit::Unavailable, "not_certified")
+            (ExitKind::Unavailable, "not_certified")
         );
         assert!(
             failure.message.starts_with("committed at height 7"),
             "{}",
             failure.message
         );
-        assert_eq!(Waited::NotRequested.add_to(json!({})), json!({}));
+        assert_eq!(CertificationStatus::NotRequested.add_to(json!({})), json!({}));
     }
 }

@@ -12,7 +12,7 @@ use quipu_genesis::{OrganisationFile, ceremony, text};
 use quipu_ledger::membership::NamespaceRights;
 use serde_json::json;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 
@@ -51,7 +51,7 @@ pub(crate) struct New {
 }
 
 impl New {
-    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let files = self.organisations.iter().map(|path| OrganisationFile::read(path));
         let files: Vec<OrganisationFile> = files.collect::<Result<_, _>>()?;
         let namespaces: Vec<_> = self
@@ -67,10 +67,10 @@ impl New {
         parameters.certificates &= !self.without_certificates;
         parameters.state_proofs &= !self.without_state_proofs;
         let time = self.time.unwrap_or_else(Timestamp::now).as_millisecond();
-        let time = u64::try_from(time).map_err(|_| Failure::usage("--time is before 1970"))?;
+        let time = u64::try_from(time).map_err(|_| CliError::usage("--time is before 1970"))?;
         let document = ceremony::assemble(&self.name, TimeMs(time), &files, namespaces, parameters);
         let genesis = document.validate().map_err(|findings| {
-            Failure::general(
+            CliError::general(
                 "unsound",
                 format!("{} was not written:\n{findings}", self.out.display()),
             )
@@ -88,9 +88,9 @@ impl New {
     }
 }
 
-fn parse_namespace_option(option: &str) -> Result<NamespaceRights, Failure> {
+fn parse_namespace_option(option: &str) -> Result<NamespaceRights, CliError> {
     let wrong = |problem: &dyn std::fmt::Display| {
-        Failure::usage(format!("--namespace '{option}': {problem}")).hint("for example --namespace prices=role:writer")
+        CliError::usage(format!("--namespace '{option}': {problem}")).hint("for example --namespace prices=role:writer")
     };
     let (name, grants) = option
         .split_once('=')

@@ -9,7 +9,7 @@ use quipu_genesis::{NodeFile, OrganisationFile};
 use quipu_ledger::membership::NodeRole;
 use serde_json::json;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::session::passphrase::public_key;
 
@@ -37,7 +37,7 @@ pub(crate) struct Organisation {
 }
 
 impl Organisation {
-    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let mut file = OrganisationFile::new(&self.name, public_key(&self.administrator)?);
         for member in &self.members {
             let (name, key, roles) = parse_member_option(member)?;
@@ -51,7 +51,7 @@ impl Organisation {
         let findings: Vec<String> = file.check().iter().map(ToString::to_string).collect();
         if !findings.is_empty() {
             let text = format!("{} was not written:\n{}", self.out.display(), findings.join("\n"));
-            return Err(Failure::general("unsound", text));
+            return Err(CliError::general("unsound", text));
         }
         file.write(&self.out)?;
         let json = json!({
@@ -74,9 +74,9 @@ impl Organisation {
 }
 
 /// Splits `NAME=KEY[:ROLE,ROLE]` into name, key and roles.
-fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), Failure> {
+fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), CliError> {
     let (name, rest) = member.split_once('=').ok_or_else(|| {
-        Failure::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
+        CliError::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
             .hint("for example --member clerk=clerk.key:writer")
     })?;
     let (key, roles) = rest.rsplit_once(':').unwrap_or((rest, ""));

@@ -8,7 +8,7 @@ use quipu_genesis::{GenesisDocument, text};
 use quipu_ledger::membership::Membership;
 use serde_json::json;
 
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{time_text, with_fields};
 use crate::output::json::membership_json;
@@ -22,10 +22,10 @@ pub(crate) struct Show {
 }
 
 impl Show {
-    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let document = GenesisDocument::read(&self.file)?;
         let genesis = document.validate().map_err(|findings| {
-            Failure::general(
+            CliError::general(
                 "unsound",
                 format!("{} is not a valid genesis:\n{findings}", self.file.display()),
             )

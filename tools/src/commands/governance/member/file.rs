@@ -12,31 +12,31 @@ use serde_json::Value;
 
 use super::read_roles;
 use crate::commands::governance::reconfigure::{key_holder, printable};
-use crate::error::Failure;
-use crate::records::{Findings, Input, Problem, ReadOptions, Row, Rows, quoted};
+use crate::error::CliError;
+use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 
 /// Longest value of a field, in bytes. It is enough for the most roles that a member can have, and for any path.
 const MAX_FIELD_BYTES: usize = 8 * 1024;
 
 /// The rows of a members file, each valid by itself.
 pub(super) struct MembersFile {
-    input: Input,
+    input: RecordInput,
     /// Each member with its line. The organisation and the roles are empty if the row does not give them.
     rows: Vec<(u64, Member)>,
-    findings: Findings,
+    findings: InputDiagnostics,
 }
 
 impl MembersFile {
     /// Reads from 1 to [`MAX_MEMBERS`] rows.
-    pub(super) fn read(path: &Path, options: &ReadOptions) -> Result<Self, Failure> {
-        let input = Input::open(path)?;
+    pub(super) fn read(path: &Path, options: &RecordFileArgs) -> Result<Self, CliError> {
+        let input = RecordInput::open(path)?;
         let folder = path.parent().unwrap_or(path);
         let mut reader = Rows::open(&input, options, "name")?;
         let mut rows = Vec::new();
         for row in &mut reader {
             let row = row?;
             let line = row.line;
-            let refuse = |text: String| input.to_cli_error(Problem::at(line, printable(&text)));
+            let refuse = |text: String| input.to_cli_error(InputError::at(line, printable(&text)));
             if rows.len() == MAX_MEMBERS {
                 return Err(refuse(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
@@ -44,7 +44,7 @@ impl MembersFile {
         }
         if rows.is_empty() {
             let advice = "write a header such as name,key,roles and one row for each member";
-            return Err(input.to_cli_error(Problem::whole("has no members").with_hint(advice)));
+            return Err(input.to_cli_error(InputError::whole("has no members").with_hint(advice)));
         }
         let findings = reader.findings().clone();
         Ok(Self { input, rows, findings })
@@ -56,7 +56,7 @@ impl MembersFile {
         membership: &mut Membership,
         organisation: &str,
         roles: &[String],
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, CliError> {
         // The lines of the members added so far, by key.
         let mut lines: BTreeMap<PublicKey, u64> = BTreeMap::new();
         for (line, mut member) in self.rows {
@@ -72,7 +72,7 @@ impl MembersFile {
                 continue;
             }
             if let Some(text) = conflict(membership, &lines, &member) {
-                return Err(self.input.to_cli_error(Problem::at(line, printable(&text))));
+                return Err(self.input.to_cli_error(InputError::at(line, printable(&text))));
             }
             lines.insert(member.key, line);
             membership.members.push(member);
@@ -203,7 +203,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, mut membership) = (dir.path().join("members"), membership());
         std::fs::write(&path, text).unwrap();
-        let warnings = MembersFile::read(&path, &ReadOptions::default())
+        let warnings = MembersFile::read(&path, &RecordFileArgs::default())
             .and_then(|file| file.add_to(&mut membership, "development", &[]))
             .map_err(|failure| failure.message)?;
         Ok((membership.members.split_off(1), warnings))

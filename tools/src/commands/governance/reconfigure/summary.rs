@@ -3,7 +3,7 @@
 //! The summary is always derived from the signed request and the membership it references, never from the text in a
 //! file.
 
-use quipu_client::change_request::{Asked, RequestFile};
+use quipu_client::change_request::{AdminRequest, RequestFile};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::signature;
 use quipu_ledger::membership::{Membership, SignedRequest};
@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use super::warnings::warnings;
 use super::{diff_memberships, printable};
-use crate::error::Failure;
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 
 /// A request whose effects can be described as text.
-pub(crate) trait Told: Asked {
+pub(crate) trait DescribeRequest: AdminRequest {
     /// One line for each change that the request makes to the membership `before`.
     fn changes(&self, before: &Membership) -> Vec<String>;
 
@@ -30,13 +30,13 @@ pub(crate) trait Told: Asked {
 }
 
 /// What every command prints about a request.
-pub(crate) struct Summary {
+pub(crate) struct RequestSummary {
     changes: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
-impl Summary {
-    pub(crate) fn of(request: &impl Told, before: &Membership) -> Self {
+impl RequestSummary {
+    pub(crate) fn of(request: &impl DescribeRequest, before: &Membership) -> Self {
         let (hash, mut warnings) = (request.hash(), request.warnings(before));
         for (name, approval) in request.approvals() {
             let organisation = before.organisations.iter().find(|listed| listed.name == *name);
@@ -52,7 +52,7 @@ impl Summary {
     }
 
     /// Prints the changes followed by `text`, and the warnings on standard error. In JSON, adds both lists to `json`.
-    pub(crate) fn print(&self, output: Output, json: Value, text: &str) -> Result<(), Failure> {
+    pub(crate) fn print(&self, output: Output, json: Value, text: &str) -> Result<(), CliError> {
         let fields = [("changes", json!(self.changes)), ("warnings", json!(self.warnings))];
         output.data(
             &with_fields(json, fields),
@@ -65,7 +65,7 @@ impl Summary {
     }
 }
 
-impl Told for SignedRequest {
+impl DescribeRequest for SignedRequest {
     fn changes(&self, before: &Membership) -> Vec<String> {
         diff_memberships(before, &self.request.membership)
     }
@@ -79,7 +79,7 @@ impl Told for SignedRequest {
     }
 }
 
-impl Told for SignedRecovery {
+impl DescribeRequest for SignedRecovery {
     fn changes(&self, before: &Membership) -> Vec<String> {
         let asked = &self.request;
         let Some(after) = before.recovered(asked.survivor, &asked.learners) else {
@@ -108,7 +108,7 @@ impl Told for SignedRecovery {
 }
 
 /// The human-readable lines at the top of a request file.
-pub(crate) fn request_file_header<T: Told>(request: &RequestFile<T>) -> Vec<String> {
+pub(crate) fn request_file_header<T: DescribeRequest>(request: &RequestFile<T>) -> Vec<String> {
     let changes = request.signed.changes(request.membership());
     let changes = changes.iter().map(|line| format!("  {line}"));
     let approved = format!(
@@ -120,6 +120,6 @@ pub(crate) fn request_file_header<T: Told>(request: &RequestFile<T>) -> Vec<Stri
 }
 
 /// The organisations that have signed.
-pub(crate) fn approving_organisations(signed: &impl Asked) -> Vec<&str> {
+pub(crate) fn approving_organisations(signed: &impl AdminRequest) -> Vec<&str> {
     signed.approvals().iter().map(|(name, _)| name.as_str()).collect()
 }

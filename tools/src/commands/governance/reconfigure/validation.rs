@@ -10,11 +10,11 @@ use quipu_genesis::text::write_lifetime;
 use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS};
 use quipu_ledger::membership::Membership;
-use quipu_ledger::rules::{self, MembershipFault};
+use quipu_ledger::rules::{self, MembershipError};
 use quipu_node::membership::addresses;
 
 use super::printable;
-use crate::error::Failure;
+use crate::error::CliError;
 
 /// Size up to which a change may grow the encoded membership with its approvals. The first block of the next change
 /// holds two memberships, the outgoing voters and a certificate, and must fit in 1 MiB.
@@ -38,7 +38,7 @@ pub(super) fn normalise(membership: &mut Membership) {
 }
 
 /// Checks that `after` may follow `before`.
-pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Failure> {
+pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), CliError> {
     if before.parameters.certificates && !after.parameters.certificates {
         return Err(invalid(
             "switching certificates off cannot be undone: without them, the membership can never change again",
@@ -63,13 +63,13 @@ fn skips_slots(before: &Membership, after: &Membership) -> bool {
     after.next_slot > added.fold(before.next_slot, |slot, _| slot.next())
 }
 
-fn invalid(message: &str) -> Failure {
-    Failure::general("invalid_change", printable(message))
+fn invalid(message: &str) -> CliError {
+    CliError::general("invalid_change", printable(message))
 }
 
-fn explain(fault: &MembershipFault, after: &Membership) -> Failure {
+fn explain(fault: &MembershipError, after: &Membership) -> CliError {
     match fault {
-        MembershipFault::Parameter("approvals") => {
+        MembershipError::Parameter("approvals") => {
             let (approvals, organisations) = (after.parameters.approvals, after.organisations.len());
             let problem = if approvals == 0 {
                 "would let any key change the network"
@@ -81,28 +81,28 @@ fn explain(fault: &MembershipFault, after: &Membership) -> Failure {
             ))
             .hint("choose a number in that range; `quipu organisation add` and `remove` take it as --approvals N")
         }
-        MembershipFault::Parameter("max_lifetime_ms") => {
+        MembershipError::Parameter("max_lifetime_ms") => {
             let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
             let [asked, shortest, longest] = [after.parameters.max_lifetime_ms, shortest, longest].map(write_lifetime);
             invalid(&format!("max_lifetime = {asked} is not from {shortest} to {longest}"))
         }
-        MembershipFault::NoVoter => invalid("there is no voter left after this change")
+        MembershipError::NoVoter => invalid("there is no voter left after this change")
             .hint("first add another node with `quipu node add`, and promote it with `quipu node promote`"),
-        MembershipFault::TooMany("members") => invalid(&format!(
+        MembershipError::TooMany("members") => invalid(&format!(
             "too many members: {} after this change, but the limit is {MAX_MEMBERS}",
             after.members.len()
         )),
-        MembershipFault::Unsorted { list: "members", at } => {
+        MembershipError::Unsorted { list: "members", at } => {
             invalid(&format!("member '{at}' has the same key as another member")).hint("give each member its own key")
         }
-        MembershipFault::UnknownOrganisation { .. } => {
+        MembershipError::UnknownOrganisation { .. } => {
             invalid(&fault.to_string()).hint("`quipu organisation list` lists the organisations")
         }
         _ => invalid(&fault.to_string()),
     }
 }
 
-fn check_size(before: &Membership, after: &Membership) -> Result<(), Failure> {
+fn check_size(before: &Membership, after: &Membership) -> Result<(), CliError> {
     let size = |membership: &Membership| {
         let approvals = usize::try_from(membership.parameters.approvals).unwrap_or(usize::MAX);
         let approvals = approvals.saturating_mul(APPROVAL_BYTES);
@@ -128,7 +128,7 @@ pub(crate) fn key_holder(membership: &Membership, key: &PublicKey) -> Option<Str
 }
 
 /// Refuses a key that is in use. As in a genesis, each key has one use, so that removing it ends all of its access.
-pub(crate) fn require_unused_key(membership: &Membership, key: &PublicKey) -> Result<(), Failure> {
+pub(crate) fn require_unused_key(membership: &Membership, key: &PublicKey) -> Result<(), CliError> {
     key_holder(membership, key).map_or(Ok(()), |holder| {
         Err(invalid(&format!("key {key} already belongs to {holder}"))
             .hint("a key has only one use; create another with `quipu key generate`"))

@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::Client;
-use quipu_client::protocol::{Answer, BackupState, Call};
+use quipu_client::protocol::{BackupState, RequestBody, ResponseBody};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::random;
 use quipu_ledger::membership::Membership;
 use serde_json::json;
 
-use crate::args::{Global, Identity, path_parser};
-use crate::error::Failure;
+use crate::args::{GlobalArgs, IdentityArgs, path_parser};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected_response};
 
 /// Timeout of each membership or status request while a node is being chosen.
@@ -37,12 +37,12 @@ pub(crate) struct Create {
 }
 
 impl Create {
-    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let identity = Identity { key: self.key.clone() };
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let identity = IdentityArgs { key: self.key.clone() };
         let session = Session::open_as(global, &identity, ADMINISTRATOR_KEY_FILE)?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
-            let (membership, client) = InForce::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
+            let (membership, client) = FetchedMembership::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
             let made = async {
                 let slot = match &self.node {
                     Some(name) => find_node_slot(&membership, name)?,
@@ -58,33 +58,33 @@ impl Create {
 }
 
 /// Polls the node until its backup is complete.
-async fn await_backup(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, Failure> {
-    let call = Call::Backup { id: random::bytes()? };
+async fn await_backup(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, CliError> {
+    let call = RequestBody::Backup { id: random::bytes()? };
     let shown = Progress::new(output, "bytes", 0);
     loop {
         match client.call_node(slot, call.clone(), wait).await? {
-            Answer::Backup(BackupState::Running { done, total }) => shown.set(done, total),
-            Answer::Backup(BackupState::Failed(reason)) => {
+            ResponseBody::Backup(BackupState::Running { done, total }) => shown.set(done, total),
+            ResponseBody::Backup(BackupState::Failed(reason)) => {
                 let text = format!("the backup failed: {reason}");
-                return Err(Failure::general("backup_failed", text));
+                return Err(CliError::general("backup_failed", text));
             }
-            Answer::Backup(made) => return Ok(made),
-            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+            ResponseBody::Backup(made) => return Ok(made),
+            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
             answer => return Err(unexpected_response(&answer)),
         }
     }
 }
 
-fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, Failure> {
+fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, CliError> {
     let mut nodes = membership.nodes.iter();
     let node = nodes.find(|node| node.name == name);
     node.map(|node| node.slot)
-        .ok_or_else(|| Failure::usage(format!("there is no node '{name}' in this network")))
+        .ok_or_else(|| CliError::usage(format!("there is no node '{name}' in this network")))
 }
 
 /// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
 /// load.
-async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, Failure> {
+async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, CliError> {
     let ours = |name: &str| {
         membership
             .organisations
@@ -93,10 +93,13 @@ async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) 
     };
     // If the key administers no node, try them all: the node then reports the authorisation error.
     let any = !membership.nodes.iter().any(|node| ours(&node.organisation));
-    let mut last = Err(Failure::usage("this network has no nodes"));
+    let mut last = Err(CliError::usage("this network has no nodes"));
     for node in membership.nodes.iter().filter(|node| any || ours(&node.organisation)) {
-        match client.call_node(node.slot, Call::Status, NODE_PROBE_TIMEOUT).await {
-            Ok(Answer::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
+        match client
+            .call_node(node.slot, RequestBody::Status, NODE_PROBE_TIMEOUT)
+            .await
+        {
+            Ok(ResponseBody::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
             Ok(_) => last = Ok(node.slot),
             Err(error) => last = last.map_err(|_| error.into()),
         }
@@ -104,7 +107,7 @@ async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) 
     last
 }
 
-fn print_backup(state: &BackupState, output: Output) -> Result<(), Failure> {
+fn print_backup(state: &BackupState, output: Output) -> Result<(), CliError> {
     let BackupState::Made {
         dir,
         tip,

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_ledger::backup::{BackupError, Manifest};
-use quipu_node::backup::{RestoreError, Restored, restore};
+use quipu_ledger::backup::{BackupError, BackupManifest};
+use quipu_node::backup::{RestoreError, RestoredNode, restore};
 use quipu_node::config::PUBLIC_FILE;
-use quipu_node::config::node_dir::{Wish, default_listen_address};
+use quipu_node::config::node_dir::{InitOptions, default_listen_address};
 use serde_json::json;
 
-use crate::error::{Exit, Failure};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 
@@ -39,24 +39,24 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let listen = self
             .listen
             .or_else(|| default_listen_address(&self.address))
             .ok_or_else(|| {
-                Failure::usage(format!("--address {}: the port is missing", self.address))
+                CliError::usage(format!("--address {}: the port is missing", self.address))
                     .hint("give HOST:PORT, for example node1.example.org:7400")
             })?;
         let name = match &self.name {
             Some(name) => name.clone(),
             None => {
-                Manifest::read(&self.backup)
+                BackupManifest::read(&self.backup)
                     .map_err(RestoreError::from)
                     .map_err(restore_error)?
                     .node
             }
         };
-        let wish = Wish {
+        let wish = InitOptions {
             dir: self.dir.clone(),
             name,
             address: self.address.clone(),
@@ -71,8 +71,8 @@ impl Restore {
         self.print_result(&restored.map_err(restore_error)?, output)
     }
 
-    fn print_result(&self, restored: &Restored, output: Output) -> Result<(), Failure> {
-        let Restored { public, manifest } = restored;
+    fn print_result(&self, restored: &RestoredNode, output: Output) -> Result<(), CliError> {
+        let RestoredNode { public, manifest } = restored;
         let (dir, file) = (self.dir.display(), self.dir.join(PUBLIC_FILE));
         let tip = manifest.standing.tip;
         let json = json!({
@@ -99,7 +99,7 @@ impl Restore {
     }
 }
 
-fn restore_error(error: RestoreError) -> Failure {
+fn restore_error(error: RestoreError) -> CliError {
     match &error {
         RestoreError::WrongNetwork { .. }
         | RestoreError::Backup(
@@ -107,9 +107,9 @@ fn restore_error(error: RestoreError) -> Failure {
             | BackupError::Manifest { .. }
             | BackupError::WrongFile { .. }
             | BackupError::WrongStore { .. },
-        ) => Failure::new(Exit::Verification, "wrong_backup", error)
+        ) => CliError::new(ExitKind::Verification, "wrong_backup", error)
             .hint("nothing was created; `quipu backup verify` lists all problems in a backup"),
-        RestoreError::Exists { .. } | RestoreError::Left { .. } => Failure::general("exists", error),
-        _ => Failure::general("not_restored", error),
+        RestoreError::Exists { .. } | RestoreError::Left { .. } => CliError::general("exists", error),
+        _ => CliError::general("not_restored", error),
     }
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use quipu_ledger::store::{OpenError, Store};
 use quipu_node::config::DATA_DIR;
-use quipu_node::start::Prepared;
+use quipu_node::start::PreparedNode;
 use rustix::fs::{statfs, statvfs};
 
-use super::Finding;
+use super::Diagnosis;
 use crate::error::ENVIRONMENT_HINT;
 
 /// Number of synced writes to measure.
@@ -23,7 +23,7 @@ const SLOW_FSYNC: Duration = Duration::from_millis(10);
 /// Free space below this multiple of the configured minimum gives a warning.
 const LOW_SPACE_FACTOR: u64 = 8;
 
-pub(super) fn run_checks(prepared: &Prepared, running: bool) -> Vec<Finding> {
+pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosis> {
     let data = prepared.dir.join(DATA_DIR);
     let mut findings = vec![check_store(&data, running)];
     match statvfs(&data) {
@@ -31,14 +31,14 @@ pub(super) fn run_checks(prepared: &Prepared, running: bool) -> Vec<Finding> {
             let free = answer.f_bavail.saturating_mul(answer.f_frsize);
             findings.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
         }
-        Err(error) => findings.push(Finding::failed("room", error.to_string(), "check the disk")),
+        Err(error) => findings.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
     }
     findings.extend(statfs(&data).ok().map(|answer| check_file_system(answer.f_type)));
     findings.push(match measure_fsync_latency(&prepared.dir) {
         Ok(median) => check_fsync_latency(median),
         Err(error) => {
             let text = format!("cannot write a file in the node directory: {error}");
-            Finding::failed(
+            Diagnosis::failed(
                 "synced write",
                 text,
                 "make the user that runs the node the owner of its directory",
@@ -49,27 +49,27 @@ pub(super) fn run_checks(prepared: &Prepared, running: bool) -> Vec<Finding> {
 }
 
 /// Checks that the store can be opened. Skipped for a running node, which has it open.
-fn check_store(data: &Path, running: bool) -> Finding {
+fn check_store(data: &Path, running: bool) -> Diagnosis {
     const CHECK: &str = "store";
     if running {
-        return Finding::passed(CHECK, "in use by the running node");
+        return Diagnosis::passed(CHECK, "in use by the running node");
     }
     let opened = tempfile::tempdir().map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
-        Ok(Ok(store)) => Finding::passed(
+        Ok(Ok(store)) => Diagnosis::passed(
             CHECK,
             format!("ends with block {}; the node is stopped", store.tip().height),
         ),
         Ok(Err(OpenError::NoStore { .. })) => {
-            Finding::passed(CHECK, "does not exist yet; the node creates it on its first start")
+            Diagnosis::passed(CHECK, "does not exist yet; the node creates it on its first start")
         }
-        Ok(Err(error)) if error.is_environmental() => Finding::failed(CHECK, error.to_string(), ENVIRONMENT_HINT),
-        Ok(Err(error)) => Finding::failed(
+        Ok(Err(error)) if error.is_environmental() => Diagnosis::failed(CHECK, error.to_string(), ENVIRONMENT_HINT),
+        Ok(Err(error)) => Diagnosis::failed(
             CHECK,
             error.to_string(),
             "run `quipu verify` on the directory for details of the corruption",
         ),
-        Err(error) => Finding::warning(
+        Err(error) => Diagnosis::warning(
             CHECK,
             format!("not opened: {error}"),
             "check the directory for temporary files (TMPDIR)",
@@ -77,42 +77,42 @@ fn check_store(data: &Path, running: bool) -> Finding {
     }
 }
 
-fn check_free_space(free: u64, floor: u64) -> Finding {
+fn check_free_space(free: u64, floor: u64) -> Diagnosis {
     const CHECK: &str = "room";
     let said = format!("{free} MiB are free; below {floor} MiB the node stops accepting blocks");
     if free < floor {
-        Finding::failed(
+        Diagnosis::failed(
             CHECK,
             said,
             "free up space: move backups elsewhere, or enable pruning under [history] in node.toml",
         )
     } else if free < floor.saturating_mul(LOW_SPACE_FACTOR) {
-        Finding::warning(CHECK, said, "free up space, or plan for a larger disk")
+        Diagnosis::warning(CHECK, said, "free up space, or plan for a larger disk")
     } else {
-        Finding::passed(CHECK, said)
+        Diagnosis::passed(CHECK, said)
     }
 }
 
 /// Warns about network and in-memory file systems. `kind` is a magic number from `linux/magic.h`.
-fn check_file_system(kind: i64) -> Finding {
+fn check_file_system(kind: i64) -> Diagnosis {
     const CHECK: &str = "file system";
     let doubtful = match kind {
         0x6969 | 0xff53_4d42 | 0xfe53_4d42 => "is a network file system",
         0x0102_1994 | 0x8584_58f6 => "is in memory, so a reboot loses the data",
-        _ => return Finding::passed(CHECK, "on a local disk"),
+        _ => return Diagnosis::passed(CHECK, "on a local disk"),
     };
     let advice = "put the node's directory on a local disk that honours fsync";
-    Finding::warning(CHECK, format!("it {doubtful}"), advice)
+    Diagnosis::warning(CHECK, format!("it {doubtful}"), advice)
 }
 
-fn check_fsync_latency(median: Duration) -> Finding {
+fn check_fsync_latency(median: Duration) -> Diagnosis {
     const CHECK: &str = "synced write";
     let said = format!("{:.2} ms for {WRITE_BYTES} bytes", median.as_secs_f64() * 1e3);
     if median > SLOW_FSYNC {
         let advice = "every transaction waits for an fsync: use a disk with power-loss protection";
-        return Finding::warning(CHECK, said, advice);
+        return Diagnosis::warning(CHECK, said, advice);
     }
-    Finding::passed(CHECK, said)
+    Diagnosis::passed(CHECK, said)
 }
 
 /// Measures the median latency of a synced write, using an unnamed temporary file in `dir`.
@@ -131,21 +131,34 @@ fn measure_fsync_latency(dir: &Path) -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::DiagnosisStatus;
     use super::*;
 
     #[test]
     fn a_disk_is_judged_by_room_kind_and_time() {
         let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).verdict);
-        assert_eq!(verdicts, [Verdict::Failed, Verdict::Warning, Verdict::Passed]);
+        assert_eq!(
+            verdicts,
+            [
+                DiagnosisStatus::Failed,
+                DiagnosisStatus::Warning,
+                DiagnosisStatus::Passed
+            ]
+        );
         assert_eq!(
             check_free_space(0, 0).verdict,
-            Verdict::Passed,
+            DiagnosisStatus::Passed,
             "the floor is switched off"
         );
-        assert_eq!(check_file_system(0x6969).verdict, Verdict::Warning);
-        assert_eq!(check_file_system(0xef53).verdict, Verdict::Passed);
-        assert_eq!(check_fsync_latency(Duration::from_millis(20)).verdict, Verdict::Warning);
-        assert_eq!(check_fsync_latency(Duration::from_micros(300)).verdict, Verdict::Passed);
+        assert_eq!(check_file_system(0x6969).verdict, DiagnosisStatus::Warning);
+        assert_eq!(check_file_system(0xef53).verdict, DiagnosisStatus::Passed);
+        assert_eq!(
+            check_fsync_latency(Duration::from_millis(20)).verdict,
+            DiagnosisStatus::Warning
+        );
+        assert_eq!(
+            check_fsync_latency(Duration::from_micros(300)).verdict,
+            DiagnosisStatus::Passed
+        );
     }
 }

@@ -8,7 +8,7 @@ use quipu_crypto::key_file;
 use quipu_node::config::ConfigFile;
 use rustix::process::{Resource, getrlimit};
 
-use super::Finding;
+use super::Diagnosis;
 
 /// Recommended open-file limit for a node, for SST files and connections.
 const FILES: u64 = 65_536;
@@ -16,7 +16,7 @@ const FILES: u64 = 65_536;
 const OVERHEAD_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
-pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> {
+pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Diagnosis> {
     let running = lock_holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
     let mut findings = vec![match running {
         Some(limits) => check_open_files("the running node", parse_open_file_limit(&limits)),
@@ -42,12 +42,12 @@ pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Findin
 }
 
 /// Warns if other users have access to a TLS key. This does not stop the node from running.
-fn check_key_permissions(path: &Path) -> Option<Finding> {
+fn check_key_permissions(path: &Path) -> Option<Diagnosis> {
     let mode = fs::metadata(path).ok()?.mode() & 0o7777;
     let path = path.display();
     (!key_file::is_private_mode(mode)).then(|| {
         let said = format!("{path} is accessible to other users (mode {mode:04o})");
-        Finding::warning("TLS key", said, format!("run: chmod 640 {path}"))
+        Diagnosis::warning("TLS key", said, format!("run: chmod 640 {path}"))
     })
 }
 
@@ -78,27 +78,27 @@ fn parse_open_file_limit(limits: &str) -> Option<u64> {
 }
 
 /// Checks the open-file limit `most` of the process `who`. `None` means unlimited.
-fn check_open_files(who: &str, most: Option<u64>) -> Finding {
+fn check_open_files(who: &str, most: Option<u64>) -> Diagnosis {
     const CHECK: &str = "open files";
     match most {
-        Some(most) if most < FILES => Finding::warning(
+        Some(most) if most < FILES => Diagnosis::warning(
             CHECK,
             format!("{who} may open {most} files; a node should be allowed {FILES}"),
             "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Finding::passed(CHECK, format!("{who} may open at least {FILES} files")),
+        _ => Diagnosis::passed(CHECK, format!("{who} may open at least {FILES} files")),
     }
 }
 
-fn check_memory(there: u64, configured: u64) -> Finding {
+fn check_memory(there: u64, configured: u64) -> Diagnosis {
     const CHECK: &str = "memory";
     let wanted = configured.saturating_add(OVERHEAD_MIB);
     let said = format!("{there} MiB; the node may use up to {wanted} MiB");
     if there < wanted {
         let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or add memory";
-        return Finding::warning(CHECK, said, advice);
+        return Diagnosis::warning(CHECK, said, advice);
     }
-    Finding::passed(CHECK, said)
+    Diagnosis::passed(CHECK, said)
 }
 
 /// Total memory of the machine, from `/proc/meminfo`.
@@ -111,16 +111,16 @@ fn memory_mib() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::DiagnosisStatus;
     use super::*;
 
     #[test]
     fn too_little_is_doubtful_and_enough_is_fine() {
-        assert_eq!(check_open_files("it", Some(1024)).verdict, Verdict::Warning);
-        assert_eq!(check_open_files("it", Some(FILES)).verdict, Verdict::Passed);
-        assert_eq!(check_open_files("it", None).verdict, Verdict::Passed);
-        assert_eq!(check_memory(800, 256).verdict, Verdict::Warning);
-        assert_eq!(check_memory(900, 256).verdict, Verdict::Passed);
+        assert_eq!(check_open_files("it", Some(1024)).verdict, DiagnosisStatus::Warning);
+        assert_eq!(check_open_files("it", Some(FILES)).verdict, DiagnosisStatus::Passed);
+        assert_eq!(check_open_files("it", None).verdict, DiagnosisStatus::Passed);
+        assert_eq!(check_memory(800, 256).verdict, DiagnosisStatus::Warning);
+        assert_eq!(check_memory(900, 256).verdict, DiagnosisStatus::Passed);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_client::protocol::{NodeMetrics, NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork};
 use quipu_crypto::id::{Incarnation, TimeMs};
 use quipu_crypto::key_file;
@@ -11,12 +11,12 @@ use quipu_ledger::membership::{Membership, Node};
 use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
-use quipu_node::start::Prepared;
+use quipu_node::start::PreparedNode;
 
-use super::Finding;
-use crate::error::Failure;
+use super::Diagnosis;
+use crate::error::CliError;
 use crate::output::format::time_text;
-use crate::rpc::membership::InForce;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{block_on, endpoints};
 
 /// Timeout of each request to a node.
@@ -27,25 +27,25 @@ const SKEW_WARNING_MS: i64 = 500;
 const SKEW_LIMIT_MS: i64 = 2_500;
 
 /// The result of querying one node.
-struct Told {
+struct NodeProbe {
     node: Node,
     /// The node's status, the round-trip time, and how many milliseconds this machine's clock is ahead of the node's.
     answer: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
 }
 
 pub(super) fn run_checks(
-    prepared: &Prepared,
+    prepared: &PreparedNode,
     passphrase: Option<&str>,
     running: bool,
-) -> Result<Vec<Finding>, Failure> {
+) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
     let (told, chain_time) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let any = Client::for_network(network, &key, settings())?;
         any.resolve_names().await;
-        let (membership, client) = match InForce::read(&any, REQUEST_TIMEOUT).await {
-            Ok(InForce { membership, .. }) => {
+        let (membership, client) = match FetchedMembership::read(&any, REQUEST_TIMEOUT).await {
+            Ok(FetchedMembership { membership, .. }) => {
                 let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
                 client.resolve_names().await;
                 (membership, client)
@@ -63,13 +63,13 @@ pub(super) fn run_checks(
         any.close().await;
         Ok((told, chain_time))
     })?;
-    let (own, others): (Vec<Told>, Vec<Told>) = told
+    let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = told
         .into_iter()
         .partition(|told| is_own(&told.node, prepared.incarnation));
-    let mut findings: Vec<Finding> = own.iter().map(|own| check_local_node(own, running)).collect();
+    let mut findings: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
-        findings.push(Finding::warning(
+        findings.push(Diagnosis::warning(
             "membership",
             "the network does not list this node",
             advice,
@@ -89,12 +89,12 @@ fn is_own(node: &Node, incarnation: Incarnation) -> bool {
     node.incarnation == incarnation
 }
 
-async fn probe_all(client: &Client, membership: &Membership) -> Vec<Told> {
+async fn probe_all(client: &Client, membership: &Membership) -> Vec<NodeProbe> {
     let asked = membership.nodes.iter().map(|node| {
         let (client, node) = (client.clone(), node.clone());
         tokio::spawn(async move {
             let answer = probe_node(&client, &node).await;
-            Told { node, answer }
+            NodeProbe { node, answer }
         })
     });
     let asked: Vec<_> = asked.collect();
@@ -106,44 +106,49 @@ async fn probe_all(client: &Client, membership: &Membership) -> Vec<Told> {
 }
 
 async fn probe_node(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
-    let strange = |answer: Answer| ClientError::Protocol {
+    let strange = |answer: ResponseBody| ClientError::Protocol {
         node: node.name.clone(),
         detail: format!("{answer:?}").chars().take(80).collect(),
     };
-    let status = match client.call_node(node.slot, Call::Status, REQUEST_TIMEOUT).await? {
-        Answer::Status(status) => *status,
+    let status = match client
+        .call_node(node.slot, RequestBody::Status, REQUEST_TIMEOUT)
+        .await?
+    {
+        ResponseBody::Status(status) => *status,
         answer => return Err(strange(answer)),
     };
     // The first request has opened the connection, so this measures the round trip without the handshake.
     let (asked, before) = (Instant::now(), clock::wall());
-    let measures = client.call_node(node.slot, Call::Measures, REQUEST_TIMEOUT).await;
+    let measures = client
+        .call_node(node.slot, RequestBody::Measures, REQUEST_TIMEOUT)
+        .await;
     let took = asked.elapsed();
     let ahead = match measures {
-        Ok(Answer::Measures(measures)) => ahead_ms(before.get(), took, &measures),
+        Ok(ResponseBody::Measures(measures)) => ahead_ms(before.get(), took, &measures),
         _ => None,
     };
     Ok((status, took, ahead))
 }
 
 /// How far this machine's clock is ahead of the node's, assuming symmetric network latency.
-fn ahead_ms(before: u64, took: Duration, measures: &Measures) -> Option<i64> {
+fn ahead_ms(before: u64, took: Duration, measures: &NodeMetrics) -> Option<i64> {
     let half = u64::try_from(took.checked_div(2)?.as_millis()).ok()?;
     let own = i64::try_from(before.checked_add(half)?).ok()?;
     own.checked_sub(i64::try_from(measures.now.get()).ok()?)
 }
 
 /// Checks the status of the local node.
-fn check_local_node(told: &Told, running: bool) -> Finding {
+fn check_local_node(told: &NodeProbe, running: bool) -> Diagnosis {
     const CHECK: &str = "this node";
     match &told.answer {
-        Ok((status, ..)) if status.disk.full => Finding::failed(
+        Ok((status, ..)) if status.disk.full => Diagnosis::failed(
             CHECK,
             "is running, but accepts no blocks: its disk is full",
             "free up space on its disk",
         ),
         Ok((status, ..)) if status.leader.is_none() => {
             let advice = "a majority of the voters must be running and able to reach each other";
-            Finding::failed(
+            Diagnosis::failed(
                 CHECK,
                 format!("is running as {}, but knows no leader", status.role),
                 advice,
@@ -154,13 +159,13 @@ fn check_local_node(told: &Told, running: bool) -> Finding {
                 "{} runs as {}, executed to block {}",
                 status.name, status.role, status.executed.height
             );
-            Finding::passed(CHECK, text)
+            Diagnosis::passed(CHECK, text)
         }
         Err(error) if running => {
             let text = format!("is running, but does not respond at {}: {error}", told.node.address);
-            Finding::failed(CHECK, text, "check its log; the other nodes also use this UDP address")
+            Diagnosis::failed(CHECK, text, "check its log; the other nodes also use this UDP address")
         }
-        Err(_) => Finding::warning(
+        Err(_) => Diagnosis::warning(
             CHECK,
             "is not running",
             "start it: systemctl start quipu-node, or quipu-node run",
@@ -168,7 +173,7 @@ fn check_local_node(told: &Told, running: bool) -> Finding {
     }
 }
 
-fn check_peer(told: &Told) -> Finding {
+fn check_peer(told: &NodeProbe) -> Diagnosis {
     const CHECK: &str = "peer";
     let Node { name, address, .. } = &told.node;
     match &told.answer {
@@ -178,11 +183,11 @@ fn check_peer(told: &Told) -> Finding {
                 status.role,
                 took.as_secs_f64() * 1e3
             );
-            Finding::passed(CHECK, text)
+            Diagnosis::passed(CHECK, text)
         }
         Err(ClientError::Refused { code, .. }) => {
             let advice = "this node's key is not in the network's membership; see `quipu node list`";
-            Finding::failed(
+            Diagnosis::failed(
                 CHECK,
                 format!("{name} at {address} refuses this node: {}", code.meaning()),
                 advice,
@@ -191,37 +196,37 @@ fn check_peer(told: &Told) -> Finding {
         Err(error) => {
             let advice = "check that it is running, that its name resolves here, and that its UDP port is open in both \
                  directions";
-            Finding::warning(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
+            Diagnosis::warning(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
         }
     }
 }
 
 /// Checks the median skew, so that one peer with a wrong clock does not count against this node.
-fn check_clock_skew(mut ahead: Vec<i64>) -> Finding {
+fn check_clock_skew(mut ahead: Vec<i64>) -> Diagnosis {
     const CHECK: &str = "clock";
     ahead.sort_unstable();
     let Some(off) = ahead.get(ahead.len() / 2).copied() else {
         let advice = "run a time synchronisation service; `timedatectl` shows whether one is active";
-        return Finding::warning(CHECK, "no other node reported its time", advice);
+        return Diagnosis::warning(CHECK, "no other node reported its time", advice);
     };
     let side = if off < 0 { "behind" } else { "ahead of" };
     let said = format!("{} ms {side} the other nodes' clocks", off.unsigned_abs());
     let advice = "synchronise the clock with a time service (chrony, systemd-timesyncd)";
     match off.saturating_abs() {
         far if far >= SKEW_LIMIT_MS => {
-            Finding::failed(CHECK, format!("{said}: the node does not stand for election"), advice)
+            Diagnosis::failed(CHECK, format!("{said}: the node does not stand for election"), advice)
         }
-        far if far >= SKEW_WARNING_MS => Finding::warning(CHECK, said, advice),
-        _ => Finding::passed(CHECK, said),
+        far if far >= SKEW_WARNING_MS => Diagnosis::warning(CHECK, said, advice),
+        _ => Diagnosis::passed(CHECK, said),
     }
 }
 
 /// Reports a chain whose time is ahead of this machine's clock.
-fn check_chain_time(time: TimeMs) -> Option<Finding> {
+fn check_chain_time(time: TimeMs) -> Option<Diagnosis> {
     let ahead_ms = time.since(clock::wall());
     (ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
         let (time, seconds) = (time_text(time), ahead_ms / 1_000);
-        Finding::failed(
+        Diagnosis::failed(
             "chain time",
             format!("the last block is dated {time}, {seconds} s ahead of this machine's clock"),
             "correct every node's clock; then see \"Clocks\" in docs/deployment.md",
@@ -230,7 +235,7 @@ fn check_chain_time(time: TimeMs) -> Option<Finding> {
 }
 
 /// Warns if the nodes run different versions.
-fn check_versions(own: &[Told], others: &[Told]) -> Option<Finding> {
+fn check_versions(own: &[NodeProbe], others: &[NodeProbe]) -> Option<Diagnosis> {
     let told = own.iter().chain(others);
     let running = told.filter_map(|told| told.answer.as_ref().ok());
     let mut versions: Vec<&str> = running.map(|(status, ..)| status.version.as_str()).collect();
@@ -238,21 +243,21 @@ fn check_versions(own: &[Told], others: &[Told]) -> Option<Finding> {
     versions.dedup();
     (versions.len() > 1).then(|| {
         let text = format!("the nodes run {}", versions.join(" and "));
-        Finding::warning("versions", text, "finish the rolling upgrade; see docs/operating.md")
+        Diagnosis::warning("versions", text, "finish the rolling upgrade; see docs/operating.md")
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::DiagnosisStatus;
     use super::*;
 
     #[test]
     fn a_clock_is_judged_by_the_median_of_the_others() {
         let verdict = |ahead: &[i64]| check_clock_skew(ahead.to_vec()).verdict;
-        assert_eq!(verdict(&[]), Verdict::Warning);
-        assert_eq!(verdict(&[90_000, 3, -2]), Verdict::Passed);
-        assert_eq!(verdict(&[600, 700, 0]), Verdict::Warning);
-        assert_eq!(verdict(&[-90_000, -80_000, 1]), Verdict::Failed);
+        assert_eq!(verdict(&[]), DiagnosisStatus::Warning);
+        assert_eq!(verdict(&[90_000, 3, -2]), DiagnosisStatus::Passed);
+        assert_eq!(verdict(&[600, 700, 0]), DiagnosisStatus::Warning);
+        assert_eq!(verdict(&[-90_000, -80_000, 1]), DiagnosisStatus::Failed);
     }
 }

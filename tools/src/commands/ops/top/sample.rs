@@ -6,14 +6,14 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
-use quipu_client::protocol::metrics::{StageRead, TimesRead};
-use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_client::protocol::metrics::{LatencyHistogramSample, StageLatencySample};
+use quipu_client::protocol::{NodeMetrics, NodeStatus, RequestBody, ResponseBody};
 use quipu_crypto::id::{Slot, Term};
 use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
-use crate::error::Failure;
-use crate::rpc::membership::InForce;
+use crate::error::CliError;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::Session;
 
 /// Timeout of each request to a node.
@@ -23,7 +23,7 @@ pub(super) const RATE_HISTORY_LEN: usize = 240;
 
 /// Everything that one screen shows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
+pub(super) struct TopView {
     pub(super) network: String,
     pub(super) nodes: Vec<NodeView>,
     /// Transactions executed per second, one value per poll, newest last.
@@ -37,12 +37,12 @@ pub(super) struct View {
 pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) status: Option<NodeStatus>,
-    pub(super) activity: Option<Since>,
+    pub(super) activity: Option<NodeActivity>,
 }
 
 /// A node's activity since the previous poll.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Since {
+pub(super) struct NodeActivity {
     /// Transactions executed per second.
     pub(super) rate: u64,
     /// The p50 and p99 latency of transactions submitted to this node, from receipt to response, in microseconds.
@@ -62,17 +62,17 @@ pub(super) struct StageView {
 }
 
 /// Polls the nodes and keeps their previous metrics.
-pub(super) struct Watcher {
+pub(super) struct NodeSampler {
     network: String,
     client: Client,
     membership: Membership,
-    previous: HashMap<Slot, (Instant, Measures)>,
+    previous: HashMap<Slot, (Instant, NodeMetrics)>,
     rates: VecDeque<u64>,
 }
 
-impl Watcher {
-    pub(super) async fn new(session: &Session) -> Result<Self, Failure> {
-        let (membership, client) = InForce::read_or_genesis(session, REQUEST_TIMEOUT).await?;
+impl NodeSampler {
+    pub(super) async fn new(session: &Session) -> Result<Self, CliError> {
+        let (membership, client) = FetchedMembership::read_or_genesis(session, REQUEST_TIMEOUT).await?;
         Ok(Self {
             network: session.genesis.network_id().to_string(),
             client,
@@ -83,12 +83,12 @@ impl Watcher {
     }
 
     /// Polls all nodes concurrently.
-    pub(super) async fn sample(&mut self) -> View {
+    pub(super) async fn sample(&mut self) -> TopView {
         let asked = self.membership.nodes.iter().map(|node| {
             let (client, slot) = (self.client.clone(), node.slot);
             tokio::spawn(async move {
-                let status = client.call_node(slot, Call::Status, REQUEST_TIMEOUT);
-                let measures = client.call_node(slot, Call::Measures, REQUEST_TIMEOUT);
+                let status = client.call_node(slot, RequestBody::Status, REQUEST_TIMEOUT);
+                let measures = client.call_node(slot, RequestBody::Measures, REQUEST_TIMEOUT);
                 tokio::join!(status, measures)
             })
         });
@@ -100,10 +100,10 @@ impl Watcher {
                 ..NodeView::default()
             };
             if let Ok((status, measures)) = answers.await {
-                if let Ok(Answer::Status(status)) = status {
+                if let Ok(ResponseBody::Status(status)) = status {
                     view.status = Some(*status);
                 }
-                if let Ok(Answer::Measures(now)) = measures {
+                if let Ok(ResponseBody::Measures(now)) = measures {
                     let then = self.previous.insert(node.slot, (Instant::now(), (*now).clone()));
                     // If CPU time has decreased, the node has restarted and its counters are not comparable.
                     let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
@@ -124,7 +124,7 @@ impl Watcher {
         while self.rates.len() > RATE_HISTORY_LEN {
             self.rates.pop_front();
         }
-        View {
+        TopView {
             network: self.network.clone(),
             nodes,
             rates: self.rates.clone(),
@@ -133,23 +133,23 @@ impl Watcher {
     }
 }
 
-fn stage<'a>(measures: &'a Measures, name: &str) -> Option<&'a StageRead> {
+fn stage<'a>(measures: &'a NodeMetrics, name: &str) -> Option<&'a StageLatencySample> {
     measures.stages.as_slice().iter().find(|stage| stage.name == name)
 }
 
-fn quantiles(times: &TimesRead) -> Option<(u64, u64)> {
+fn quantiles(times: &LatencyHistogramSample) -> Option<(u64, u64)> {
     (times.count > 0).then(|| (times.quantile(0.5), times.quantile(0.99)))
 }
 
-pub(super) fn activity_between(then: &Measures, now: &Measures, elapsed: Duration) -> Since {
+pub(super) fn activity_between(then: &NodeMetrics, now: &NodeMetrics, elapsed: Duration) -> NodeActivity {
     let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
     let service = |name| {
         let (then, now) = (stage(then, name)?, stage(now, name)?);
         Some(now.service.since(&then.service))
     };
     let executed = service("execution").map_or(0, |times| times.count);
-    let used = |measures: &Measures| measures.usage.user_ms.saturating_add(measures.usage.system_ms);
-    Since {
+    let used = |measures: &NodeMetrics| measures.usage.user_ms.saturating_add(measures.usage.system_ms);
+    NodeActivity {
         rate: executed.saturating_mul(1_000).checked_div(ms).unwrap_or(0),
         latency: service("node").and_then(|times| quantiles(&times)),
         cpu_percent: used(now)
@@ -161,7 +161,7 @@ pub(super) fn activity_between(then: &Measures, now: &Measures, elapsed: Duratio
     }
 }
 
-fn stages_between(then: &Measures, now: &Measures) -> Vec<StageView> {
+fn stages_between(then: &NodeMetrics, now: &NodeMetrics) -> Vec<StageView> {
     let both = now
         .stages
         .as_slice()
@@ -177,7 +177,7 @@ fn stages_between(then: &Measures, now: &Measures) -> Vec<StageView> {
         .collect()
 }
 
-impl View {
+impl TopView {
     /// The highest height that any node has executed.
     pub(super) fn max_executed_height(&self) -> u64 {
         let heights = self.nodes.iter().filter_map(|node| node.status.as_ref());

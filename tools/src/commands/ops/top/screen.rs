@@ -7,7 +7,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Row, Sparkline, Table, Widget as _};
 
-use super::sample::{NodeView, View};
+use super::sample::{NodeView, TopView};
 
 /// Width of the text output in columns.
 const WIDTH: u16 = 118;
@@ -37,7 +37,7 @@ const STAGE_COLUMNS: [(&str, u16); 5] = [
 ];
 
 /// Draws `view` into `area`.
-pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
+pub(super) fn draw(view: &TopView, area: Rect, buffer: &mut Buffer) {
     let nodes = u16::try_from(view.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
     let parts = [
         Constraint::Length(2),
@@ -65,7 +65,7 @@ pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
 }
 
 /// Renders `view` as plain text, without empty lines.
-pub(super) fn text(view: &View) -> String {
+pub(super) fn text(view: &TopView) -> String {
     let lines = view.nodes.len().saturating_add(view.stages.len()).saturating_add(12);
     let area = Rect::new(0, 0, WIDTH, u16::try_from(lines).unwrap_or(u16::MAX));
     let mut buffer = Buffer::empty(area);
@@ -79,7 +79,7 @@ pub(super) fn text(view: &View) -> String {
     lines.join("\n")
 }
 
-fn title(view: &View) -> Line<'static> {
+fn title(view: &TopView) -> Line<'static> {
     let leaders = view.nodes.iter().filter_map(|node| node.status.as_ref());
     let leader = leaders
         .filter(|status| status.leader == Some(status.slot))
@@ -105,8 +105,9 @@ fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'
 
 fn row(node: &NodeView, highest: u64) -> Row<'static> {
     let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
-    let since =
-        |field: &dyn Fn(&super::sample::Since) -> String| node.activity.as_ref().map_or_else(|| "-".to_owned(), field);
+    let since = |field: &dyn Fn(&super::sample::NodeActivity) -> String| {
+        node.activity.as_ref().map_or_else(|| "-".to_owned(), field)
+    };
     let (half, most) = format_quantiles(node.activity.and_then(|since| since.latency));
     let role = node
         .status
@@ -158,7 +159,7 @@ mod tests {
     use quipu_crypto::id::{Height, Slot, Term};
 
     use super::*;
-    use crate::commands::ops::top::sample::{Since, StageView};
+    use crate::commands::ops::top::sample::{NodeActivity, StageView};
 
     fn node(slot: u32, role: &str, executed: u64) -> NodeView {
         let mut status = NodeStatus {
@@ -181,7 +182,7 @@ mod tests {
         };
         status.executed.height = Height(executed);
         let latency = Some((950, 12_345));
-        let since = Since {
+        let since = NodeActivity {
             rate: 1_200,
             latency,
             cpu_percent: 87,
@@ -205,7 +206,7 @@ mod tests {
             queue_time: Some((80, 1_500)),
             service_time: Some((120_000, 20_000_000)),
         };
-        let view = View {
+        let view = TopView {
             network: "0123456789abcdef0123".to_owned(),
             nodes: vec![node(1, "follower", 90), node(2, "leader", 100), silent],
             rates: [0, 600, 1_200].into(),
@@ -216,10 +217,10 @@ mod tests {
 
     #[test]
     fn a_small_terminal_breaks_nothing() {
-        let view = View {
+        let view = TopView {
             nodes: vec![node(1, "leader", 1); 40],
             rates: [7; 240].into(),
-            ..View::default()
+            ..TopView::default()
         };
         for (width, height) in [(0, 0), (1, 1), (20, 5), (300, 100)] {
             let area = Rect::new(0, 0, width, height);

@@ -25,7 +25,7 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
     if text.trim().is_empty() {
         return Err("is empty".to_owned());
     }
-    let mut list = List {
+    let mut list = OperationListVisitor {
         namespace,
         current: None,
     };
@@ -85,14 +85,14 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> S
 }
 
 /// Reads the list of operations.
-struct List<'a> {
+struct OperationListVisitor<'a> {
     /// The namespace of operations that name none.
     namespace: &'a Namespace,
     /// The index of the operation that is being read.
     current: Option<usize>,
 }
 
-impl<'de> Visitor<'de> for &mut List<'_> {
+impl<'de> Visitor<'de> for &mut OperationListVisitor<'_> {
     type Value = Vec<Operation>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,7 +101,7 @@ impl<'de> Visitor<'de> for &mut List<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
         let mut operations = Vec::new();
-        while let Some(operation) = items.next_element_seed(Item(self, operations.len()))? {
+        while let Some(operation) = items.next_element_seed(OperationSeed(self, operations.len()))? {
             operations.push(operation);
         }
         if operations.is_empty() {
@@ -112,9 +112,9 @@ impl<'de> Visitor<'de> for &mut List<'_> {
 }
 
 /// Reads the operation with this index. Unlike a derived deserializer, it does not accept a list of field values.
-struct Item<'l, 'a>(&'l mut List<'a>, usize);
+struct OperationSeed<'l, 'a>(&'l mut OperationListVisitor<'a>, usize);
 
-impl<'de> DeserializeSeed<'de> for Item<'_, '_> {
+impl<'de> DeserializeSeed<'de> for OperationSeed<'_, '_> {
     type Value = Operation;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operation, D::Error> {
@@ -123,7 +123,7 @@ impl<'de> DeserializeSeed<'de> for Item<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for Item<'_, '_> {
+impl<'de> Visitor<'de> for OperationSeed<'_, '_> {
     type Value = Operation;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

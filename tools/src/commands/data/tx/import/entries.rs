@@ -3,18 +3,18 @@
 use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 
-use crate::error::Failure;
-use crate::records::{Input, Problem, ReadOptions, Row, Rows, quoted};
+use crate::error::CliError;
+use crate::records::{InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct ImportEntry {
     /// The line where the record starts, from 1.
     pub(crate) line: u64,
     pub(crate) key: Vec<u8>,
     pub(crate) value: Vec<u8>,
 }
 
-impl Entry {
+impl ImportEntry {
     pub(super) fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
         vec![Operation::Put {
             namespace: namespace.clone(),
@@ -25,9 +25,9 @@ impl Entry {
 }
 
 /// One pass over the entries of an input.
-pub(crate) struct Entries {
+pub(crate) struct ImportEntries {
     pub(crate) rows: Rows,
-    input: Input,
+    input: RecordInput,
     key: String,
     /// `None` stores the whole record.
     value: Option<String>,
@@ -35,8 +35,13 @@ pub(crate) struct Entries {
     resolved: bool,
 }
 
-impl Entries {
-    pub(crate) fn open(input: &Input, options: &ReadOptions, key: &str, value: Option<&str>) -> Result<Self, Failure> {
+impl ImportEntries {
+    pub(crate) fn open(
+        input: &RecordInput,
+        options: &RecordFileArgs,
+        key: &str,
+        value: Option<&str>,
+    ) -> Result<Self, CliError> {
         Ok(Self {
             rows: Rows::open(input, options, key)?,
             input: input.clone(),
@@ -46,7 +51,7 @@ impl Entries {
         })
     }
 
-    fn resolve(&mut self, row: &Row) -> Result<(), Problem> {
+    fn resolve(&mut self, row: &Row) -> Result<(), InputError> {
         for name in [Some(&mut self.key), self.value.as_mut()].into_iter().flatten() {
             if let Some(spelled) = row.find(name)?.filter(|spelled| spelled != name) {
                 let note = format!("the field {} is used for {}", quoted(spelled), quoted(name));
@@ -58,7 +63,7 @@ impl Entries {
         Ok(())
     }
 
-    fn entry(&mut self, row: Row) -> Result<Entry, Problem> {
+    fn entry(&mut self, row: Row) -> Result<ImportEntry, InputError> {
         if !self.resolved {
             self.resolve(&row)?;
         }
@@ -66,12 +71,12 @@ impl Entries {
         let (key, trimmed) = row.key(&self.key)?;
         if key.is_empty() {
             let text = format!("has an empty key: the field {} is empty", quoted(&self.key));
-            return Err(Problem::at(line, text).with_hint(format!("fill it in, or pass --skip-lines {line}")));
+            return Err(InputError::at(line, text).with_hint(format!("fill it in, or pass --skip-lines {line}")));
         }
         if key.len() > MAX_KEY_BYTES {
             let (field, length) = (quoted(&self.key), key.len());
             let text = format!("has a field {field} of {length} bytes; a key has at most {MAX_KEY_BYTES}");
-            return Err(Problem::at(line, text));
+            return Err(InputError::at(line, text));
         }
         if trimmed {
             let text = "has white space around its key, which is removed; --keep-whitespace keeps it";
@@ -84,12 +89,12 @@ impl Entries {
             Some(field) => row.bytes(field)?,
             None => row.into_json().into_bytes(),
         };
-        Ok(Entry { line, key, value })
+        Ok(ImportEntry { line, key, value })
     }
 }
 
-impl Iterator for Entries {
-    type Item = Result<Entry, Failure>;
+impl Iterator for ImportEntries {
+    type Item = Result<ImportEntry, CliError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.rows.next()?;

@@ -13,10 +13,10 @@ use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
 use quipu_ledger::{codec, display};
 use serde_json::{Value, json};
 
-use super::entries::{Entries, Entry};
-use crate::error::Failure;
+use super::entries::{ImportEntries, ImportEntry};
+use crate::error::CliError;
 use crate::output::format::{bytes_json, with_fields};
-use crate::records::{Findings, Input, Problem, quoted};
+use crate::records::{InputDiagnostics, InputError, RecordInput, quoted};
 use crate::rpc::chain_time;
 
 /// Bytes that the signature adds to a transaction's body.
@@ -27,18 +27,22 @@ const SHOWN_RECORDS: usize = 3;
 const SHOWN_CHARS: usize = 200;
 
 /// What a valid input contains.
-pub(crate) struct Survey {
+pub(crate) struct ImportReport {
     pub(super) records: u64,
     distinct_keys: usize,
-    first: Vec<Entry>,
-    last: VecDeque<Entry>,
+    first: Vec<ImportEntry>,
+    last: VecDeque<ImportEntry>,
     detected: Vec<(&'static str, Value)>,
-    pub(crate) findings: Findings,
+    pub(crate) findings: InputDiagnostics,
 }
 
-impl Survey {
+impl ImportReport {
     /// Reads all entries. Fails at the first one that could not be sent.
-    pub(crate) fn run(input: &Input, mut entries: Entries, namespace: &Namespace) -> Result<Self, Failure> {
+    pub(crate) fn run(
+        input: &RecordInput,
+        mut entries: ImportEntries,
+        namespace: &Namespace,
+    ) -> Result<Self, CliError> {
         let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
         let (hasher, mut keys) = (RandomState::new(), HashSet::new());
@@ -69,7 +73,7 @@ impl Survey {
             last.push_back(entry);
         }
         if records == 0 {
-            return Err(input.to_cli_error(Problem::whole("holds no records")));
+            return Err(input.to_cli_error(InputError::whole("holds no records")));
         }
         input.check_unchanged()?;
         let (mut findings, distinct_keys) = (entries.rows.findings().clone(), keys.len());
@@ -107,7 +111,7 @@ impl Survey {
     }
 
     pub(super) fn json(&self) -> Value {
-        let record = |entry: &Entry| {
+        let record = |entry: &ImportEntry| {
             let (key, value) = (bytes_json(&entry.key), bytes_json(&entry.value));
             json!({"line": entry.line.to_string(), "key": key, "value": value})
         };
@@ -136,7 +140,7 @@ impl Survey {
         let count = usize::try_from(self.records).unwrap_or(usize::MAX);
         let overlap = self.first.len().saturating_add(self.last.len()).saturating_sub(count);
         let records = self.first.iter().chain(self.last.iter().skip(overlap));
-        for (index, Entry { line, key, value }) in records.enumerate() {
+        for (index, ImportEntry { line, key, value }) in records.enumerate() {
             if index == SHOWN_RECORDS && count > 2 * SHOWN_RECORDS {
                 add("...", format!("{} more", count.saturating_sub(2 * SHOWN_RECORDS)));
             }
@@ -159,7 +163,7 @@ fn shortened(bytes: &[u8]) -> String {
 }
 
 /// Checks the size of the entry's transaction. The network, sender and nonce have fixed sizes, so none is needed.
-fn check_size(entry: &Entry, namespace: &Namespace) -> Result<(), Problem> {
+fn check_size(entry: &ImportEntry, namespace: &Namespace) -> Result<(), InputError> {
     if entry.value.len() < MAX_TRANSACTION_BYTES / 2 {
         return Ok(());
     }
@@ -175,7 +179,7 @@ fn check_size(entry: &Entry, namespace: &Namespace) -> Result<(), Problem> {
     let length = codec::encode(&body).len().saturating_add(SIGNATURE_BYTES);
     if length > MAX_TRANSACTION_BYTES {
         let text = format!("makes a transaction of {length} bytes; at most {MAX_TRANSACTION_BYTES} are allowed");
-        return Err(Problem::at(entry.line, text).with_hint("shorten the record, or store one field with --value"));
+        return Err(InputError::at(entry.line, text).with_hint("shorten the record, or store one field with --value"));
     }
     Ok(())
 }
