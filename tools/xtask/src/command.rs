@@ -1,5 +1,4 @@
-//! Keeps how other programs are run: cargo without the traces of the cargo that started us, small questions with short
-//! answers, and long work whose output is passed on while it is read.
+//! Helpers for running other programs: cargo, git, short queries, and long commands whose output is shown and captured.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,8 +7,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-/// A cargo that runs in `root` with `variables` added. What `cargo run` told *us* is taken away again: build scripts
-/// that watch those variables would otherwise run anew whenever the user changes between `cargo` and `cargo xtask`.
+/// Returns a cargo command that runs in `root` with `variables` added to the environment.
+///
+/// The variables that `cargo run` set for xtask itself are removed. Otherwise build scripts that watch them would rerun
+/// whenever the user switches between `cargo` and `cargo xtask`.
 pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root).stdin(Stdio::null());
@@ -29,7 +30,16 @@ pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
     command
 }
 
-/// The standard output of a small question, trimmed; `None` if the program is not there, fails or says nothing.
+/// Runs `cargo tree` with `arguments`, and returns its output with one unindented package on each line.
+pub(crate) fn cargo_tree(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
+    let mut tree = cargo(root, &[]);
+    tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments);
+    let output = tree.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
+    ensure!(output.status.success(), "`{}` failed; see above", shown(&tree));
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Runs a program and returns its trimmed standard output, or `None` if it is missing, fails or prints nothing.
 pub(crate) fn answer<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = I>) -> Option<String> {
     let output = Command::new(program)
         .args(arguments)
@@ -72,7 +82,7 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The command as a user could type it.
+/// Formats a command as a user would type it.
 pub(crate) fn shown(command: &Command) -> String {
     let program = Path::new(command.get_program())
         .file_name()
@@ -84,7 +94,7 @@ pub(crate) fn shown(command: &Command) -> String {
         .join(" ")
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a POSIX shell, if it needs quoting.
 pub(crate) fn quoted(word: &str) -> String {
     let plain = |character: char| character.is_alphanumeric() || "-_=./:,+@%".contains(character);
     if !word.is_empty() && word.chars().all(plain) {
@@ -94,7 +104,7 @@ pub(crate) fn quoted(word: &str) -> String {
     }
 }
 
-/// Runs to its end with the terminal as it is; whether it succeeded.
+/// Runs a command to completion, and returns whether it succeeded.
 pub(crate) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
     let status = command
         .status()
@@ -102,14 +112,15 @@ pub(crate) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
     Ok(status.success())
 }
 
-/// Runs to its end, passing standard output and standard error on line by line; whether it succeeded, and all lines.
+/// Runs a command, printing its standard output and standard error as they arrive. Returns whether it succeeded, and
+/// the lines of both streams.
 pub(crate) fn passed_on(command: &mut Command) -> anyhow::Result<(bool, Vec<String>)> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command
         .spawn()
         .with_context(|| format!("cannot start `{}`", shown(command)))?;
-    let output = child.stdout.take().context("its output is piped")?;
-    let errors = child.stderr.take().context("its errors are piped")?;
+    let output = child.stdout.take().context("standard output is not piped")?;
+    let errors = child.stderr.take().context("standard error is not piped")?;
     let reader = std::thread::spawn(move || pass_on(errors));
     let mut lines = pass_on(output);
     lines.extend(reader.join().unwrap_or_default());
@@ -121,7 +132,7 @@ fn pass_on(from: impl Read) -> Vec<String> {
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
     while from.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
-        // Nobody left to read it is no reason to stop the work.
+        // Keep reading even if our own standard output is closed.
         let _ = std::io::stdout().write_all(&line);
         lines.push(String::from_utf8_lossy(&line).trim_end().to_owned());
         line.clear();

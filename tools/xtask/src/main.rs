@@ -8,7 +8,7 @@
 //! | [`setup`] | finds or installs what the build and the tests need |
 //! | [`suite`] | `cargo xtask test`: the checks of both tiers, in order |
 //! | [`check`] | the outcome of a check that may be skipped |
-//! | [`tidy`] | the house rules, each a [`tidy::rule::Rule`] |
+//! | [`tidy`] | checks of the repository that no standard tool does |
 //! | [`lint`] | linters and type checkers for Python, JavaScript and TypeScript |
 //! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
 //! | [`tour`] | runs the manual's commands and compares their output |

@@ -1,29 +1,22 @@
-//! Checks that every dependency is built with one set of features, and so is compiled once.
+//! Check that every dependency is built with one set of features, and so is compiled once.
 //!
 //! A feature that only tests ask for makes cargo compile the dependency again, and everything above it. So does a
 //! feature that only `quipu` asks for, because `cargo install` builds the two programs one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Stdio;
 
-use anyhow::Context;
-
-use super::crates::line_of;
-use super::rule::Rule;
-use super::source::Source;
-use super::{Finding, read};
 use crate::command;
 
-/// What is compared. Without the second pair, a package that macros use with the same features would hide its change.
+/// The `cargo tree` edges of the programs, and of the programs with their tests. The second pair leaves out procedural
+/// macros: if one of them used a package with the tests' features, that would hide the difference.
 const EDGES: [(&str, &str); 2] = [
     ("normal,build", "normal,build,dev"),
     ("normal,no-proc-macro", "normal,dev,no-proc-macro"),
 ];
 
 /// Finds the dependencies that the tests, or an install of both programs, would compile a second time.
-pub(super) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
-    let manifest = Source::new("Cargo.toml", &read(root, "Cargo.toml")?);
+pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut again = BTreeMap::new();
     for (programs, with_tests) in EDGES {
         let pairs = [
@@ -35,26 +28,21 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
             again.extend(twice.into_iter().map(|(package, more)| ((who, package), more)));
         }
     }
-    let findings = again.into_iter().filter_map(|((who, package), more)| {
-        let name = package.split(' ').next().unwrap_or_default();
-        let what = format!("{who} would compile `{package}` again, with {more}");
-        manifest.finding(line_of(&manifest, name), Rule::Features, what)
+    let problems = again.into_iter().map(|((who, package), more)| {
+        format!(
+            "Cargo.toml: {who} would compile `{package}` again, with the features {more}; enable them for the \
+             programs too (`cargo tree -e features -i PACKAGE` shows who asks for them)"
+        )
     });
-    Ok(findings.collect())
+    Ok(problems.collect())
 }
 
-/// Every package with its version and features, a line each. What cargo has to fetch for it, it says itself.
+/// Lists every package that cargo would build, as `NAME VERSION|FEATURES|`.
 fn built(root: &Path, (packages, edges): (&str, &str)) -> anyhow::Result<String> {
-    let mut tree = command::cargo(root, &[]);
-    tree.args(["tree", "--locked", packages, "--edges", edges])
-        .args(["--prefix", "none", "--format", "{p}|{f}|"])
-        .stderr(Stdio::inherit());
-    let output = tree.output().context("cannot start `cargo tree`")?;
-    anyhow::ensure!(output.status.success(), "`{}` fails", command::shown(&tree));
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    command::cargo_tree(root, &[packages, "--edges", edges, "--format", "{p}|{f}|"])
 }
 
-/// The packages that tests have with other features than programs, and what they have more.
+/// Returns the packages whose features differ between two builds, with the features that the second build adds.
 fn built_twice(programs: &str, with_tests: &str) -> BTreeMap<String, String> {
     let (programs, with_tests) = (packages(programs), packages(with_tests));
     let mut again = BTreeMap::new();
@@ -69,7 +57,7 @@ fn built_twice(programs: &str, with_tests: &str) -> BTreeMap<String, String> {
     again
 }
 
-/// A package is here once for each set of features that it is built with.
+/// Parses the output of [`built`]. A package appears once for each set of features that it is built with.
 fn packages(tree: &str) -> BTreeSet<(&str, BTreeSet<&str>)> {
     let packages = tree.lines().filter_map(|line| {
         let (package, rest) = line.split_once('|')?;
