@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 
-/// How a check ended that did not fail.
+/// The result of a check that did not fail.
 #[must_use]
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {

@@ -1,6 +1,7 @@
-//! Keeps the story that `cargo xtask demo` tells, step by step, with the programs that users run: a network of three,
-//! a real data set, a leader killed in the midst of an import, three copies verified, one byte flipped and found. Each
-//! step prints its command and its output; a step whose expectation does not hold ends the demo with an error.
+//! `cargo xtask demo`: starts three nodes, imports a real data set, kills the leader during an import, verifies the
+//! three copies, and detects a flipped byte.
+//!
+//! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
 mod copy;
 mod keep;
@@ -19,12 +20,12 @@ use crate::setup::Purpose;
 use crate::{command, setup};
 use stage::Stage;
 
-/// A package that stands in both files: once in the index, twice among the updates.
+/// A package that appears once in [`PACKAGES`] and twice in [`UPDATES`].
 const KEY: &str = "libactivemq-java";
 pub(crate) const PACKAGES: &str = "tools/data/debian-packages.ndjson";
 const UPDATES: &str = "tools/data/debian-security-updates.ndjson";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
-/// `quipu verify` exits so when it finds something.
+/// The exit code of `quipu verify` if it finds a problem.
 const VERIFICATION_FAILED: i32 = 3;
 
 /// `cargo xtask demo`.
@@ -113,19 +114,19 @@ fn start(stage: &Stage) -> anyhow::Result<()> {
     let pids = pids(stage)?;
     ensure!(
         pids.len() == NODES.len(),
-        "three nodes run, but the status has {} processes",
+        "expected three running nodes, but the status lists {} processes",
         pids.len()
     );
     Ok(())
 }
 
-/// The processes of the running nodes.
+/// Returns the process ids of the running nodes.
 fn pids(stage: &Stage) -> anyhow::Result<Vec<u64>> {
     let status = stage.json(&["network", "status"])?;
     Ok(nodes(&status).filter_map(|node| node.get("pid")?.as_u64()).collect())
 }
 
-/// A real data set: each record a signed transaction.
+/// Imports the data set, as one signed transaction for each record.
 fn import(stage: &Stage) -> anyhow::Result<()> {
     stage.chapter("300 packages of Debian, then 120 security updates, each record a signed transaction");
     stage.show(&["tx", "import", PACKAGES, "--key", "package"])?;
@@ -133,7 +134,7 @@ fn import(stage: &Stage) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Blocks, values, history; what is read is compared with the files.
+/// Shows a block, a value and its history, and compares them with the imported files.
 fn read(stage: &Stage) -> anyhow::Result<()> {
     stage.chapter("Blocks, reads, history");
     let entry = stage.json(&["get", KEY])?;
@@ -151,7 +152,7 @@ fn read(stage: &Stage) -> anyhow::Result<()> {
     expect_history(stage, 3)
 }
 
-/// Whether the value that the ledger holds is the record of the file, whatever the order of its fields.
+/// Whether `value` is the JSON of `record`, with its fields in any order.
 fn same(value: &str, record: &Value) -> bool {
     serde_json::from_str::<Value>(value).is_ok_and(|value| value == *record)
 }
@@ -161,7 +162,7 @@ fn expect_history(stage: &Stage, count: usize) -> anyhow::Result<()> {
     let entries = history
         .pointer("/entries")
         .and_then(Value::as_array)
-        .context("`history` answers entries")?;
+        .context("the output of `history` has no entries")?;
     ensure!(
         entries.len() == count,
         "{KEY} was written {count} times, but its history has {} entries",
@@ -170,24 +171,24 @@ fn expect_history(stage: &Stage, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// SIGKILL to the leader while an import runs; answers the name of the killed node.
+/// Sends SIGKILL to the leader while an import runs, and returns the name of that node.
 fn kill_the_leader(stage: &Stage) -> anyhow::Result<String> {
-    stage.chapter("The leader is killed in the midst of an import, and nothing is lost");
-    // A fast machine may finish before the kill: then the file grows.
+    stage.chapter("The leader is killed during an import, and nothing is lost");
+    // A fast machine may finish the import before the kill. If so, try again with a larger file.
     let mut written = 3_usize;
     for times in [40_usize, 160, 640] {
         let file = stage.repeated(&[PACKAGES, UPDATES], times)?;
         println!("(both files, {times} times over, to keep the network busy for a while)");
         let before = stage.height()?;
         let import = stage.begin(&["tx", "import", &file, "--key", "package"])?;
-        stage.wait_until("the import is under way", || Ok(stage.height()? > before))?;
+        stage.wait_until("the import has started", || Ok(stage.height()? > before))?;
         let status = stage.json(&["network", "status"])?;
         let leader = nodes(&status).find(|node| text(node, "/role").is_ok_and(|role| role == "leader"));
-        let leader = leader.context("a network under load has a leader")?;
+        let leader = leader.context("the network has no leader")?;
         let (name, pid) = (text(leader, "/name")?, leader.get("pid").and_then(Value::as_u64));
         let midst = import.runs()?;
         if midst {
-            stage.kill(pid.context("the leader is a process")?)?;
+            stage.kill(pid.context("the status has no process id for the leader")?)?;
         }
         let output = import.end()?;
         print!("{output}");
@@ -198,14 +199,14 @@ fn kill_the_leader(stage: &Stage) -> anyhow::Result<String> {
             stage.show(&["network", "status"])?;
             return Ok(name);
         }
-        println!("(that was too fast to be hit; once more with a larger file)");
+        println!("(the import finished before the kill; trying again with a larger file)");
     }
     bail!("the import ends before the leader can be killed, even with the largest file")
 }
 
-/// The killed node starts again and catches up with the others.
+/// Restarts the killed node, and waits until it has caught up.
 fn come_back(stage: &Stage, killed: &str) -> anyhow::Result<()> {
-    stage.chapter("The killed node comes back and catches up");
+    stage.chapter("The killed node restarts and catches up");
     stage.show(&["network", "start", killed])?;
     stage.wait_until("all three nodes have executed the same tip", || {
         let status = stage.json(&["network", "status"])?;
@@ -219,21 +220,21 @@ fn come_back(stage: &Stage, killed: &str) -> anyhow::Result<()> {
 }
 
 fn stop(stage: &Stage) -> anyhow::Result<()> {
-    stage.chapter("Everything stops");
+    stage.chapter("The network stops");
     let pids = pids(stage)?;
     ensure!(
         pids.len() == NODES.len(),
-        "three nodes run again, but the status has {} processes",
+        "expected three running nodes after the restart, but the status lists {} processes",
         pids.len()
     );
     stage.show(&["network", "down"])?;
-    stage.wait_until("every process of a node has ended", || {
+    stage.wait_until("every node process has exited", || {
         let alive = |pid: &u64| command::answer("sh", ["-c", &format!("kill -0 {pid} && echo yes")]).is_some();
         Ok(!pids.iter().any(alive))
     })
 }
 
-/// What an auditor does, once for each node.
+/// Verifies each node's copy offline, as an auditor would.
 fn verify(stage: &Stage) -> anyhow::Result<()> {
     stage.chapter("An auditor verifies all three copies, offline");
     let mut tips = Vec::new();
@@ -247,14 +248,14 @@ fn verify(stage: &Stage) -> anyhow::Result<()> {
     }
     ensure!(
         tips.windows(2).all(|two| two.first() == two.last()),
-        "three copies verify, but end differently: {tips:?}"
+        "the three copies are valid, but their tips differ: {tips:?}"
     );
     Ok(())
 }
 
-/// One byte of a copy is changed, and verification says where.
+/// Corrupts one byte of a copy, and expects verification to report the height.
 fn flip(stage: &Stage) -> anyhow::Result<()> {
-    stage.chapter("One byte of a copy is changed, and verification names the place");
+    stage.chapter("One byte of a copy is changed, and verification locates it");
     let (data, genesis) = (stage.in_network("node1/data"), stage.in_network("genesis.toml"));
     let changed = stage.in_network("changed");
     stage.shell(&["cp", "-r", &data, &changed])?;
@@ -265,9 +266,9 @@ fn flip(stage: &Stage) -> anyhow::Result<()> {
     let findings = report
         .pointer("/findings")
         .and_then(Value::as_array)
-        .context("`verify` answers findings")?;
-    let first = findings.first().context("a changed copy has at least one finding")?;
-    let height = text(first, "/height").context("the first finding names a height")?;
+        .context("the output of `verify` has no findings")?;
+    let first = findings.first().context("`verify` found nothing in the corrupt copy")?;
+    let height = text(first, "/height").context("the first finding has no height")?;
     println!("(found at height {height})");
     Ok(())
 }
@@ -280,7 +281,7 @@ fn all_equal<T: PartialEq>(values: &[T]) -> bool {
     values.windows(2).all(|two| two.first() == two.last())
 }
 
-/// A field that is a string.
+/// Returns the string at a JSON pointer.
 fn text(value: &Value, pointer: &str) -> anyhow::Result<String> {
     let found = value.pointer(pointer).and_then(Value::as_str);
     Ok(found.with_context(|| format!("no `{pointer}` in {value}"))?.to_owned())

@@ -1,6 +1,7 @@
-//! Keeps a promise: whatever a run started is stopped, and its folder goes away, however the run ends. A small shell
-//! outside of our process group waits for the end of a pipe that only we hold; Ctrl-C, a panic and even a kill of ours
-//! close it. Leaves to `quipu network down` how a network is stopped.
+//! A guard that stops the networks of a run and removes its temporary folder, however the run ends.
+//!
+//! A shell outside our process group waits for the end of a pipe that only this process holds. Ctrl-C, a panic and
+//! SIGKILL all close that pipe, and the shell then runs `quipu network down`.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -9,7 +10,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::Context;
 
-/// Waits, stops every network in the folder or one below it, and removes the folder unless told to keep it.
+/// Waits for the end of its input, stops every network in the folder or directly below it, and removes the folder
+/// unless the input was `keep`.
 const SCRIPT: &str = r#"
 word=$(cat)
 for genesis in "$FOLDER"/genesis.toml "$FOLDER"/*/genesis.toml; do
@@ -19,14 +21,14 @@ done
 [ "$word" = keep ] || rm -rf "$FOLDER"
 "#;
 
-/// A temporary folder with everything that runs in it.
+/// A temporary folder, and the shell that cleans it up.
 pub(crate) struct Keeper {
     folder: PathBuf,
     shell: Child,
 }
 
 impl Keeper {
-    /// A new temporary folder; `quipu` is the program that stops networks.
+    /// Creates a temporary folder. `quipu` is the program that will stop the networks in it.
     pub(crate) fn new(name: &str, quipu: &Path) -> anyhow::Result<Self> {
         let prefix = format!("quipu-{name}-");
         let folder = tempfile::Builder::new().prefix(&prefix).tempdir()?.keep();
@@ -47,7 +49,7 @@ impl Keeper {
         &self.folder
     }
 
-    /// Stops everything; `keep` leaves the folder for who wants to look into it.
+    /// Stops the networks, and removes the folder unless `keep` is set.
     pub(crate) fn end(mut self, keep: bool) -> anyhow::Result<()> {
         if let Some(mut pipe) = self.shell.stdin.take()
             && keep
@@ -63,7 +65,7 @@ impl Keeper {
 mod tests {
     use super::*;
 
-    /// A stand-in for `quipu` that writes down what it is asked.
+    /// The file in which the fake `quipu` records its arguments.
     fn stand_in(keeper: &Keeper) -> PathBuf {
         keeper.folder().join("asked")
     }

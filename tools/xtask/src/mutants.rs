@@ -1,5 +1,6 @@
-//! Keeps `cargo xtask mutants`: the search for the seeds and scenarios that kill each planted bug of the engine. The
-//! bugs live in the tests of `quipu-consensus`; this builds and runs its example, and passes on what it prints.
+//! `cargo xtask mutants`: searches for the seeds and scenarios that kill each mutant of the Raft engine.
+//!
+//! The mutants are part of the tests of `quipu-consensus`. This only builds and runs that crate's example.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use anyhow::ensure;
 
 use crate::command;
 
-/// Searches the mutants whose name holds `name` among the first `seeds` seeds; `record` writes down what is found.
+/// Tries the first `seeds` seeds on the mutants whose name contains `name`. `record` stores the results in the source.
 pub(crate) fn run(root: &Path, name: &str, seeds: u64, record: bool) -> anyhow::Result<()> {
     let mut cargo = command::cargo(root, &[]);
     cargo.args([
@@ -24,7 +25,7 @@ pub(crate) fn run(root: &Path, name: &str, seeds: u64, record: bool) -> anyhow::
     println!("$ {}", command::shown(&cargo));
     ensure!(
         command::succeeds(&mut cargo)?,
-        "a mutant survives or is killed by something else than what is recorded in consensus/tests/it/planted"
+        "a mutant survived, or was not killed by the recorded seed and scenarios; `--record` updates them"
     );
     Ok(())
 }

@@ -1,8 +1,7 @@
-//! Keeps the test of what operators look at: Prometheus itself reads the metrics of a live network, loads our alerts,
-//! and answers every question of our dashboard.
+//! `cargo xtask observe`: tests the monitoring set-up. A real Prometheus scrapes a live network, loads our alert rules,
+//! and evaluates every query of our dashboard.
 //!
-//! Invariant: a panel that shows nothing of a network with traffic is wrong, and so is an alert that a sound network
-//! raises.
+//! The test fails if a query has no data although the network has traffic, or if an alert fires on a healthy network.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -19,7 +18,7 @@ use crate::{command, demo, setup};
 const ALERTS: &str = "node/packaging/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "node/packaging/prometheus/alerts.test.yml";
 const DASHBOARD: &str = "node/packaging/grafana/quipu.json";
-/// How long a question may have no answer: rates need several readings.
+/// How long a query may return no data. A rate needs several scrapes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The programs of Prometheus.
@@ -38,7 +37,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// The whole test, with built programs. Skipped if there is no Prometheus.
+/// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.
 pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let tools = setup::fetched::prometheus(&target).zip(setup::fetched::promtool(&target));
@@ -50,7 +49,7 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         let mut check = Command::new(&tools.promtool);
         ensure!(
             command::succeeds(check.args(arguments).current_dir(root))?,
-            "promtool {} fails",
+            "promtool {} failed",
             arguments.join(" ")
         );
     }
@@ -63,12 +62,12 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Stops what it holds when it is dropped.
+/// A child process that is killed when this is dropped.
 struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -79,7 +78,7 @@ fn watch(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Res
     let run = |words: &[&str]| {
         let mut command = Command::new(quipu);
         command.args(words).env("QUIPU_NETWORK", &network).stdout(Stdio::null());
-        ensure!(command::succeeds(&mut command)?, "quipu {} fails", words.join(" "));
+        ensure!(command::succeeds(&mut command)?, "quipu {} failed", words.join(" "));
         Ok(())
     };
     run(&["network", "up", "--nodes", "3", "--detach"])?;
@@ -94,18 +93,18 @@ fn watch(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Res
         while ask(tools, &url, question)?.is_empty() {
             ensure!(
                 begun.elapsed() < PATIENCE,
-                "nothing of a live network is shown by: {question}"
+                "this dashboard query returns no data for a live network: {question}"
             );
-            // What is counted by the second needs something that happens.
+            // Rates have data only if there is traffic.
             run(&["tx", "put", "greeting", "hello"])?;
         }
     }
     let raised = ask(tools, &url, r#"ALERTS{alertstate="firing"}"#)?;
-    ensure!(raised.is_empty(), "a sound network raises {raised}");
+    ensure!(raised.is_empty(), "an alert fires on a healthy network: {raised}");
     let pending = ask(tools, &url, "prometheus_rule_evaluation_failures_total > 0")?;
     ensure!(pending.is_empty(), "alerts cannot be evaluated: {pending}");
     println!(
-        "   {} questions of the dashboard have an answer, and no alert is raised",
+        "   all {} dashboard queries return data, and no alert fires",
         questions.len()
     );
     Ok(())
@@ -117,7 +116,7 @@ fn operations_address(node: &Path) -> anyhow::Result<String> {
     let listen = config.get("operations").and_then(|section| section.get("listen"));
     let listen = listen
         .and_then(toml::Value::as_str)
-        .context("no address for operations in node.toml")?;
+        .context("node.toml has no `operations.listen`")?;
     Ok(listen.to_owned())
 }
 
@@ -140,22 +139,22 @@ fn serve(root: &Path, tools: &Tools, folder: &Path, targets: &[String], address:
         .arg(format!("--web.listen-address={address}"))
         .args(["--log.level=error"])
         .current_dir(folder);
-    let server = Server(server.spawn().context("prometheus does not start")?);
+    let server = Server(server.spawn().context("cannot start prometheus")?);
     let begun = Instant::now();
     while ask(tools, &format!("http://{address}"), "vector(1)").is_err() {
-        ensure!(begun.elapsed() < PATIENCE, "prometheus does not answer");
+        ensure!(begun.elapsed() < PATIENCE, "prometheus did not start in time");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(server)
 }
 
-/// What the panels ask, with what Grafana would put in.
+/// Returns the dashboard's queries, with Grafana's variables filled in.
 fn questions(root: &Path) -> anyhow::Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(root.join(DASHBOARD))?)?;
     let panels = dashboard
         .get("panels")
         .and_then(Value::as_array)
-        .context("a dashboard has panels")?;
+        .context("the dashboard has no panels")?;
     let targets = panels
         .iter()
         .filter_map(|panel| panel.get("targets")?.as_array())
@@ -165,12 +164,12 @@ fn questions(root: &Path) -> anyhow::Result<Vec<String>> {
         .map(|expression| expression.replace("$__rate_interval", "5s").replace("$node", ".*"))
         .collect();
     match asked.is_empty() {
-        true => bail!("{DASHBOARD} asks nothing"),
+        true => bail!("{DASHBOARD} has no queries"),
         false => Ok(asked),
     }
 }
 
-/// What Prometheus answers; empty where it has nothing.
+/// Evaluates a PromQL query. The result is empty if there is no data.
 fn ask(tools: &Tools, url: &str, question: &str) -> anyhow::Result<String> {
     let output = Command::new(&tools.promtool)
         .args(["query", "instant", url, question])

@@ -1,7 +1,7 @@
-//! Keeps the Debian package: how it is made of built programs, and the test that installs it.
+//! `cargo xtask package`: builds the Debian package, and tests installing it.
 //!
-//! The test plays in a room of its own, a small Debian in a folder that vanishes: the package is really installed, by
-//! dpkg and with its scripts, and nothing of it stays. That needs root, and no other right.
+//! The test creates a minimal Debian in a temporary chroot, and installs the package there with dpkg, including its
+//! maintainer scripts. It needs root, but no mounts or further privileges.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,11 +12,11 @@ use crate::check::Outcome;
 use crate::setup::Purpose;
 use crate::{command, demo, setup};
 
-/// Makes the room.
+/// The script that creates the chroot.
 const ROOM: &str = include_str!("package/room.sh");
-/// What happens in it.
+/// The script that runs inside the chroot.
 const PLAY: &str = include_str!("package/play.sh");
-/// Where a Debian has its programs.
+/// The `PATH` inside the chroot.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 const UNIT: &str = "node/packaging/quipu-node.service";
@@ -36,7 +36,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, try_it: bool) -> anyhow::Re
     Ok(())
 }
 
-/// Makes the package, with the manual pages and completions that the programs write themselves.
+/// Builds the package, with the manual pages and completions that the programs generate.
 fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let target = setup::target_directory(root)?;
     let cargo_deb = setup::fetched::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
@@ -61,7 +61,7 @@ fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let mut gzip = Command::new("gzip");
     gzip.args(["--best", "--no-name", "--recursive"]).arg(parts.join("man"));
     ensure!(command::succeeds(&mut gzip)?, "the manual pages cannot be compressed");
-    // By its own name: cargo would look for it on the PATH only.
+    // Run it directly, because cargo would look for it only on the `PATH`.
     let mut deb = Command::new(cargo_deb);
     deb.current_dir(root)
         .args([
@@ -76,11 +76,11 @@ fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
         ])
         .arg(package);
     println!("$ {}", command::shown(&deb));
-    ensure!(command::succeeds(&mut deb)?, "cargo-deb made no package");
+    ensure!(command::succeeds(&mut deb)?, "cargo-deb failed; see above");
     Ok(())
 }
 
-/// Makes the package, installs it, runs a node of it and a network as the compose file does, and removes it again.
+/// Builds the package and installs it in a chroot, runs a single node and the compose file's network, and removes it.
 pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let has_systemd = command::answer("systemd-analyze", ["--version"]).is_some();
@@ -93,7 +93,7 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let room = folder.path();
     let made = command::succeeds(Command::new("sh").args(["-c", ROOM, "room.sh"]).arg(room))?;
-    ensure!(made, "no room to install the package in; see above");
+    ensure!(made, "cannot create the chroot; see above");
     make(root, programs, &room.join("quipu.deb"))?;
     std::fs::copy(root.join(COMPOSE), room.join("compose.yaml"))?;
     std::fs::copy(root.join(demo::PACKAGES), room.join("records.ndjson"))?;
@@ -108,18 +108,18 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         .env("LC_ALL", "C.UTF-8");
     ensure!(
         command::succeeds(&mut play)?,
-        "the package does not do what it should; see above"
+        "the test of the installed package failed; see above"
     );
     Ok(Outcome::Passed)
 }
 
-/// One of the many addresses of this machine itself; two runs at a time have two.
+/// Returns a loopback address derived from the process id, so that concurrent runs do not collide.
 fn own_address() -> String {
     let [.., high, low] = std::process::id().to_be_bytes();
     format!("127.77.{high}.{}", low.clamp(1, 254))
 }
 
-/// Lets systemd read the unit, with a program that is there.
+/// Checks the unit file with systemd. The program's path is replaced, because systemd requires it to exist.
 fn check_unit(root: &Path, program: &Path) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let unit = folder.path().join("quipu-node.service");
@@ -135,9 +135,9 @@ fn check_unit(root: &Path, program: &Path) -> anyhow::Result<()> {
         .output()
         .context("cannot start systemd-analyze")?;
     let said = String::from_utf8_lossy(&output.stderr);
-    // It reads the units of this machine as well, and has its opinion of them.
+    // systemd also reports problems in this machine's own units.
     let ours: Vec<&str> = said.lines().filter(|line| line.contains("quipu")).collect();
-    ensure!(ours.is_empty(), "systemd does not take the unit: {}", ours.join("; "));
-    println!("   systemd takes the unit");
+    ensure!(ours.is_empty(), "systemd rejects the unit: {}", ours.join("; "));
+    println!("   systemd accepts the unit");
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Keeps `cargo xtask simulate`: many seeds of a simulated network, or the trace of one. The simulator lives in
-//! `quipu-consensus`; this builds and runs an example of the participant's crate, and passes on what it prints.
+//! `cargo xtask simulate`: runs seeds of the deterministic simulator, or traces one.
+//!
+//! The simulator is part of `quipu-consensus`. This only builds and runs the example that drives it.
 
 use std::path::Path;
 
@@ -7,60 +8,59 @@ use anyhow::ensure;
 
 use crate::{command, setup};
 
-/// Whose network is simulated.
+/// The code that runs in each simulated node.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Participant {
-    /// The bare engine, with blocks that only have a number in them.
+    /// The Raft engine alone, with dummy blocks.
     Engine,
-    /// The node's whole replica, with the real rules of the ledger.
+    /// The node's whole replica, with the ledger's real rules.
     Replica,
 }
 
-/// What to run.
 #[derive(clap::Args)]
 pub(crate) struct Options {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first_seed: u64,
-    /// How many seeds; 2000 unless `--minutes` ends the run.
+    /// Number of seeds [default: 2000, or no limit with --minutes].
     #[arg(long)]
     seeds: Option<u64>,
-    /// How long each run is, in simulated seconds: two thirds with faults, one third healed.
+    /// Simulated seconds in each run. Faults are injected during the first two thirds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Let the disks forget and the processes die often in each N-th seed, whatever else it draws; 0 for none.
+    /// In every N-th seed, also make disks lose writes and processes crash often (0: never).
     #[arg(long, value_name = "N", default_value_t = 0)]
     frail_disks: u64,
-    /// Let an operator change the members in each N-th seed, beside those in which one does anyway; 0 for none.
+    /// In every N-th seed, change the membership; some other seeds do so anyway (0: never).
     #[arg(long, value_name = "N", default_value_t = 0)]
     changes: u64,
-    /// Let light ills stay in each N-th seed when it is healed: lost messages, full disks, an operator who asks for
-    /// another leader without an end; 0 for none.
+    /// In every N-th seed, keep mild faults after the network has healed: lost messages, full disks and repeated
+    /// leadership transfers (0: never).
     #[arg(long, value_name = "N", default_value_t = 0)]
     ailing: u64,
-    /// Let chains part often in each N-th seed, and whoever joins another one die half-way; 0 for none.
+    /// In every N-th seed, make logs diverge often, and crash nodes while they switch to another branch (0: never).
     #[arg(long, value_name = "N", default_value_t = 0)]
     parted: u64,
-    /// Go on with further seeds for so many minutes.
+    /// Keep running further seeds for this many minutes.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Whose network.
+    /// The code that runs in each simulated node.
     #[arg(long, value_enum, default_value = "engine")]
     participant: Participant,
-    /// Show the trace of this seed instead.
+    /// Print the trace of this seed instead of running many.
     #[arg(long, value_name = "SEED")]
     trace: Option<u64>,
-    /// How many lines of a trace, from its end.
+    /// Number of lines to print from the end of the trace.
     #[arg(long, default_value_t = 200)]
     lines: u64,
 }
 
-/// Runs the seeds; fails where one breaks an invariant.
+/// Runs the seeds, and fails if one violates an invariant.
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     let only_engine = options.ailing.max(options.parted) > 0;
     ensure!(
         options.participant == Participant::Engine || !only_engine,
-        "whole replicas know neither --ailing nor --parted; leave them out"
+        "--ailing and --parted work only with --participant engine"
     );
     let (package, example) = match options.participant {
         Participant::Engine => ("quipu-consensus", "simulate"),
@@ -92,8 +92,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     cargo.arg("--summary").arg(&summary);
     println!("$ {}", command::shown(&cargo));
     if options.trace.is_none() {
-        println!("the summary so far is in {}, each minute", summary.display());
+        println!("a summary is written to {} every minute", summary.display());
     }
-    ensure!(command::succeeds(&mut cargo)?, "an invariant is broken, or nothing ran");
+    ensure!(command::succeeds(&mut cargo)?, "an invariant was violated, or the simulator did not run; see above");
     Ok(())
 }

@@ -42,10 +42,10 @@ const TOOLS: [(&str, &str, &str); 4] = [
     ),
 ];
 
-/// One command of the tour.
+/// One command of a page, with its expected exit code and output.
 #[derive(Debug, PartialEq, Eq)]
 struct Scene {
-    /// In the page, from 1.
+    /// The line number in the page, starting at 1.
     line: usize,
     command: String,
     exit: i32,
@@ -78,7 +78,7 @@ pub(crate) fn pages(root: &Path) -> anyhow::Result<Vec<String>> {
 pub(crate) fn play(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
     let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
     let scenes = scenes(page, &text)?;
-    ensure!(!scenes.is_empty(), "{page} has no ```console block: nothing to follow");
+    ensure!(!scenes.is_empty(), "{page} has no ```console block to test");
     if let Some(reason) = missing_tool(root, &scenes) {
         return Ok(Outcome::Skipped(reason));
     }
@@ -87,7 +87,7 @@ pub(crate) fn play(root: &Path, page: &str, programs: &Path) -> anyhow::Result<O
     let ended = keeper.end(false);
     played?;
     ended?;
-    println!("{page}: {} commands print what it says", scenes.len());
+    println!("{page}: {} commands print the expected output", scenes.len());
     Ok(Outcome::Passed)
 }
 
@@ -129,7 +129,7 @@ fn follow(page: &str, scenes: &[Scene], root: &Path, programs: &Path, folder: &P
                 let after = line
                     .saturating_add(scene.command.lines().count())
                     .saturating_add(matched);
-                anyhow::anyhow!("{page}:{after}: the command above prints something else than: {said}")
+                anyhow::anyhow!("{page}:{after}: the command above does not print: {said}")
             })?;
         }
         println!("    ({} ms)", started.elapsed().as_millis());
@@ -177,7 +177,7 @@ fn scenes(page: &str, text: &str) -> anyhow::Result<Vec<Scene>> {
     Ok(scenes)
 }
 
-/// The exit code that a command's comment announces.
+/// Returns the exit code in the command's `# exits with` comment, or 0.
 fn said_exit(command: &str) -> anyhow::Result<i32> {
     let Some((_, code)) = command.rsplit_once("# exits with ") else {
         return Ok(0);
@@ -212,7 +212,7 @@ mod tests {
         assert!(scenes(README, "```console\n$ x # exits with pleasure\n```\n").is_err());
     }
 
-    /// Plays a README in a checkout of its own.
+    /// Tests a README in a temporary checkout.
     fn tour(text: &str) -> anyhow::Result<()> {
         let root = tempfile::tempdir()?;
         std::fs::create_dir_all(root.path().join("tools"))?;
@@ -242,14 +242,14 @@ mod tests {
         for (text, error) in [
             (
                 "```console\n$ echo one\ntwo\n```\n",
-                "README.md:3: the command above prints something else than: two",
+                "README.md:3: the command above does not print: two",
             ),
             (
                 "```console\n$ false\n```\n",
                 "README.md:2: exits with 1, but the page says 0",
             ),
-            ("# no tour\n", "README.md has no ```console block: nothing to follow"),
-            ("```console\n$ exit 1\n```\n", "README.md: the shell of the tour ended"),
+            ("# no tour\n", "README.md has no ```console block to test"),
+            ("```console\n$ exit 1\n```\n", "README.md: the shell exited"),
         ] {
             assert_eq!(tour(text).unwrap_err().to_string(), error);
         }

@@ -1,21 +1,23 @@
-//! Keeps how a copy of a data directory is spoilt: one bit inside of a record that the chain holds, where its bytes
-//! stand in the clear; if compression hides them all, one in the middle of the largest file that holds bodies. Knows of
-//! RocksDB's files only their endings and that a table names its column family.
+//! Corrupts a copy of a data directory by flipping one bit.
+//!
+//! The bit is inside a record of the chain if one is stored uncompressed, and otherwise in the middle of the largest
+//! table of block bodies. This relies only on RocksDB's file extensions, and on a table containing the name of its
+//! column family.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// The column family of the bodies of blocks, as the tables of RocksDB name it.
+/// The name of the column family that holds block bodies.
 const BODIES: &[u8] = b"bodies";
 
-/// Changes one bit of one byte; says of which file, and where. `needles`: texts that stored records contain.
+/// Flips one bit, and describes its file and offset. `needles` are strings that stored records contain.
 pub(super) fn flip_one_byte(data: &Path, needles: &[String]) -> anyhow::Result<String> {
     let mut files = files(data)?;
-    // Tables of bodies before other files, and the larger first.
+    // Sort tables of block bodies first, then by descending size.
     files.sort_by_key(|(path, bytes)| (!is_table_of_bodies(path, bytes), usize::MAX.saturating_sub(bytes.len())));
     let clear = files.iter().find_map(|(path, bytes)| {
-        // From the middle on: a block in the midst of the chain, not the genesis block.
+        // Search the second half first, to hit a block in the middle of the chain and not the genesis block.
         let middle = middle(bytes);
         let late = bytes
             .get(middle..)
@@ -24,9 +26,9 @@ pub(super) fn flip_one_byte(data: &Path, needles: &[String]) -> anyhow::Result<S
         Some((path, bytes, late.or_else(|| find_any(bytes, needles))?))
     });
     let largest = || files.first().map(|(path, bytes)| (path, bytes, middle(bytes)));
-    let (path, bytes, at) = clear.or_else(largest).context("the copy holds no file of a store")?;
+    let (path, bytes, at) = clear.or_else(largest).context("the copy contains no RocksDB files")?;
     let mut bytes = bytes.clone();
-    *bytes.get_mut(at).context("a file of a store is not empty")? ^= 1;
+    *bytes.get_mut(at).context("the offset is outside the file")? ^= 1;
     std::fs::write(path, bytes)?;
     let name = path.strip_prefix(data).unwrap_or(path);
     Ok(format!("byte {at} of {}", name.display()))

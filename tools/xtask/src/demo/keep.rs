@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use super::stage::Stage;
 use super::{KEY, nodes, text};
 
-/// What the user is told.
+/// The instructions that are printed for the user.
 pub(super) struct Instructions {
     /// The address of the explorer.
     pub(super) explorer: String,

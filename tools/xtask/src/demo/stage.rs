@@ -1,6 +1,7 @@
-//! Keeps the place where the demo plays: the programs, the folder of its network, and how a command is shown, run and
-//! waited for. Invariant: no command runs longer than its patience, and none writes into a pipe that a node could keep
-//! open.
+//! Runs the demo's commands and prints them with their output.
+//!
+//! Every `quipu` command has a timeout. Its output goes to a temporary file, because a node that it starts would keep a
+//! pipe open.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -15,7 +16,7 @@ use serde_json::Value;
 use super::{PATIENCE, nodes, text};
 use crate::command;
 
-/// Lines of output that are shown; the rest is counted.
+/// The number of output lines that are printed for each command.
 const SHOWN: usize = 24;
 
 pub(super) struct Stage {
@@ -25,7 +26,7 @@ pub(super) struct Stage {
     chapter: Cell<u32>,
 }
 
-/// A command that runs while the story goes on.
+/// A command that runs in the background. Dropping this kills it.
 pub(super) struct Running {
     child: std::cell::RefCell<Child>,
     output: File,
@@ -92,18 +93,18 @@ impl Stage {
         expect_exit(&format!("quipu {}", arguments.join(" ")), exit, code)
     }
 
-    /// Runs another program, shown as well.
+    /// Prints and runs a program other than `quipu`.
     pub(super) fn shell(&self, words: &[&str]) -> anyhow::Result<()> {
-        let (program, arguments) = words.split_first().context("a command has a program")?;
+        let (program, arguments) = words.split_first().context("the command is empty")?;
         let mut command = Command::new(program);
         println!("$ {}", command::shown(command.args(arguments)));
         ensure!(command::succeeds(&mut command)?, "`{}` failed", words.join(" "));
         Ok(())
     }
 
-    /// SIGKILL: the process has no chance to say goodbye.
+    /// Sends SIGKILL to a process.
     pub(super) fn kill(&self, pid: u64) -> anyhow::Result<()> {
-        // The shell's own `kill`: not every machine has another.
+        // Use the shell's built-in `kill`, because not every machine has the program.
         let command = format!("kill -9 {pid}");
         println!("$ {command}");
         ensure!(
@@ -113,7 +114,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Starts `quipu`, shown, and lets it run.
+    /// Prints a `quipu` command and starts it in the background.
     pub(super) fn begin(&self, arguments: &[&str]) -> anyhow::Result<Running> {
         let mut quipu = self.quipu(arguments);
         println!("$ {}", command::shown(&quipu));
@@ -132,7 +133,7 @@ impl Stage {
         })
     }
 
-    /// The JSON that `quipu` answers, unseen by the audience.
+    /// Runs `quipu` without printing anything, and returns its JSON output.
     pub(super) fn json(&self, arguments: &[&str]) -> anyhow::Result<Value> {
         self.json_failing(arguments, 0)
     }
@@ -149,7 +150,7 @@ impl Stage {
         let exit = wait(&mut child, &shown)?;
         let (output, errors) = (whole(&mut output)?, whole(&mut errors)?);
         expect_exit(&shown, exit, code).with_context(|| errors.clone())?;
-        serde_json::from_str(&output).with_context(|| format!("`{shown}` answers no JSON: {output}{errors}"))
+        serde_json::from_str(&output).with_context(|| format!("`{shown}` printed no JSON: {output}{errors}"))
     }
 
     /// The greatest height that a running node knows.
@@ -164,7 +165,7 @@ impl Stage {
         while !holds()? {
             ensure!(
                 start.elapsed() < PATIENCE,
-                "waited {} s, but not yet: {what}",
+                "timed out after {} s waiting until {what}",
                 PATIENCE.as_secs()
             );
             std::thread::sleep(std::time::Duration::from_millis(20));
@@ -172,16 +173,16 @@ impl Stage {
         Ok(())
     }
 
-    /// The last record of a file whose field has a value.
+    /// Returns the last record of `file` in which `field` equals `value`.
     pub(super) fn last_record(&self, file: &str, field: &str, value: &str) -> anyhow::Result<Value> {
         let records = self.records(file)?;
         let last = records
             .into_iter()
             .rfind(|record| record.get(field).and_then(Value::as_str) == Some(value));
-        last.with_context(|| format!("{file} has a record whose {field} is {value}"))
+        last.with_context(|| format!("{file} has no record whose {field} is {value}"))
     }
 
-    /// Texts that no two records share.
+    /// Returns a unique string from each record of `files`.
     pub(super) fn needles(&self, files: &[&str]) -> anyhow::Result<Vec<String>> {
         let mut needles = Vec::new();
         for file in files {
@@ -199,7 +200,7 @@ impl Stage {
         lines.map(|line| Ok(serde_json::from_str(&line?)?)).collect()
     }
 
-    /// Writes some files of the repository one after another, several times, into one.
+    /// Writes `times` copies of `files` into one file, and returns its path.
     pub(super) fn repeated(&self, files: &[&str], times: usize) -> anyhow::Result<String> {
         let mut once = Vec::new();
         for file in files {
@@ -215,12 +216,11 @@ impl Stage {
 }
 
 impl Running {
-    /// Whether it still runs.
     pub(super) fn runs(&self) -> anyhow::Result<bool> {
         Ok(self.child.borrow_mut().try_wait()?.is_none())
     }
 
-    /// Waits for its success; answers what it printed.
+    /// Waits for the command to succeed, and returns its output.
     pub(super) fn end(self) -> anyhow::Result<String> {
         let shown = self.shown.clone();
         let (exit, output) = self.finish()?;
@@ -236,18 +236,18 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It has ended already unless the story broke off.
+        // The command has already exited, unless the demo failed.
         let _ = self.child.borrow_mut().kill();
     }
 }
 
 fn expect_exit(shown: &str, exit: Option<i32>, code: i32) -> anyhow::Result<()> {
-    let exit = exit.with_context(|| format!("`{shown}` was ended by a signal"))?;
+    let exit = exit.with_context(|| format!("`{shown}` was killed by a signal"))?;
     ensure!(exit == code, "`{shown}` should exit with {code}, but exits with {exit}");
     Ok(())
 }
 
-/// Waits for a child; ends it when patience ends.
+/// Waits for a child's exit code, and kills the child after [`COMMAND_TIMEOUT`].
 fn wait(child: &mut Child, shown: &str) -> anyhow::Result<Option<i32>> {
     let start = Instant::now();
     loop {

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs /quipu.deb in a room that `room.sh` has made, and uses it as an operator would. Its nodes listen at the
-# address $1 of this machine, which nobody else uses.
+# Installs /quipu.deb in a chroot that `create_chroot.sh` has made, and uses it as an operator would. The nodes listen
+# on $1, a loopback address that no other test uses.
 set -eu
 host=$1
 nodes=
@@ -8,9 +8,9 @@ trap 'kill $nodes 2>/dev/null || true' EXIT
 trap 'exit 1' INT TERM
 
 say() { echo "   $*"; }
-# As the unit runs it: as the package's user, with no rights beyond.
+# Runs a command as the unit does: as the package's user, without further privileges.
 as_quipu='setpriv --reuid=quipu --regid=quipu --init-groups --no-new-privs --bounding-set=-all'
-# Until a command succeeds, for half a minute.
+# Retries a command until it succeeds, for up to 30 seconds.
 wait_for() {
     tries=0
     until "$@" >/tmp/tried 2>&1; do
@@ -23,7 +23,7 @@ wait_for() {
         sleep 0.5
     done
 }
-# Where a node would listen for this machine alone, other tests may be.
+# Other tests may be using the node's default ports on 127.0.0.1.
 move() { sed -i "s/\"127\.0\.0\.1:/\"$host:/" "$1/node.toml"; }
 
 cd /tmp
@@ -57,7 +57,7 @@ kill "$nodes"
 wait "$nodes"
 say "a node of the package took a transaction, and ended when it was told to"
 
-# What the compose file does, without Docker: its own commands, in a folder instead of a volume.
+# Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
 /usr/share/quipu/found.sh trial "$host" >/dev/null
 /usr/share/quipu/found.sh trial "$host"

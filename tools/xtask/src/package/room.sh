@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes a small Debian of its own in the empty folder $1, out of this machine's packages: those without which no Debian
-# is, and those that ours rests on. Needs root and no mounts, so it works in a container too.
+# Creates a minimal Debian in the empty folder $1 from this machine's installed packages: the essential ones, and the
+# dependencies of ours. Needs root and no mounts, so it works in a container too.
 set -eu
 cd "$1"
 
@@ -8,12 +8,12 @@ base=$(dpkg-query --show --showformat '${Essential} ${binary:Package}\n' | sed -
 # shellcheck disable=SC2086 # each word is an argument
 packages=$(apt-cache depends --recurse --installed --no-recommends --no-suggests --no-conflicts --no-breaks \
     --no-replaces --no-enhances $base libstdc++6 adduser | grep '^[a-z0-9]' | sort -u)
-# As dpkg names them; some of the list are only possible, not there.
+# Use dpkg's names, and drop the alternatives that are not installed.
 # shellcheck disable=SC2086
 packages=$(dpkg-query --show --showformat '${db:Status-Status} ${binary:Package}\n' $packages 2>/dev/null |
     sed -n 's/^installed //p')
 
-# Folders that are links stay links.
+# Preserve top-level folders that are symbolic links.
 for folder in bin sbin lib lib32 lib64 libx32; do
     if [ -L "/$folder" ]; then
         cp -a "/$folder" .
@@ -35,5 +35,5 @@ cp usr/share/base-passwd/passwd.master etc/passwd
 cp usr/share/base-passwd/group.master etc/group
 ldconfig -r .
 chmod 1777 tmp
-# A plain file takes what is written, too, where no device may be made.
+# If creating a device is not permitted, a plain file will do.
 { mknod -m 666 dev/null c 1 3 && : >dev/null; } 2>&- || { rm -f dev/null && touch dev/null; }

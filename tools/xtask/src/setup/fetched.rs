@@ -1,12 +1,12 @@
-//! Keeps programs that some checks need and nobody wants to have installed for them: they are laid into cargo's target
-//! folder, where nothing starts them. A program that is on the `PATH` anyway comes first.
+//! Tools that only some checks need. They are downloaded into cargo's target folder, so no system service is started. A
+//! tool that is already on the `PATH` is preferred.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::command;
 
-/// Earlier ones do not read our manifests.
+/// Earlier versions cannot read our manifests.
 const CARGO_DEB: &str = "cargo-deb@3.8.0";
 const CARGO_DENY: &str = "cargo-deny@0.19.0";
 
@@ -15,17 +15,17 @@ pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
     find("cargo-deb", &target.join("cargo-deb/bin"))
 }
 
-/// `cargo deny`, which checks licences and sources.
+/// `cargo deny`, which checks the licences, sources and direction of dependencies.
 pub(crate) fn cargo_deny(target: &Path) -> Option<PathBuf> {
     find("cargo-deny", &target.join("cargo-deny/bin"))
 }
 
-/// Prometheus itself.
+/// The Prometheus server.
 pub(crate) fn prometheus(target: &Path) -> Option<PathBuf> {
     find("prometheus", &unpacked(target).join("usr/bin"))
 }
 
-/// Its tool that checks rules and asks questions.
+/// `promtool`, which checks alert rules and runs queries.
 pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
     find("promtool", &unpacked(target).join("usr/bin"))
 }
@@ -51,7 +51,7 @@ fn find(name: &str, folder: &Path) -> Option<PathBuf> {
 }
 
 pub(super) fn install_cargo_deb(target: &Path) {
-    // It is of use only on Debian and its relatives.
+    // It works only on Debian and its derivatives.
     if command::answer("dpkg", ["--version"]).is_some() {
         compile(CARGO_DEB, &target.join("cargo-deb"));
     }

@@ -1,6 +1,8 @@
-//! Keeps where libclang is: named by `LIBCLANG_PATH`, where bindgen looks by itself, or in the wheel from PyPI that is
-//! laid into cargo's target folder. Invariant: the environment says only what bindgen would not find by itself, so
-//! that a plain `cargo build` and `cargo xtask` work in the same one wherever possible.
+//! Finds libclang: through `LIBCLANG_PATH`, in bindgen's default folders, or in a wheel that is installed from PyPI
+//! into cargo's target folder.
+//!
+//! Variables are set only for what bindgen would not find by itself. A plain `cargo build` and `cargo xtask` then share
+//! an environment if possible, so that switching between them does not rebuild RocksDB.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +11,7 @@ use crate::command;
 
 const WHEEL: &str = "libclang==18.1.1";
 
-/// Folders where bindgen looks without being told, `*` for one name.
+/// The folders that bindgen searches by default. `*` matches within one path component.
 const USUAL: [&str; 7] = [
     "/usr/lib/llvm-*/lib",
     "/usr/lib/*-linux-gnu",
@@ -20,7 +22,7 @@ const USUAL: [&str; 7] = [
     "/usr/local/llvm*/lib",
 ];
 
-/// Where the compiler's own headers stand when they are installed.
+/// The usual locations of clang's built-in headers.
 const HEADERS: [&str; 4] = [
     "/usr/lib/llvm-*/lib/clang/*/include",
     "/usr/lib/clang/*/include",
@@ -28,22 +30,22 @@ const HEADERS: [&str; 4] = [
     "/usr/local/llvm*/lib/clang/*/include",
 ];
 
-/// Where libclang is and who led there.
+/// The folder that contains libclang.
 enum Place {
     /// bindgen finds it by itself.
     Known(PathBuf),
-    /// bindgen must be told.
+    /// bindgen needs `LIBCLANG_PATH` to find it.
     Told(PathBuf),
 }
 
-/// The folder of libclang, for people.
+/// Returns the folder of libclang, for display.
 pub(super) fn found(target: &Path) -> Option<String> {
     place(target).map(|place| match place {
         Place::Known(path) | Place::Told(path) => path.display().to_string(),
     })
 }
 
-/// What cargo must be told so that bindgen finds libclang, and libclang the compiler's own headers.
+/// Returns the variables that bindgen needs to find libclang, and libclang to find the compiler's built-in headers.
 pub(super) fn environment(target: &Path) -> Environment {
     let mut environment = Environment::new();
     let Some(place) = place(target) else {
@@ -55,14 +57,14 @@ pub(super) fn environment(target: &Path) -> Environment {
     let extra = "BINDGEN_EXTRA_CLANG_ARGS";
     let bare = HEADERS.iter().all(|pattern| expand(pattern).is_empty());
     if std::env::var_os(extra).is_none() && (bare || matches!(place, Place::Told(_))) {
-        // The library alone, as in the wheel, comes without stddef.h; gcc's serves as well.
+        // The wheel has no stddef.h, so use gcc's.
         let headers = command::answer("cc", ["-print-file-name=include"]).filter(|path| Path::new(path).is_dir());
         environment.extend(headers.map(|headers| (extra.to_owned(), format!("-I{headers}"))));
     }
     environment
 }
 
-/// Lays the wheel into the target folder.
+/// Installs the wheel into the target folder.
 pub(super) fn install_wheel(target: &Path) {
     super::pip_install(&wheel(target), &[WHEEL]);
 }
@@ -105,7 +107,7 @@ fn is_libclang(name: &str) -> bool {
     rest == ".dylib" || version == "so" || version.starts_with(".so") || version.starts_with("so.")
 }
 
-/// The folders that a pattern stands for.
+/// Returns the existing paths that match a pattern.
 fn expand(pattern: &str) -> Vec<PathBuf> {
     let mut paths = vec![PathBuf::from("/")];
     for part in pattern.split('/').filter(|part| !part.is_empty()) {

@@ -146,7 +146,7 @@ pub(super) const TESTS: &[Need] = &[
     },
     Need {
         name: "cargo-deny",
-        why: "checks the licences and sources of dependencies",
+        why: "checks the licences, sources and direction of dependencies",
         advice: "cargo install --locked cargo-deny",
         find: |target| location(fetched::cargo_deny(target)),
         package: None,

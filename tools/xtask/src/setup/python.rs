@@ -16,17 +16,18 @@ const PACKAGES: [&str; 6] = [
     "hatchling==1.33.0",
 ];
 
-/// Says where blake3 was found, if the rest is there, too. An argument is one more folder with packages.
+/// A script that prints the location of blake3 if all packages are available. Its arguments are further folders to
+/// search.
 const LOOK: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
 print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy', 'hatchling'])) else sys.exit(1))";
 
-/// Where the packages are, for people.
+/// Returns the location of the packages, for display.
 pub(super) fn found(target: &Path) -> Option<String> {
     look(Some(&packages(target)))
 }
 
-/// What Python must be told so that it finds them.
+/// Returns the variables that Python needs to find the packages.
 pub(super) fn environment(target: &Path) -> Environment {
     let packages = packages(target);
     if look(None).is_some() || look(Some(&packages)).is_none() {
@@ -51,7 +52,7 @@ pub(super) fn folder() -> Option<PathBuf> {
     (!on_path).then(|| folder.to_owned())
 }
 
-/// Lays the packages into the target folder.
+/// Installs the packages into the target folder.
 pub(super) fn install(target: &Path) {
     super::pip_install(&packages(target), &PACKAGES);
 }

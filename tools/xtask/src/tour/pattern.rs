@@ -1,16 +1,16 @@
-//! Compares an output in the manual with a real one, where ids, times and heights vary:
+//! Matches a command's output against the one in the manual, although ids, times and heights vary:
 //!
-//! - a line `...` stands for any number of lines, `...` inside of a line for any text;
-//! - `<name>` (lower case, digits, `-`, `_`) stands for one run of anything but spaces. The same name stands for the
-//!   same text from then on, in outputs and in commands;
-//! - runs of spaces count as one, and spaces at the end of a line as none: columns may move with what stands in them.
+//! - A line `...` matches any number of lines, and `...` inside a line matches any text.
+//! - `<name>` (lower case, digits, `-`, `_`) matches text without spaces. From then on, the name stands for that text,
+//!   in outputs and in commands.
+//! - Consecutive spaces count as one and trailing spaces are ignored, so the width of a column may vary.
 
 use std::collections::BTreeMap;
 
-/// What the names stand for.
+/// The text that each `<name>` has matched.
 pub(super) type Bindings = BTreeMap<String, String>;
 
-/// A piece of a line.
+/// A part of a pattern line.
 #[derive(Debug, PartialEq, Eq)]
 enum Piece<'a> {
     Text(&'a str),
@@ -28,7 +28,8 @@ pub(super) fn filled(command: &str, bound: &Bindings) -> String {
     pieces(command).into_iter().map(piece).collect()
 }
 
-/// Compares; answers the bindings with the new ones, or else how many lines match before one does not.
+/// Matches an output. Returns `bound` with the new bindings added, or else the number of lines that matched before the
+/// first mismatch.
 pub(super) fn matched(expected: &[String], actual: &[&str], bound: &Bindings) -> Result<Bindings, usize> {
     let plain = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected: Vec<String> = expected.iter().map(|line| plain(line)).collect();
@@ -58,7 +59,7 @@ fn lines(
     lines(rest, left, &bound, next, furthest)
 }
 
-/// Compares one line.
+/// Matches one line.
 fn within(expected: &[Piece<'_>], actual: &str, bound: &Bindings) -> Option<Bindings> {
     let Some((first, rest)) = expected.split_first() else {
         return actual.is_empty().then(|| bound.clone());
@@ -86,7 +87,7 @@ fn within(expected: &[Piece<'_>], actual: &str, bound: &Bindings) -> Option<Bind
     }
 }
 
-/// Takes a line apart.
+/// Splits a pattern line into tokens.
 fn pieces(line: &str) -> Vec<Piece<'_>> {
     let mut found = Vec::new();
     let (mut start, mut at) = (0, 0);

@@ -1,5 +1,7 @@
-//! Keeps one bash in which a whole tour is played. Each command writes its output into a file and then, atomically, its
-//! exit code into another, so that a program that a command leaves running can hold nothing up.
+//! The bash process in which all commands of a page run.
+//!
+//! Each command writes its output to one file and then, atomically, its exit code to another. With a pipe, a program
+//! that the command leaves running would block the reader.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,17 +18,17 @@ const PATIENCE: Duration = Duration::from_secs(300);
 
 pub(super) struct Session {
     shell: std::cell::RefCell<(Child, ChildStdin)>,
-    /// Outside of the folder of the tour, which shall look empty.
+    /// Holds the output files. It is outside the working folder, which must look empty.
     notes: tempfile::TempDir,
 }
 
 impl Session {
-    /// A shell in `folder`, with the programs on its path and the repository's `tools` beside it.
+    /// Starts a shell in `folder`, with the programs on its `PATH` and a link to the checkout's `tools`.
     pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<Self> {
         std::os::unix::fs::symlink(root.join("tools"), folder.join("tools"))?;
         let notes = tempfile::tempdir()?;
         write_browser(root, notes.path())?;
-        // Where there is no checkout, as in some tests, nothing was installed for it either.
+        // Some tests run outside a checkout, where no tools have been installed.
         let target = setup::target_directory(root);
         let installed = target.map(|target| setup::of_programs(&target)).unwrap_or_default();
         let own_path = installed.iter().find(|(name, _)| name == "PATH");
@@ -45,14 +47,14 @@ impl Session {
         }
         bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut shell = bash.spawn().context("cannot start `bash`")?;
-        let input = shell.stdin.take().context("its input is piped")?;
+        let input = shell.stdin.take().context("standard input is not piped")?;
         Ok(Session {
             shell: (shell, input).into(),
             notes,
         })
     }
 
-    /// Runs a command; answers its exit code and all that it printed.
+    /// Runs a command, and returns its exit code and its combined output.
     pub(super) fn run(&self, command: &str) -> anyhow::Result<(i32, String)> {
         let note = |name: &str| -> PathBuf { self.notes.path().join(name) };
         let (output, exit, written) = (note("output"), note("exit"), note("written"));
@@ -66,11 +68,11 @@ impl Session {
         shell
             .1
             .write_all(line.as_bytes())
-            .context("the shell of the tour ended")?;
+            .context("the shell exited")?;
         let start = Instant::now();
         while !exit.exists() {
             if shell.0.try_wait()?.is_some() {
-                bail!("the shell of the tour ended");
+                bail!("the shell exited");
             }
             if start.elapsed() > PATIENCE {
                 bail!("`{command}` did not end within {} s", PATIENCE.as_secs());
@@ -80,13 +82,13 @@ impl Session {
         let code = std::fs::read_to_string(&exit)?
             .trim()
             .parse()
-            .context("bash writes exit codes as numbers")?;
+            .context("the exit code is not a number")?;
         std::fs::remove_file(exit)?;
         Ok((code, String::from_utf8_lossy(&std::fs::read(output)?).into_owned()))
     }
 }
 
-/// Whoever follows the tour opens a page with `xdg-open`; here it is opened in a Chromium without a screen.
+/// Writes an `xdg-open` that opens its argument in headless Chromium.
 fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let look = root.join("tools/tests/explorer/look.js");
     let script = format!(
@@ -102,7 +104,7 @@ fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
 impl Drop for Session {
     fn drop(&mut self) {
         let shell = self.shell.get_mut();
-        // The end of its input ends it; a command that hangs is ended with it.
+        // Kill the shell, because a hanging command would keep it from seeing the end of its input.
         let _ = shell.0.kill();
         let _ = shell.0.wait();
     }
