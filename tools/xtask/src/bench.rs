@@ -3,8 +3,10 @@
 //! busy. Leaves measuring, and drawing, to `quipu bench`.
 
 mod compare;
-mod machine;
-mod turns;
+mod host;
+mod interleaved;
+pub(crate) mod read_load;
+pub(crate) mod state_sync;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,7 +15,7 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::keeper::Keeper;
+use crate::cleanup::Keeper;
 use crate::{command, demo, setup};
 
 /// How long each run sends, seconds.
@@ -113,7 +115,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     let quipu = programs.join("quipu");
     let keeper = Keeper::new("bench", &quipu)?;
     if let Some(other) = &options.against {
-        let compared = turns::run(&other.join("quipu"), &quipu, keeper.folder());
+        let compared = interleaved::run(&other.join("quipu"), &quipu, keeper.folder());
         return compared.and(keeper.end(false));
     }
     let begun = Instant::now();
@@ -125,7 +127,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         .map(|earlier| compare::rows(&earlier, &runs))
         .unwrap_or_default();
     let document = json!({
-        "machine": machine::facts(root),
+        "machine": host::facts(root),
         "comparison": rows,
         "runs": runs,
     });

@@ -3,9 +3,9 @@
 //!
 //! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
-mod copy;
+mod corrupt;
 mod keep;
-mod stage;
+mod runner;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,10 +15,10 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::check::Outcome;
-use crate::keeper::Keeper;
+use crate::cleanup::Keeper;
 use crate::setup::Purpose;
 use crate::{command, setup};
-use stage::Stage;
+use runner::Stage;
 
 /// A package that appears once in [`PACKAGES`] and twice in [`UPDATES`].
 const KEY: &str = "libactivemq-java";
@@ -259,7 +259,7 @@ fn flip(stage: &Stage) -> anyhow::Result<()> {
     let (data, genesis) = (stage.in_network("node1/data"), stage.in_network("genesis.toml"));
     let changed = stage.in_network("changed");
     stage.shell(&["cp", "-r", &data, &changed])?;
-    let flipped = copy::flip_one_byte(Path::new(&changed), &stage.needles(&[PACKAGES, UPDATES])?)?;
+    let flipped = corrupt::flip_one_byte(Path::new(&changed), &stage.needles(&[PACKAGES, UPDATES])?)?;
     println!("(one byte changed: {flipped})");
     stage.show_failing(&["verify", &changed, "--genesis", &genesis], VERIFICATION_FAILED)?;
     let report = stage.json_failing(&["verify", &changed, "--genesis", &genesis], VERIFICATION_FAILED)?;

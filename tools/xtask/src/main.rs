@@ -6,46 +6,40 @@
 //! | module | job |
 //! | --- | --- |
 //! | [`setup`] | finds or installs what the build and the tests need |
-//! | [`suite`] | `cargo xtask test`: the checks of both tiers, in order |
+//! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order |
 //! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | checks of the repository that no standard tool does |
 //! | [`lint`] | linters and type checkers for Python, JavaScript and TypeScript |
 //! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
-//! | [`tour`] | runs the manual's commands and compares their output |
-//! | [`install`] | tests the README's install command |
+//! | [`manual_test`] | runs the manual's commands and compares their output |
+//! | [`install_test`] | tests the README's install command |
 //! | [`released`] | builds the released commit for the compatibility tests |
 //! | [`mod@package`] | makes the Debian package, and tests installing it |
-//! | [`observe`] | tests metrics, alerts and dashboard with Prometheus |
+//! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
 //! | [`simulate`] | runs seeds of the simulator, or traces one |
 //! | [`mutants`] | searches for the seed that kills each mutant of the Raft engine |
 //! | [`mod@bench`] | the standard benchmarks |
-//! | [`audience`] | measures how HTTP readers and subscribers affect writers |
-//! | [`join`] | measures how a joining node affects writers |
-//! | [`keeper`] | stops the networks of a run, however it ends |
+//! | [`cleanup`] | stops the networks of a run, however it ends |
 //! | [`command`] | runs other programs |
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "a developer's tool speaks to its terminal")]
 
-mod audience;
 mod bench;
 mod check;
+mod ci;
+mod cleanup;
 mod command;
 mod demo;
-mod install;
-mod join;
-mod keeper;
+mod install_test;
 mod lint;
-#[cfg(test)]
-mod manual;
+mod manual_test;
+mod monitoring_test;
 mod mutants;
-mod observe;
 mod package;
 mod released;
 mod setup;
 mod simulate;
-mod suite;
 mod tidy;
-mod tour;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -117,9 +111,9 @@ enum Verb {
     /// Measure the standard set on networks of one and three nodes, in under five minutes. Sets up what it needs.
     Bench(bench::Options),
     /// Measure what writers feel of a thousand subscribers and five hundred readers over HTTP.
-    Audience(audience::Options),
+    Audience(bench::read_load::Options),
     /// Bring a new node into a network with a million keys while writes go on, and kill it on its way.
-    Join(join::Options),
+    Join(bench::state_sync::Options),
     /// Search, for each planted bug of the ordering engine, the first seed that kills it and the scenarios that break.
     Mutants {
         /// Only those whose name holds this, or one of several, with commas between.
@@ -148,14 +142,14 @@ fn run(verb: &Verb) -> anyhow::Result<()> {
     let root = workspace_root()?;
     match verb {
         Verb::Setup { check } => setup::run(&root, *check),
-        Verb::Test { full } => suite::run(&root, *full),
+        Verb::Test { full } => ci::run(&root, *full),
         Verb::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
-        Verb::Manual { pages, programs } => tour::run(&root, pages, programs.as_deref()),
+        Verb::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
         Verb::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
-        Verb::Observe { programs } => observe::run(&root, programs.as_deref()),
+        Verb::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
         Verb::Bench(options) => bench::run(&root, options),
-        Verb::Audience(options) => audience::run(&root, options),
-        Verb::Join(options) => join::run(&root, options),
+        Verb::Audience(options) => bench::read_load::run(&root, options),
+        Verb::Join(options) => bench::state_sync::run(&root, options),
         Verb::Simulate(options) => simulate::run(&root, options),
         Verb::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
         Verb::Tidy => tidy::run(&root),

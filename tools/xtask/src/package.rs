@@ -13,9 +13,9 @@ use crate::setup::Purpose;
 use crate::{command, demo, setup};
 
 /// The script that creates the chroot.
-const ROOM: &str = include_str!("package/room.sh");
+const ROOM: &str = include_str!("package/create_chroot.sh");
 /// The script that runs inside the chroot.
-const PLAY: &str = include_str!("package/play.sh");
+const PLAY: &str = include_str!("package/test_install.sh");
 /// The `PATH` inside the chroot.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
@@ -39,7 +39,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, try_it: bool) -> anyhow::Re
 /// Builds the package, with the manual pages and completions that the programs generate.
 fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let target = setup::target_directory(root)?;
-    let cargo_deb = setup::fetched::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
+    let cargo_deb = setup::downloads::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
     let parts = target.join("release/package");
     if parts.exists() {
         std::fs::remove_dir_all(&parts)?;
@@ -84,7 +84,7 @@ fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
 pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let has_systemd = command::answer("systemd-analyze", ["--version"]).is_some();
-    if !setup::apt_is_ours() || !has_systemd || setup::fetched::cargo_deb(&target).is_none() {
+    if !setup::apt_is_ours() || !has_systemd || setup::downloads::cargo_deb(&target).is_none() {
         return Ok(Outcome::Skipped(
             "testing the package needs Debian, root, systemd and cargo-deb",
         ));

@@ -3,7 +3,7 @@
 //! Debian packages are installed only if we run as root. Everything else goes into cargo's target folder, or into the
 //! `node_modules` of our own npm packages. Nothing is installed before it has been announced.
 
-pub(crate) mod fetched;
+pub(crate) mod downloads;
 pub(crate) mod javascript;
 mod libclang;
 mod needs;
@@ -97,7 +97,7 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     if purpose == Purpose::Tests {
         environment.extend(python::environment(&target));
         path.extend(interpreters(&target));
-        let nginx = fetched::nginx(&target).filter(|program| program.is_absolute());
+        let nginx = downloads::nginx(&target).filter(|program| program.is_absolute());
         path.extend(nginx.and_then(|program| program.parent().map(Path::to_owned)));
     }
     environment.push(path_with(&path));

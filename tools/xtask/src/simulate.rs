@@ -94,6 +94,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     if options.trace.is_none() {
         println!("a summary is written to {} every minute", summary.display());
     }
-    ensure!(command::succeeds(&mut cargo)?, "an invariant was violated, or the simulator did not run; see above");
+    ensure!(
+        command::succeeds(&mut cargo)?,
+        "an invariant was violated, or the simulator did not run; see above"
+    );
     Ok(())
 }

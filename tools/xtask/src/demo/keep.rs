@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 
-use super::stage::Stage;
+use super::runner::Stage;
 use super::{KEY, nodes, text};
 
 /// The instructions that are printed for the user.

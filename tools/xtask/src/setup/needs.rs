@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{fetched, javascript, libclang, python};
+use super::{downloads, javascript, libclang, python};
 use crate::command;
 
 /// Installs something without root. Its argument is the target folder.
@@ -57,9 +57,9 @@ pub(super) const PACKAGE: &[Need] = &[
         name: "cargo-deb",
         why: "makes the Debian package",
         advice: "cargo install --locked cargo-deb",
-        find: |target| location(fetched::cargo_deb(target)),
+        find: |target| location(downloads::cargo_deb(target)),
         package: None,
-        install: Some(("from source into the target folder", fetched::install_cargo_deb)),
+        install: Some(("from source into the target folder", downloads::install_cargo_deb)),
         optional: true,
     },
 ];
@@ -148,20 +148,20 @@ pub(super) const TESTS: &[Need] = &[
         name: "cargo-deny",
         why: "checks the licences, sources and direction of dependencies",
         advice: "cargo install --locked cargo-deny",
-        find: |target| location(fetched::cargo_deny(target)),
+        find: |target| location(downloads::cargo_deny(target)),
         package: None,
-        install: Some(("into the target folder", fetched::install_cargo_deny)),
+        install: Some(("into the target folder", downloads::install_cargo_deny)),
         optional: true,
     },
     Need {
         name: "prometheus",
         why: "reads our metrics, alerts and dashboard in a test",
         advice: "put prometheus and promtool on the PATH",
-        find: |target| location(fetched::promtool(target).and(fetched::prometheus(target))),
+        find: |target| location(downloads::promtool(target).and(downloads::prometheus(target))),
         package: None,
         install: Some((
             "by unpacking Debian's package into the target folder",
-            fetched::install_prometheus,
+            downloads::install_prometheus,
         )),
         optional: true,
     },
@@ -169,11 +169,11 @@ pub(super) const TESTS: &[Need] = &[
         name: "nginx",
         why: "is the reverse proxy in tests of the HTTP API",
         advice: "put nginx on the PATH",
-        find: |target| location(fetched::nginx(target)),
+        find: |target| location(downloads::nginx(target)),
         package: None,
         install: Some((
             "by unpacking Debian's package into the target folder",
-            fetched::install_nginx,
+            downloads::install_nginx,
         )),
         optional: true,
     },

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
-use crate::{command, demo, install, lint, observe, package, released, setup, tour};
+use crate::{command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup};
 use count::Count;
 
 /// A run of the checks.
@@ -138,7 +138,7 @@ impl Suite<'_> {
     }
 
     fn supply_chain(&self) -> anyhow::Result<Outcome> {
-        let Some(program) = setup::fetched::cargo_deny(&self.target) else {
+        let Some(program) = setup::downloads::cargo_deny(&self.target) else {
             return Ok(Outcome::Skipped("cargo-deny is not installed"));
         };
         let mut deny = Command::new(program);
@@ -222,11 +222,13 @@ impl Suite<'_> {
     fn end_to_end(&mut self) -> anyhow::Result<()> {
         let root = self.root;
         let programs = self.output_folder().join("release");
-        for page in tour::pages(root)? {
-            self.check(&page, |_| tour::play(root, &page, &programs));
+        for page in manual_test::pages(root)? {
+            self.check(&page, |_| manual_test::play(root, &page, &programs));
         }
         self.check("demo", |_| demo::check(root, &programs));
-        self.check("metrics, alerts and dashboard", |_| observe::play(root, &programs));
+        self.check("metrics, alerts and dashboard", |_| {
+            monitoring_test::play(root, &programs)
+        });
         Ok(())
     }
 
@@ -236,7 +238,7 @@ impl Suite<'_> {
         let programs = self.output_folder().join("release");
         self.check("Debian package", |_| package::play(root, &programs));
         self.check("install from a git URL", |suite| {
-            install::check(root, &suite.environment)
+            install_test::check(root, &suite.environment)
         });
         let mut release = None;
         self.check("build of the released commit", |suite| {

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::check::Outcome;
-use crate::keeper::Keeper;
+use crate::cleanup::Keeper;
 use crate::{command, demo, setup};
 
 const ALERTS: &str = "node/packaging/prometheus/alerts.yml";
@@ -40,7 +40,7 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
 /// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.
 pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
-    let tools = setup::fetched::prometheus(&target).zip(setup::fetched::promtool(&target));
+    let tools = setup::downloads::prometheus(&target).zip(setup::downloads::promtool(&target));
     let Some((prometheus, promtool)) = tools else {
         return Ok(Outcome::Skipped("Prometheus is not installed"));
     };

@@ -6,8 +6,10 @@
 //! - A command must succeed, unless its line ends with `# exits with N`. `<name>` is replaced by what an output bound.
 //! - All other lines are output, including standard error. A command with no lines after it may print anything.
 
+#[cfg(test)]
+mod links;
 mod pattern;
-mod session;
+mod shell;
 
 use std::path::Path;
 use std::process::Command;
@@ -16,11 +18,11 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 
 use crate::check::Outcome;
-use crate::keeper::Keeper;
+use crate::cleanup::Keeper;
 use crate::setup::Purpose;
 use crate::{command, demo, setup};
 use pattern::Bindings;
-use session::Session;
+use shell::Session;
 
 /// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
 const TOOLS: [(&str, &str, &str); 4] = [

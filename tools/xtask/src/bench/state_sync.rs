@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 use crate::bench::ask;
-use crate::keeper::Keeper;
+use crate::cleanup::Keeper;
 use crate::{command, demo};
 
 /// What a node logs when it begins to take a snapshot, and when it has one.

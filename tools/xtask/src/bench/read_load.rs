@@ -15,8 +15,8 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::bench::ask;
+use crate::cleanup::Keeper;
 use crate::demo;
-use crate::keeper::Keeper;
 
 /// How long each run sends, seconds.
 const SECONDS: &str = "8";

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 
 use crate::check::Outcome;
-use crate::{command, setup, tour};
+use crate::{command, manual_test, setup};
 
 /// Runs the check. The build folder is kept inside the target folder, so later runs compile only our crates.
 pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Result<Outcome> {
@@ -34,7 +34,7 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     ensure!(installed, "the install command failed; see above");
     let twice = compiled_twice(&lines);
     ensure!(twice.is_empty(), "both programs compiled: {}", twice.join(", "));
-    tour::play(root, "docs/tutorial.md", &prefix.path().join("bin"))
+    manual_test::play(root, "docs/tutorial.md", &prefix.path().join("bin"))
 }
 
 /// The packages that cargo compiled for the first program, and again for the second.

@@ -65,10 +65,7 @@ impl Session {
             exit.display(),
             w = written.display(),
         );
-        shell
-            .1
-            .write_all(line.as_bytes())
-            .context("the shell exited")?;
+        shell.1.write_all(line.as_bytes()).context("the shell exited")?;
         let start = Instant::now();
         while !exit.exists() {
             if shell.0.try_wait()?.is_some() {
