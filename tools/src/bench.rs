@@ -1,7 +1,8 @@
-//! Keeps `bench`: a load generator beside the limits of the same machine, measured in the same run.
+//! `quipu bench`: a load generator that also measures the limits of the machine, for comparison.
 //!
-//! Invariants: what can be signed before the clock starts is, and only executed transactions count as committed; in an
-//! open loop a latency begins when the step was due, not when it could be sent (no coordinated omission).
+//! Transactions are signed before the measurement starts, as far as memory allows. Only applied transactions count as
+//! committed. In an open loop, latency counts from the time an operation was due and not from when it could be sent,
+//! which avoids coordinated omission.
 
 mod accounts;
 mod bare;
@@ -39,11 +40,11 @@ use keys::{KeySpace, Keys};
 use load::Load;
 use supply::{MEMORY_MIB, Plan, Supply};
 
-/// Steps that one client takes in a second at most: what is made ready for a run by time.
+/// An upper estimate of one client's operations per second, which sizes the plan of a timed run.
 const PER_CLIENT: u64 = 4_000;
-/// Steps that all clients together take in a second at most.
+/// The same estimate for all clients together.
 const ALL_CLIENTS: u64 = 40_000;
-/// Most steps of one run.
+/// The maximum number of operations in one run.
 const MOST: u64 = 1_000_000_000;
 
 /// What the transactions do.
@@ -87,7 +88,7 @@ transactions have one sender, which makes batch verification slightly cheaper th
 the time that one thread per voting node takes for the messages, signature checks and synced writes that every put \
 requires, in sequence. Any latency that a single client sees beyond that is software overhead.
 
-Stolen time: how long the hypervisor kept the cores of the machine running this command from running during the \
+Stolen time: how long the hypervisor paused the cores of the machine that runs this command during the \
 benchmark, summed over all cores. Requests in flight wait during that time, so even a little can determine the p99.
 
 Per process, from the first operation to the last response: CPU time, bytes written to disk, and memory. Per node: \
@@ -100,6 +101,9 @@ the rest during the run; each time a sender finds no signed transaction ready co
 always signed during the run.";
 
 /// Measure throughput and latency of signed transactions.
+///
+/// Sends a generated workload to a running network, and reports the commit rate, latency percentiles and the resource
+/// use of each node. The transactions are real, and stay in the chain; their keys start with `bench/`.
 #[derive(Args, Debug)]
 #[command(after_long_help = MEASURED)]
 pub(crate) struct Bench {
@@ -175,7 +179,7 @@ pub(crate) struct Bench {
 fn read_exponent(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
-        _ => Err("a number from 0 to 10 is expected".to_owned()),
+        _ => Err("expected a number from 0 to 10".to_owned()),
     }
 }
 
@@ -189,9 +193,9 @@ impl Bench {
         let membership = current_membership(&session)?;
         let plan = Arc::new(self.plan(&session, &membership)?);
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        // Before anything is signed: writing many keys takes longer than a transaction lives.
+        // Preload before signing anything, because writing many keys can take longer than a transaction's lifetime.
         if self.workload != Workload::Put {
-            output.note(format_args!("writing {} keys first", plan.space.count));
+            output.note(format_args!("preloading {} keys", plan.space.count));
             let client = session.another(None)?;
             block_on(async {
                 let prepared = accounts::prepare(&client, &plan, wait).await;
@@ -199,7 +203,7 @@ impl Bench {
                 prepared
             })?;
         }
-        output.note(format_args!("making {} steps ready", plan.count));
+        output.note(format_args!("preparing {} operations", plan.count));
         let supply = Supply::prepare(&plan)?;
         output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
         let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
@@ -209,7 +213,7 @@ impl Bench {
         let load = self.load(&session, &plan, supply, wait)?;
         let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
-            // Connects, and lets the client learn who leads.
+            // This connects, and tells the client which node is the leader.
             session.call(Call::Status, READ_TIMEOUT).await?;
             output.note(format_args!(
                 "sending for {} with {} clients",
@@ -225,7 +229,7 @@ impl Bench {
             Ok((measured, before, after))
         })?;
         if measured.ran_dry {
-            output.note("everything that was made ready was sent before the time was over");
+            output.note("the run ended early because all prepared operations were sent");
         }
         let executed = measured.tally.executed();
         let processes = processes::report(&before, &after, executed, measured.elapsed);
@@ -239,7 +243,7 @@ impl Bench {
     fn write_page(&self, report: &Value, output: Output) -> Result<(), Failure> {
         let Some(path) = &self.html else { return Ok(()) };
         std::fs::write(path, html::page(report)).map_err(|error| Failure::file(path, "write", &error))?;
-        output.note(format_args!("the page is {}", path.display()));
+        output.note(format_args!("wrote the HTML report to {}", path.display()));
         Ok(())
     }
 
@@ -275,11 +279,12 @@ impl Bench {
 
     fn check_options(&self) -> Result<(), Failure> {
         if self.keys() == Keys::Fresh && self.workload != Workload::Put {
-            let text = format!("--workload {} needs keys that are there before", self.workload.name());
+            let text = format!("--workload {} needs existing keys, so it cannot use --keys fresh", self.workload.name());
             return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
         if self.key_space.is_some() && self.workload == Workload::Transfer {
-            let text = "--workload transfer adds up all of its accounts, so it shares its keys with no other run";
+            let text = "--workload transfer checks the sum of all its accounts, so it cannot share its keys with other \
+                 runs";
             return Err(Failure::usage(text).hint("leave out --key-space"));
         }
         Ok(())
@@ -314,7 +319,7 @@ impl Bench {
         }
     }
 
-    /// As many steps as will be taken at most.
+    /// Returns the number of operations to prepare: an upper bound for what the run can send.
     fn wanted(&self) -> u64 {
         let seconds = u64::from(self.seconds);
         let by_rate = |rate: u32| seconds.saturating_mul(u64::from(rate));
@@ -324,7 +329,7 @@ impl Bench {
             .min(MOST)
     }
 
-    /// Transactions like those of the run, to check signatures of; never sent.
+    /// Signs sample transactions like those of the run, for measuring signature verification. They are never sent.
     fn sample(&self, plan: &Plan) -> Result<Vec<SignedTransaction>, Failure> {
         let put = |number: u64| Operation::Put {
             namespace: self.namespace.clone(),
@@ -358,7 +363,7 @@ fn nodes(membership: &Membership) -> Vec<(Slot, String)> {
     nodes.map(|node| (node.slot, node.name.clone())).collect()
 }
 
-/// A count as a number to calculate with; counts are far below 2^52.
+/// Converts a count to `f64`, which is exact below 2^52.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
 const fn float(count: u64) -> f64 {
     count as f64

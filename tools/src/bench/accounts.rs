@@ -1,8 +1,7 @@
-//! Keeps the state that some workloads need before they begin: accounts for `transfer`, values to read for `mixed`; and
-//! one transfer between accounts.
+//! Preloads the keys of the `transfer` and `mixed` workloads, and builds transfers between accounts.
 //!
-//! Invariants: a transfer is one transaction that requires both accounts to be of the versions that were read, so it
-//! moves something exactly once or fails; the sum of all balances never changes, and a run ends with looking.
+//! A transfer is one transaction that requires both accounts to have the versions that were read, so it moves its
+//! amount exactly once or fails. The sum of all balances therefore never changes, which is checked after the run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,20 +19,21 @@ use super::supply::Plan;
 use crate::failure::{Exit, Failure};
 use crate::tx::settle::{Fate, settle};
 
-/// What each account begins with.
+/// The initial balance of each account.
 const BALANCE: u64 = 1_000_000;
-/// What a transfer moves.
+/// The amount that one transfer moves.
 const AMOUNT: u64 = 1;
-/// Digits of a balance, before the rest of the value.
+/// The number of decimal digits of the balance at the start of an account's value.
 const DIGITS: usize = 20;
-/// Bytes of values in one transaction that prepares.
+/// The approximate size of one preloading transaction, in bytes.
 const PREPARED_BYTES: usize = 64 * 1024;
-/// Transactions that prepare at the same time.
+/// The number of preloading transactions in flight.
 const PREPARING: usize = 16;
-/// Seed of values that are there before the run, apart from those of the run.
+/// The seed of the preloaded values, so that they differ from those that the run writes.
 const PREPARED_SEED: u64 = 0x5eed;
 
-/// Writes every key of the plan once, in order: a node finds the place of a whole run of new keys as fast as of one.
+/// Writes every key of the plan once. Keys go in ascending order, because a node then needs only one seek for a whole
+/// range of new keys.
 pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, wait: Duration) -> Result<(), Failure> {
     let each = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
     let together = PREPARED_BYTES.checked_div(each).unwrap_or(1).clamp(1, 256);
@@ -78,10 +78,10 @@ async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> R
         Fate::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
         Fate::Executed(receipt) => Err(Failure::general(
             "internal",
-            format!("nothing was prepared: {receipt:?}"),
+            format!("a transaction that preloads keys failed: {receipt:?}"),
         )),
         Fate::Rejected(rejection) => Err(rejection.into()),
-        Fate::Never => Err(Failure::new(Exit::Rejected, "expired", "what prepares the run expired")),
+        Fate::Never => Err(Failure::new(Exit::Rejected, "expired", "a transaction that preloads keys expired before it was executed")),
     }
 }
 
@@ -107,7 +107,7 @@ impl Account {
     }
 }
 
-/// The operations that move something from one account to the other, or back where there is nothing left.
+/// Returns the operations that move [`AMOUNT`] from `from` to `to`, or the other way if `from` is empty.
 pub(super) fn transfer(plan: &Plan, from: Account, to: Account) -> Vec<Operation> {
     let (from, to) = if from.balance < AMOUNT { (to, from) } else { (from, to) };
     let require = |account: &Account| Operation::Require {
@@ -133,7 +133,7 @@ pub(super) fn sign(plan: &Plan, from: Account, to: Account) -> Result<SignedTran
     plan.signer.sign(transfer(plan, from, to), Vec::new())
 }
 
-/// Looks at all accounts: their sum is what it was.
+/// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
 pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Result<(), Failure> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
     let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, wait).await?;
@@ -147,7 +147,8 @@ pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Resul
         return Ok(());
     }
     let text = format!(
-        "{found} accounts hold {sum}, but {} began with {expected}: transfers were lost or doubled",
+        "found {found} accounts with a total of {sum}, but expected {} with {expected}: transfers were lost \
+             or applied twice",
         plan.space.count
     );
     Err(Failure::new(Exit::Verification, "not_conserved", text))
@@ -163,7 +164,7 @@ fn balance(value: &[u8]) -> Result<u64, Failure> {
     let digits = value.get(..DIGITS).and_then(|digits| str::from_utf8(digits).ok());
     digits
         .and_then(|digits| digits.parse().ok())
-        .ok_or_else(|| Failure::general("internal", "an account of this run holds no balance"))
+        .ok_or_else(|| Failure::general("internal", "the value of a benchmark account does not start with a balance"))
 }
 
 #[cfg(test)]

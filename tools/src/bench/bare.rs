@@ -1,10 +1,11 @@
-//! Keeps the barest put that this machine can do: a client and as many nodes as decide, each a thread with a socket and
-//! a file.
+//! The "bare put": the least work that a replicated write needs on this machine, as a baseline for latency.
 //!
-//! It has only what no put can do without: the ways over the loopback interface; the sender's signature checked and the
-//! block's made by the leader, and both checked by the others; a synced write at a majority. There is no encryption, no
-//! chain and no state: what a put of the network takes longer, software takes.
-//! Invariants: nobody waits for longer than `PATIENCE`; where anything fails there is no figure, and the bench goes on.
+//! The client and each voter are a thread with a UDP socket on the loopback interface. The leader verifies the sender's
+//! signature and signs the block, the followers verify both signatures, and a majority does a synced write. There is no
+//! encryption, chain or state, so any further latency of a real put is software overhead.
+//!
+//! Every wait is limited by `RECEIVE_TIMEOUT`. If anything fails, the report omits this figure and the benchmark
+//! continues.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -20,14 +21,13 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use super::limits::{LENGTH, WRITE};
 
-/// Longest wait for a message.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Instead of the number of a put: there are no more.
+/// The put number that tells a node to exit.
 const LAST: u64 = u64::MAX;
-/// Bytes of a message: about those of a put with 200 bytes of value.
+/// The size of a message: about that of a put with a 200-byte value.
 const MESSAGE: usize = 400;
 
-/// The number of a put, again and again.
+/// Returns a message that is filled with the number of a put.
 fn message(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(MESSAGE / 8)
 }
@@ -45,10 +45,10 @@ fn socket() -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// A put's signatures: of its sender, and of the leader for its block.
+/// The signatures of a put: the sender's, and the leader's for the block.
 type Signed = (SignedHash, SignedHash);
 
-/// What every node has, and does for a put.
+/// A simulated voter.
 struct Node<'a> {
     socket: UdpSocket,
     file: File,
@@ -68,7 +68,7 @@ impl<'a> Node<'a> {
         let place = usize::try_from(number).ok();
         let place = place.and_then(|place| place.checked_rem(self.puts.len()));
         let put = place.and_then(|place| self.puts.get(place));
-        put.ok_or_else(|| io::Error::other("there is no put"))
+        put.ok_or_else(|| io::Error::other("there are no sample transactions"))
     }
 
     fn store(&mut self) -> io::Result<()> {
@@ -89,13 +89,13 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Serves `client`; a put is done once it is stored here and at a majority with this node.
+    /// Serves `client`. A put is complete once a majority that includes this node has stored it.
     fn lead(mut self, key: &SecretKey, client: SocketAddr, followers: &[SocketAddr]) -> io::Result<()> {
         let needed = followers.len().div_ceil(2);
         loop {
             let (number, from) = receive(&self.socket)?;
             if from != client {
-                continue; // a follower that was not waited for
+                    continue; // a late acknowledgement from a follower
             }
             if number != LAST {
                 let (sender, block) = self.signed(number)?;
@@ -122,16 +122,14 @@ fn check(signed: &[SignedHash]) -> io::Result<()> {
     verify_batch(signed).then_some(()).ok_or_else(wrong)
 }
 
-/// How long the barest put takes.
+/// The latency of a bare put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BarePut {
-    /// Half of them take no longer.
     pub(super) p50: Duration,
-    /// One in a hundred takes longer.
     pub(super) p99: Duration,
 }
 
-/// Measures puts at `nodes` nodes that store in `dir`, one after the other.
+/// Measures sequential puts on `nodes` voters, which write their files in `dir`.
 pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) -> io::Result<BarePut> {
     let key = SecretKey::generate().map_err(io::Error::other)?;
     let with_block = |transaction: &SignedTransaction| {
@@ -153,7 +151,7 @@ pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) 
     let follow_at = follow_at.collect::<io::Result<Vec<SocketAddr>>>()?;
     let client = socket()?;
     let client_at = client.local_addr()?;
-    // Who fails answers no more, and that ends the measurement.
+    // A node that fails stops responding, so the client times out and the measurement ends.
     thread::scope(|scope| {
         for follower in followers {
             scope.spawn(|| follower.follow());

@@ -1,6 +1,6 @@
-//! Keeps the report of one run or of several as a page: one file, nothing from elsewhere, no scripts.
+//! Renders the report of one run, or a set of runs, as a single HTML file without scripts or external resources.
 //!
-//! Invariants: what is in the report is text here, never markup; a report that lacks something is drawn without it.
+//! All text from the report is escaped. Missing fields are left out, and are not an error.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use super::processes::leader;
 
 const STYLE: &str = include_str!("page.css");
 
-/// The page of a report, or of `{"machine": {...}, "comparison": [...], "runs": [{"name", "report"}]}`.
+/// Renders a report, or a set of the form `{"machine": {...}, "comparison": [...], "runs": [{"name", "report"}]}`.
 pub(super) fn page(document: &Value) -> String {
     let mut out = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
@@ -34,7 +34,7 @@ pub(super) fn page(document: &Value) -> String {
     out
 }
 
-/// A number, also where it is written as text.
+/// Returns the number at a JSON pointer. Counts are stored as strings, so a string is parsed.
 fn number(value: &Value, pointer: &str) -> Option<f64> {
     match value.pointer(pointer)? {
         Value::String(text) => text.parse().ok(),
@@ -46,7 +46,7 @@ fn shown(value: &Value, pointer: &str, show: impl Fn(f64) -> String) -> String {
     number(value, pointer).map_or_else(|| "-".to_owned(), show)
 }
 
-/// A text, or a number as it is; escaped.
+/// Returns the string or number at a JSON pointer as escaped text, or `-` if there is none.
 fn word(value: &Value, pointer: &str) -> String {
     match value.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
@@ -66,7 +66,7 @@ fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     out
 }
 
-/// Where and when it was measured.
+/// Renders the commit, date and machine of a set.
 fn facts(machine: Option<&Value>) -> String {
     let facts = machine.and_then(Value::as_object).into_iter().flatten();
     let facts: Vec<String> = facts
@@ -108,7 +108,7 @@ fn overview(runs: &[Value]) -> String {
     table(&heads, runs.iter().map(row))
 }
 
-/// Figures beside those of an earlier run.
+/// Renders the comparison with an earlier set, if there is one.
 fn comparison(rows: Option<&Value>) -> String {
     let Some(rows) = rows.and_then(Value::as_array).filter(|rows| !rows.is_empty()) else {
         return String::new();
@@ -124,7 +124,7 @@ fn comparison(rows: Option<&Value>) -> String {
     };
     let heads = ["run", "figure", "before", "now", "ratio"];
     format!(
-        "<h2>Beside an earlier run</h2><p>One run each: differences of some percent are noise.</p>{}",
+        "<h2>Compared with an earlier run</h2><p>One run each, so differences of a few percent are noise.</p>{}",
         table(&heads, rows.iter().map(row))
     )
 }
@@ -173,7 +173,7 @@ fn run(name: &str, report: &Value) -> String {
     out
 }
 
-/// What happened in each second.
+/// Plots the counts in each second of the run.
 fn course(report: &Value) -> String {
     let Some(seconds) = report.get("course").and_then(Value::as_array) else {
         return String::new();
@@ -200,12 +200,12 @@ fn course(report: &Value) -> String {
     let last = u32::try_from(seconds.len()).map_or(1.0, f64::from) - 1.0;
     let x = Axis::linear(last.max(1.0), " s");
     format!(
-        "<h3>In each second</h3>{}\n",
-        lines("In each second", &x, &Axis::linear(most, "/s"), &used)
+        "<h3>Throughput over time</h3>{}\n",
+        lines("Throughput over time", &x, &Axis::linear(most, "/s"), &used)
     )
 }
 
-/// Latency by percentile, both by powers of ten.
+/// Plots latency by percentile, with logarithmic axes.
 fn latencies(report: &Value) -> String {
     let curve = |pointer: &str| -> Vec<(f64, f64)> {
         let points = report.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
@@ -261,7 +261,7 @@ fn latencies(report: &Value) -> String {
     )
 }
 
-/// The run beside what the machine can do.
+/// Plots the commit rate next to the limits of the machine.
 fn limits(report: &Value) -> String {
     let of = |pointer| number(report, pointer).unwrap_or(0.0);
     let bar = |name: &str, value: f64| Bar {
@@ -275,10 +275,10 @@ fn limits(report: &Value) -> String {
         bar("signing", of("/signing/per_s")),
         bar("committed", of("/rate")),
     ];
-    format!("<h3>Beside the limits of the machine</h3>{}\n", bars("Limits", &all))
+    format!("<h3>Compared with the limits of the machine</h3>{}\n", bars("Limits", &all))
 }
 
-/// What each process took, and where time went in the node that led.
+/// Renders the resource use of each process, and the time in each pipeline stage of the leader.
 fn processes(report: &Value) -> String {
     let Some(all) = report.get("processes").and_then(Value::as_array) else {
         return String::new();
@@ -298,7 +298,7 @@ fn processes(report: &Value) -> String {
         let found: Vec<Bar> = bars_of.collect();
         let _ = writeln!(
             out,
-            "<h3>Stages of {}: mean waiting + mean service of a transaction</h3>{}",
+            "<h3>Stages of {}: mean waiting time + mean processing time per transaction</h3>{}",
             word(led, "/name"),
             bars("Stages", &found)
         );
@@ -321,7 +321,7 @@ fn processes(report: &Value) -> String {
         "system s",
         "written bytes/tx",
         "MiB",
-        "MiB at most",
+        "peak MiB",
     ];
     out.push_str("<h3>Processes</h3>");
     out.push_str(&table(&heads, all.iter().map(row)));
@@ -352,15 +352,15 @@ fn stages(process: &Value) -> String {
     };
     let heads = [
         "stage",
-        "waited: mean",
+        "waiting: mean",
         "p50",
         "p99",
         "max",
-        "took: mean",
+        "processing: mean",
         "p50",
         "p99",
         "max",
-        "at once",
+        "batch size",
         "busy",
     ];
     table(&heads, stages.iter().map(row))
@@ -377,7 +377,7 @@ fn threads(process: &Value) -> String {
         ]
     };
     table(
-        &["threads", "count", "cpu s", "ready, no processor s"],
+        &["threads", "count", "cpu s", "waiting for a cpu s"],
         threads.map(row),
     )
 }

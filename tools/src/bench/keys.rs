@@ -1,6 +1,6 @@
-//! Keeps which keys a bench writes and reads: each its own, or drawn from a fixed number, evenly or as Zipf says.
+//! The keys of a benchmark: a new key for each transaction, or a fixed set with a uniform or Zipf distribution.
 //!
-//! Invariants: the draws follow from the seed alone; keys that are drawn often do not stand beside each other.
+//! The sequence depends only on the seed. Frequent keys are scattered over the key space, not adjacent.
 
 use clap::ValueEnum;
 use rand::RngExt;
@@ -9,7 +9,7 @@ use rand_distr::{Distribution, Zipf};
 
 use crate::failure::Failure;
 
-/// Odd, so that multiplying by it loses nothing: neighbours in rank are far apart as keys.
+/// Maps a rank to a key. It is odd, so the multiplication is a bijection, and it puts adjacent ranks far apart.
 const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// How keys are chosen.
@@ -33,20 +33,21 @@ impl Keys {
     }
 }
 
-/// The source of chance: small, fast, and the same for the same seed.
+/// A fast random number generator that gives the same sequence for the same seed.
 pub(super) type Chance = Xoshiro256PlusPlus;
 
 /// The keys of one run.
 #[derive(Clone, Debug)]
 pub(super) struct KeySpace {
-    /// Begins every key.
+    /// The prefix of every key.
     prefix: String,
     pub(super) count: u64,
     zipf: Option<Zipf<f64>>,
 }
 
 impl KeySpace {
-    /// `count` keys that begin with `prefix`; drawn as `keys` says, of which [`Keys::Fresh`] is no drawing.
+    /// Creates a set of `count` keys that start with `prefix`. Sampling is uniform unless `keys` is
+    /// [`KeyDistribution::Zipf`].
     pub(super) fn new(prefix: String, keys: Keys, count: u32, exponent: f64) -> Result<Self, Failure> {
         let zipf = (keys == Keys::Zipf)
             .then(|| Zipf::new(f64::from(count), exponent))
@@ -59,13 +60,13 @@ impl KeySpace {
         })
     }
 
-    /// Draws a rank below the count; 0 is the most frequent one.
+    /// Samples a rank below `count`. With Zipf, rank 0 is the most frequent.
     pub(super) fn draw(&self, chance: &mut Chance) -> u64 {
         match &self.zipf {
             None => chance.random_range(0..self.count.max(1)),
             Some(zipf) => {
                 let rank: f64 = zipf.sample(chance);
-                // From 1 to the count, which is below 2^32.
+                // The sample is between 1 and `count`, which is below 2^32.
                 #[expect(
                     clippy::cast_possible_truncation,
                     clippy::cast_sign_loss,
@@ -89,7 +90,7 @@ impl KeySpace {
         ranks
     }
 
-    /// The key of the transaction with this number, where each has its own: in order, as records come in.
+    /// Returns the new key of the transaction with this number. These keys ascend, as in a typical import.
     pub(super) fn fresh(&self, number: u64) -> Vec<u8> {
         format!("{}{number:08}", self.prefix).into_bytes()
     }

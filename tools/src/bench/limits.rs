@@ -1,8 +1,8 @@
-//! Keeps the limits of this machine: how many signatures it checks and how many synced writes it makes in a second, and
-//! how long the barest put takes.
+//! Measures the limits of this machine: signature verifications and synced writes per second, and the latency of a bare
+//! put.
 //!
-//! Invariant: measured on what the run itself uses, transactions like its own and the disk of the network, just before
-//! it, when nothing is sent.
+//! This happens just before the run, while nothing is being sent, with transactions like those of the run. Files are
+//! written in the network's directory if there is one, and otherwise in the temporary directory.
 
 use std::fs::File;
 use std::io::Write;
@@ -17,30 +17,30 @@ use rayon::slice::ParallelSlice;
 use super::bare::{self, BarePut};
 use crate::failure::Failure;
 
-/// Signatures checked at once: about what a full block brings.
+/// The number of signatures in one batch: about those of a full block.
 const BATCH: usize = 512;
-/// Different transactions that are checked, over and over.
+/// The number of distinct transactions that are verified repeatedly.
 pub(super) const SAMPLE: u64 = 512;
-/// Signatures checked in a round.
+/// The number of signatures that are verified between two looks at the clock.
 const ROUND: usize = 8 * BATCH;
-/// Bytes of a synced write.
+/// The payload of a synced write.
 pub(super) const WRITE: [u8; 256] = [0x51; 256];
 /// How long each limit is measured.
 pub(super) const LENGTH: Duration = Duration::from_millis(700);
 
-/// What this machine can do at most.
+/// The measured limits of this machine.
 pub(super) struct Limits {
-    /// Batch signature checks a second, on all cores together.
+    /// Batch signature verifications per second, on all cores together.
     pub(super) verify_per_s: f64,
-    /// How many cores those are.
+    /// The number of cores that verified.
     pub(super) cores: usize,
-    /// Writes of 256 bytes a second, each synced before the next.
+    /// Sequential 256-byte writes per second, each followed by an fsync.
     pub(super) synced_writes_per_s: f64,
-    /// A put that has only what none can do without, see `bare`; none where that failed.
+    /// The latency of a minimal replicated write, or `None` if measuring it failed.
     pub(super) bare_put: Option<BarePut>,
 }
 
-/// Measures all, for a network in which `voters` decide.
+/// Measures all limits, for a network with `voters` voters.
 pub(super) fn measure(dir: &Path, voters: usize, transactions: &[SignedTransaction]) -> Result<Limits, Failure> {
     Ok(Limits {
         verify_per_s: verify(transactions)?,

@@ -1,7 +1,7 @@
-//! Keeps the load itself: a closed loop of clients that wait, or an open loop of steps that become due.
+//! The load generator: a closed loop of clients that wait for each response, or an open loop that follows a schedule.
 //!
-//! Invariants: each step is begun once and counted once; in an open loop its latency begins when it was due. What a
-//! busy node refuses is sent again by a client of a closed loop, when the node says, and by nobody in an open one.
+//! Each step is started once and counted once. In an open loop, its latency counts from its due time. After a busy
+//! response, a closed loop retries when the node says, and an open loop does not retry.
 
 use std::future::{Future, poll_fn};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -29,52 +29,52 @@ use crate::progress::Progress;
 use crate::session::{READ_TIMEOUT, unexpected};
 use crate::tx::settle::{Fate, settle};
 
-/// How long a sender waits where nothing is signed yet.
+/// How long a sender waits if no signed transaction is ready.
 const NOTHING_READY: Duration = Duration::from_millis(1);
-/// Shortest sleep of whoever looks at the timetable: to wake for each step of a high rate costs more than to send it.
+/// The shortest sleep of the scheduler thread. At a high rate, waking up for each step would cost more than sending it.
 const DOZE: Duration = Duration::from_micros(300);
-/// Its longest.
+/// The longest sleep of the scheduler thread.
 const LOOK: Duration = Duration::from_millis(5);
-/// For so long after the client held a step back, every sleep is the longest: a busy node has enough that waits, and on
-/// the same machine each waking takes time from it. Latencies still begin when a step was due.
+/// For this long after the client has throttled a step, the scheduler always sleeps for `MAX_SLEEP`. A busy node has
+/// enough queued, and on a shared machine each wake-up takes CPU time from it. Latencies still count from the due time.
 const OVERLOADED: Duration = Duration::from_secs(1);
 
-/// What to send, and how.
+/// The configuration of a run: what to send, and how.
 pub(super) struct Load {
-    /// Never empty; steps go over one after the other.
+    /// The connections, which are used in rotation. Never empty.
     pub(super) connections: Vec<Client>,
     pub(super) plan: Arc<Plan>,
     pub(super) supply: Supply,
     pub(super) clients: u32,
-    /// Steps that become due in a second; a closed loop without.
+    /// Steps per second of an open loop, or `None` for a closed loop.
     pub(super) rate: Option<u32>,
-    /// When a closed loop stops sending; when all are sent, without.
+    /// How long a closed loop sends. With `None`, it sends every step of the plan.
     pub(super) until: Option<Duration>,
-    /// How fresh reads are.
+    /// The consistency of reads.
     pub(super) consistency: Consistency,
-    /// How long one may take.
+    /// The timeout of one request.
     pub(super) wait: Duration,
 }
 
-/// What was measured.
+/// The measurements of a finished run.
 pub(super) struct Measured {
     pub(super) tally: Tally,
     pub(super) supply: Supply,
-    /// When the first step was begun, ms since 1970.
+    /// The start of the run, in milliseconds since the Unix epoch.
     pub(super) began: u64,
     pub(super) elapsed: Duration,
-    /// What the host took from the cores of the client's machine meanwhile.
+    /// The CPU time that the hypervisor stole from the client's machine during the run.
     pub(super) stolen: Duration,
-    /// Everything that was made for a run by time was sent before the time was over.
+    /// Whether a timed run ended early because all prepared steps had been sent.
     pub(super) ran_dry: bool,
 }
 
-/// What all senders share.
+/// The state that all senders share.
 struct Shared {
     load: Load,
-    /// Steps that were begun: whose turn it is follows from it.
+    /// The number of steps started, which selects the next connection.
     steps: AtomicUsize,
-    /// Whether the client held a step back since the timetable was last looked at.
+    /// Whether the client has throttled a step since the scheduler thread last woke up.
     held_back: Arc<AtomicBool>,
     begun: Instant,
     tally: Mutex<Tally>,
@@ -82,13 +82,13 @@ struct Shared {
 }
 
 impl Load {
-    /// Sends everything and waits for the last answer.
+    /// Sends the whole load, and waits for the last response.
     pub(super) async fn run(self, output: Output) -> Result<Measured, Failure> {
         let (rate, clients, until) = (self.rate, self.clients, self.until);
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
         let tally = Mutex::new(Tally::new()?);
         for client in &self.connections {
-            // The first answer says who leads, the second connects to it.
+            // The first response names the leader, and the second request connects to it.
             client.call(Call::Status, READ_TIMEOUT).await?;
             client.call(Call::Status, READ_TIMEOUT).await?;
         }
@@ -109,7 +109,7 @@ impl Load {
             Some(schedule) => Arc::clone(&shared).as_due(schedule, clients).await,
         }
         let elapsed = shared.begun.elapsed();
-        let shared = Arc::into_inner(shared).ok_or_else(|| Failure::general("internal", "a sender is still there"))?;
+        let shared = Arc::into_inner(shared).ok_or_else(|| Failure::general("internal", "a sender task is still running after the benchmark"))?;
         Ok(Measured {
             tally: shared.tally.into_inner().unwrap_or_else(PoisonError::into_inner),
             ran_dry: rate.is_none() && until.is_some_and(|until| elapsed < until),
@@ -122,7 +122,7 @@ impl Load {
 }
 
 impl Shared {
-    /// One client of a closed loop.
+    /// Runs one client of a closed loop.
     async fn in_turn(self: Arc<Self>) {
         while self.load.until.is_none_or(|until| self.begun.elapsed() < until) {
             let (Some(step), Some(client)) = (self.next().await, self.client()) else {
@@ -134,7 +134,7 @@ impl Shared {
         }
     }
 
-    /// The next step, as soon as there is one.
+    /// Waits for the next step. Returns `None` after the last one.
     async fn next(&self) -> Option<Step> {
         loop {
             match self.load.supply.take() {
@@ -145,7 +145,7 @@ impl Shared {
         }
     }
 
-    /// An open loop: each is sent when it is due, or as soon after as fewer than `most` wait for their answer.
+    /// Runs an open loop. Each step is sent when it is due, or as soon afterwards as fewer than `most` are in flight.
     async fn as_due(self: Arc<Self>, schedule: Schedule, most: u32) {
         let places = Arc::new(Semaphore::new(usize::try_from(most).unwrap_or(usize::MAX)));
         let (due, mut dues) = mpsc::unbounded_channel();
@@ -163,11 +163,12 @@ impl Shared {
         let _all = places.acquire_many(most).await;
     }
 
-    /// Begins the step with this number, which is due; none where there are no more.
+    /// Starts the step with this number, which is due. Returns `None` if there are no more steps.
     async fn begin(self: &Arc<Self>, schedule: Schedule, number: u64, places: &Arc<Semaphore>) -> Option<()> {
         let client = self.client()?;
         let latency = move |shared: &Self| schedule.latency(number, shared.begun.elapsed());
-        // What would not even be sent is not taken: the next one that is due finds it.
+        // If the client would throttle the put anyway, count it as busy, and keep the signed transaction for the next
+        // step.
         if let Some(busy) = client.busy().filter(|_| self.load.plan.workload == Workload::Put) {
             self.held_back.store(true, Ordering::Relaxed);
             let late = latency(self);
@@ -182,12 +183,12 @@ impl Shared {
         let mut sending = Box::pin(async move {
             let end = shared.perform(&client, step, false).await;
             shared.count(end, latency(&shared));
-            // In this order: whoever has all places has the rest to himself.
+            // Release the permit last: once the loop holds all permits, it must be the only owner of the shared state.
             drop(shared);
             drop(place);
         });
-        // Its first part is done here, where the throttle counts it: while tasks wait for their turn, thousands more
-        // would be taken, only to be refused.
+        // Poll it once here, so that the client's throttle counts it at once. Otherwise thousands more steps would be
+        // taken, only to be refused, while the spawned tasks wait to run.
         let begins = poll_fn(|context| Poll::Ready(sending.as_mut().poll(context)));
         if begins.await.is_pending() {
             tokio::spawn(sending);
@@ -195,14 +196,15 @@ impl Shared {
         Some(())
     }
 
-    /// The connection whose turn it is; there is always one.
+    /// Returns the next connection in rotation. There is always one.
     fn client(&self) -> Option<&Client> {
         let clients = &self.load.connections;
         let step = self.steps.fetch_add(1, Ordering::Relaxed);
         clients.get(step.checked_rem(clients.len())?)
     }
 
-    /// Boxes what is rare: an open loop moves the room for a step tens of thousands of times a second.
+    /// Performs one step. The rare cases are boxed to keep this future small, because an open loop moves it tens of
+    /// thousands of times per second.
     async fn perform(&self, client: &Client, step: Step, patient: bool) -> End {
         match step {
             Step::Put(transaction) => self.send(client, &transaction, patient).await,
@@ -214,7 +216,7 @@ impl Shared {
         }
     }
 
-    /// Reads both accounts, then sends a transaction that counts only while they are as they were read.
+    /// Reads both accounts, then sends a transfer that applies only if neither has changed.
     async fn transfer(&self, client: &Client, from: u64, to: u64, patient: bool) -> End {
         let plan = &self.load.plan;
         let (from, to) = tokio::join!(
@@ -224,7 +226,7 @@ impl Shared {
         let signed = from.and_then(|from| to.and_then(|to| accounts::sign(plan, from, to)));
         match signed {
             Ok(signed) => self.send(client, &signed, patient).await,
-            // Nothing was sent, because of a read that is counted.
+            // Nothing was sent. A failed read has already been counted as such.
             Err(failure) => End::Refused(failure),
         }
     }
@@ -234,7 +236,7 @@ impl Shared {
         let entry = self.read(client, key).await;
         let account = entry.and_then(|entry| {
             entry.map_or_else(
-                || Err(Failure::general("internal", "an account of this run is gone")),
+                || Err(Failure::general("internal", "a benchmark account no longer exists")),
                 Account::of,
             )
         });
@@ -260,7 +262,7 @@ impl Shared {
         }
     }
 
-    /// Sends a transaction until its fate is known. What a busy node has refused is sent again only by the `patient`.
+    /// Sends a transaction until its outcome is known. After a busy response, it retries only if `patient` is set.
     async fn send(&self, client: &Client, transaction: &SignedTransaction, patient: bool) -> End {
         let begun = Instant::now();
         loop {
@@ -285,7 +287,7 @@ impl Shared {
         }
     }
 
-    /// Nobody said what has become of it: sends it again until somebody does.
+    /// Resends a transaction whose outcome is unknown, until the outcome is final or `wait` has passed.
     async fn settled(&self, client: &Client, transaction: &SignedTransaction, wait: Duration) -> End {
         self.note(|tally| tally.resent = tally.resent.saturating_add(1));
         match settle(client, transaction, wait).await {
@@ -325,7 +327,8 @@ fn executed(receipt: &Receipt) -> End {
     }
 }
 
-/// Says how many are due, whenever that changes. A thread of its own: its sleep is finer than the runtime's timer.
+/// The scheduler thread: sends the number of due steps whenever it changes. It is a thread because its sleep is more
+/// precise than tokio's timer.
 fn tell_when_due(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due: &mpsc::UnboundedSender<u64>) {
     let (mut told, mut calm_from) = (0_u64, Duration::ZERO);
     while told < schedule.total() {

@@ -1,21 +1,21 @@
-//! Keeps drawings in SVG that stand in an HTML page as they are: lines over two axes, and bars.
+//! Inline charts for the HTML report: line charts in SVG, and bar charts.
 //!
-//! Invariants: every text is escaped; colours come from the page's style, so a dark page has dark drawings; a number
-//! that is none is not drawn.
+//! All text is escaped. Colours come from the page's style sheet, so charts follow its dark mode. Points that are not
+//! finite are skipped.
 
 use std::fmt::Write;
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 240.0;
-/// Room for the numbers beside the axes.
+/// The margins, which hold the axis labels and the legend.
 const LEFT: f64 = 64.0;
 const BOTTOM: f64 = 34.0;
 const TOP: f64 = 26.0;
 const RIGHT: f64 = 12.0;
-/// Names of colours in the page's style.
+/// The number of line colours in the style sheet.
 const COLOURS: usize = 4;
 
-/// Text that means nothing in HTML.
+/// Escapes text for HTML.
 pub(super) fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -31,14 +31,14 @@ pub(super) fn escaped(text: &str) -> String {
     out
 }
 
-/// One line of a drawing.
+/// One line of a chart.
 pub(super) struct Series<'a> {
     pub(super) name: &'a str,
     /// Points in the order of x.
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// A mark on an axis.
+/// A labelled tick on an axis.
 pub(super) struct Mark {
     pub(super) at: f64,
     pub(super) text: String,
@@ -52,7 +52,7 @@ pub(super) struct Axis {
 }
 
 impl Axis {
-    /// From 0 on, with marks at round numbers; in the given unit.
+    /// Creates an axis from 0 to `high`, with ticks at round numbers that are labelled with `unit`.
     pub(super) fn linear(high: f64, unit: &str) -> Self {
         let high = if high.is_finite() && high > 0.0 { high } else { 1.0 };
         let rough = high / 4.0;
@@ -78,7 +78,8 @@ impl Axis {
         }
     }
 
-    /// Powers of ten from `low` to `high`, both above 0; values are drawn by their logarithm.
+    /// Creates an axis that covers `low` to `high`, with a tick at each power of ten. Values on it are base-10
+    /// logarithms.
     pub(super) fn logarithmic(low: f64, high: f64, text: impl Fn(f64) -> String) -> Self {
         let (low, high) = (low.max(1.0).log10().floor(), high.max(10.0).log10().ceil());
         let decades = (0..12_u32).map(|index| low + f64::from(index)).filter(|at| *at <= high);
@@ -94,13 +95,13 @@ impl Axis {
         }
     }
 
-    /// Where a value is, from 0 to 1.
+    /// Returns the position of a value on the axis, from 0 to 1.
     fn share(&self, value: f64) -> f64 {
         ((value - self.low) / (self.high - self.low).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0)
     }
 }
 
-/// Lines over two axes.
+/// Renders a line chart.
 pub(super) fn lines(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> String {
     let across = |value: f64| LEFT + x.share(value) * (WIDTH - LEFT - RIGHT);
     let up = |value: f64| HEIGHT - BOTTOM - y.share(value) * (HEIGHT - BOTTOM - TOP);
@@ -149,14 +150,14 @@ pub(super) fn lines(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> S
     out
 }
 
-/// One bar of two parts, with its name before it and its numbers behind.
+/// A stacked bar of two parts, with `name` on its left and `text` on its right.
 pub(super) struct Bar {
     pub(super) name: String,
     pub(super) parts: [f64; 2],
     pub(super) text: String,
 }
 
-/// Bars below each other, the longest as wide as there is room.
+/// Renders horizontal bars, scaled so that the longest fills the width.
 pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     let longest = bars.iter().map(|bar| bar.parts.iter().sum::<f64>()).fold(0.0, f64::max);
     let mut out = format!("<div class=\"bars\" role=\"img\" aria-label=\"{}\">", escaped(title));
@@ -176,7 +177,7 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
     out
 }
 
-/// A number as people read it.
+/// Formats a number briefly, such as `1.5k`.
 pub(super) fn short(value: f64) -> String {
     let size = value.abs();
     match size {
@@ -190,7 +191,7 @@ pub(super) fn short(value: f64) -> String {
     }
 }
 
-/// Microseconds as people read them.
+/// Formats microseconds in a suitable unit.
 pub(super) fn time(micros: f64) -> String {
     match micros {
         _ if !micros.is_finite() => "-".to_owned(),

@@ -1,7 +1,9 @@
-//! Keeps what a run cost each process, the client among them: processor, disk, memory, and the time in each stage.
+//! The resource use of each node and of the client during a run: CPU, disk writes, memory, and time in each pipeline
+//! stage.
 //!
-//! Invariant: a figure is the difference of two readings, just before the first step and just after the last answer;
-//! per transaction means per executed one. What a store holds in memory by then is not written yet and not counted.
+//! Counters are the difference between two samples, taken just before the first step and just after the last response.
+//! "Per transaction" means per executed transaction. Data that a store still buffers in memory is not counted as
+//! written.
 
 use std::time::Duration;
 
@@ -15,19 +17,19 @@ use serde_json::{Value, json};
 use super::float;
 use super::report::rounded;
 
-/// How long a node may take to tell.
+/// How long to wait for a node's metrics.
 const ASK: Duration = Duration::from_secs(5);
-/// Threads that are named, those that took most.
+/// The number of thread groups that the report lists, by descending CPU time.
 const THREADS: usize = 12;
 
-/// Readings of all processes at one moment.
+/// A sample of the counters of all processes.
 pub(super) struct Reading {
     client: Usage,
-    /// A node that could not tell is left out.
+    /// Nodes that did not respond are left out.
     nodes: Vec<(String, Measures)>,
 }
 
-/// Reads all at once.
+/// Samples each node in turn, and then the client.
 pub(super) async fn read(client: &Client, nodes: &[(Slot, String)]) -> Reading {
     let mut readings = Vec::new();
     for (slot, name) in nodes {
@@ -41,7 +43,7 @@ pub(super) async fn read(client: &Client, nodes: &[(Slot, String)]) -> Reading {
     }
 }
 
-/// What each process took between two readings for so many transactions.
+/// Reports what each process used between two samples, in which `transactions` transactions were executed.
 pub(super) fn report(before: &Reading, after: &Reading, transactions: u64, elapsed: Duration) -> Value {
     let nodes = after.nodes.iter().filter_map(|(name, now)| {
         let (_, then) = before.nodes.iter().find(|(_, then)| then.slot == now.slot)?;
@@ -75,7 +77,8 @@ fn usage(name: &str, before: &Usage, after: &Usage, transactions: u64) -> Value 
     })
 }
 
-/// What the threads of a name took: processor time, time without one, and which they are.
+/// Returns the CPU time and the run-queue wait, in nanoseconds, of a group of threads since `before`, and the group
+/// itself.
 fn took<'a>(before: &Usage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage) {
     let then = before.threads.as_slice().iter().find(|then| then.name == now.name);
     let (cpu, ready) = then.map_or((0, 0), |then| (then.cpu_nanos, then.ready_nanos));
@@ -83,7 +86,7 @@ fn took<'a>(before: &Usage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage)
     (cpu, now.ready_nanos.saturating_sub(ready), now)
 }
 
-/// The threads that took most.
+/// Reports the thread groups that used the most CPU time.
 fn threads(before: &Usage, after: &Usage) -> Value {
     let mut all: Vec<_> = after.threads.as_slice().iter().map(|now| took(before, now)).collect();
     all.sort_by_key(|(cpu, ..)| std::cmp::Reverse(*cpu));
@@ -124,7 +127,7 @@ fn stage(before: &StageRead, after: &StageRead, elapsed: Duration) -> Value {
     })
 }
 
-/// None where nothing was recorded. The maximum is that of its bucket.
+/// Summarises a histogram, or returns null if it is empty. The maximum is only as precise as its bucket.
 fn times(times: &TimesRead) -> Value {
     if times.count == 0 {
         return Value::Null;
@@ -138,7 +141,7 @@ fn times(times: &TimesRead) -> Value {
     })
 }
 
-/// The processes for people, and the stages of the node that led.
+/// Formats the processes, and the leader's stages, as lines of text.
 pub(super) fn text(processes: &Value) -> Vec<String> {
     let field = |value: &Value, pointer: &str| {
         let found = value.pointer(pointer).filter(|found| !found.is_null());
@@ -149,7 +152,7 @@ pub(super) fn text(processes: &Value) -> Vec<String> {
         .iter()
         .map(|process| {
             format!(
-                "{:10} {} us of processor and {} bytes written a transaction; {} MiB, {} at most",
+                "{:10} {} us of CPU and {} bytes written per transaction; {} MiB, peak {}",
                 process.get("name").and_then(Value::as_str).unwrap_or_default(),
                 field(process, "/cpu_us_per_transaction"),
                 field(process, "/written_per_transaction"),
@@ -179,7 +182,7 @@ pub(super) fn text(processes: &Value) -> Vec<String> {
     lines
 }
 
-/// The node through whose pool most went.
+/// Returns the node whose mempool passed on the most transactions, which is taken to be the leader.
 pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
     let pooled = |process: &&Value| {
         let stages = process.get("stages")?.as_array()?;

@@ -1,4 +1,4 @@
-//! Keeps how a run is told: as one JSON object, and as text for people.
+//! The report of a run, as a JSON object and as text.
 //!
 //! Scripts depend on these JSON fields, which must not be renamed or removed: `workload`, `nodes`, `clients`,
 //! `seconds`, `committed`, `rejected`, `rate`, `latency_us`, `limits` and `ratio_to_verify_limit`. Fields may be added.
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::value::with;
 
 impl Bench {
-    /// Everything that was found.
+    /// Builds the JSON report, except for the resource use of the processes.
     pub(super) fn report(&self, measured: &Measured, limits: &Limits, nodes: usize) -> Result<Value, Failure> {
         let tally = &measured.tally;
         let rate = per_second(tally.committed, measured.elapsed);
@@ -115,7 +115,7 @@ fn limits_report(limits: &Limits) -> Value {
     })
 }
 
-/// How many times a bare put the middle latency is.
+/// Returns the median latency divided by that of a bare put.
 fn times_a_bare_put(tally: &Tally, limits: &Limits) -> Option<f64> {
     let bare = limits.bare_put.map(|put| put.p50).filter(|middle| !middle.is_zero())?;
     let middle = Duration::from_micros(tally.latency.value_at_quantile(0.5));
@@ -126,7 +126,7 @@ pub(super) fn rounded(value: f64, scale: f64) -> f64 {
     (value * scale).round() / scale
 }
 
-/// The report for people.
+/// Formats a JSON report as text.
 pub(super) fn text(report: &Value) -> String {
     let number = |pointer: &str| {
         let found = report.pointer(pointer).filter(|found| !found.is_null());
@@ -172,7 +172,7 @@ pub(super) fn text(report: &Value) -> String {
         lines.push(format!("begun late {}", times("/late_us")));
     }
     lines.push(format!(
-        "signing    {} ahead of the clock, {} a second; {} underruns",
+        "signing    {} before the run, {} a second; {} underruns",
         number("/signing/ahead"),
         number("/signing/per_s"),
         number("/signing/underruns")
@@ -187,7 +187,7 @@ pub(super) fn text(report: &Value) -> String {
     lines.join("\n")
 }
 
-/// The limits of the machine, and the run beside them.
+/// Formats the limits of the machine, and the run's ratios to them.
 fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 4] {
     [
         format!(
@@ -197,11 +197,11 @@ fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 4] {
             number("/limits/synced_writes_per_s"),
         ),
         format!(
-            "stolen     {} s of this machine's cores, by its host, during the run",
+            "stolen     {} s of this machine's CPU time, by the hypervisor, during the run",
             number("/stolen_s")
         ),
         format!(
-            "bare put   p50 {} us, p99 {} us, with only what no put can do without; p50 is {} times that",
+            "bare put   p50 {} us, p99 {} us for a minimal replicated write; the run's p50 is {} times that",
             number("/limits/bare_put_us"),
             number("/limits/bare_put_p99_us"),
             number("/ratio_to_bare_put"),
@@ -283,17 +283,17 @@ mod tests {
         ] {
             assert_eq!(report.pointer(pointer), Some(&value), "{pointer}");
         }
-        // As fast as this machine signs one.
+        // This depends on the machine.
         *report.pointer_mut("/signing/per_s").unwrap() = json!(0.0);
         insta::assert_snapshot!(text(&report), @r"
         workload   put (closed loop), 3 nodes, 4 clients, values of 200 bytes, fresh keys
         committed  2000 in 2.0 s: 1000.0 a second; 0 failed, 1 rejected, 0 unresolved
         latency    p50 1000 us, p90 1000 us, p99 1000 us, max 1000 us
         rejected   1 busy
-        signing    1 ahead of the clock, 0.0 a second; 0 underruns
+        signing    1 before the run, 0.0 a second; 0 underruns
         limits     200000.0 batch signature checks a second on 2 cores, 5000.0 synced writes a second
-        stolen     0.13 s of this machine's cores, by its host, during the run
-        bare put   p50 1000 us, p99 4000 us, with only what no put can do without; p50 is 1.0 times that
+        stolen     0.13 s of this machine's CPU time, by the hypervisor, during the run
+        bare put   p50 1000 us, p99 4000 us for a minimal replicated write; the run's p50 is 1.0 times that
         ratio      0.005 of the signature limit (every node checks every signature), 0.2 transactions a synced write
         ");
     }

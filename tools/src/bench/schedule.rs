@@ -1,22 +1,22 @@
-//! Keeps the timetable of an open loop: which transaction is due when, and from when its latency counts.
+//! The schedule of an open loop: when each step is due, which is also when its latency starts.
 //!
-//! Invariant: what is due follows from the rate alone, never from what was answered; so a server that stalls is met by
-//! everything that became due meanwhile, each with the whole of its wait (no coordinated omission).
+//! Due times depend only on the rate, never on responses. If a server stalls, every step that becomes due meanwhile has
+//! its whole wait counted, which avoids coordinated omission.
 
 use std::time::Duration;
 
 const NANOS: u128 = 1_000_000_000;
 
-/// So many a second, evenly, from the beginning of the run on.
+/// Evenly spaced due times, from the start of the run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     per_second: u32,
-    /// How many in all.
+    /// The number of steps.
     total: u64,
 }
 
 impl Schedule {
-    /// `per_second` is at least 1.
+    /// Creates a schedule. A rate of 0 is treated as 1.
     pub(super) fn new(per_second: u32, total: u64) -> Self {
         Self {
             per_second: per_second.max(1),
@@ -24,7 +24,7 @@ impl Schedule {
         }
     }
 
-    /// When the one with this number is due, counted from the beginning.
+    /// Returns the due time of step `number`, from the start of the run.
     pub(super) fn due(&self, number: u64) -> Duration {
         let nanos = u128::from(number)
             .saturating_mul(NANOS)
@@ -33,7 +33,7 @@ impl Schedule {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// How many are due by `elapsed`; the first is due at once.
+    /// Returns the number of steps that are due by `elapsed`. The first is due at once.
     pub(super) fn due_by(&self, elapsed: Duration) -> u64 {
         let whole = elapsed
             .as_nanos()
@@ -46,7 +46,7 @@ impl Schedule {
             .min(self.total)
     }
 
-    /// What counts as the latency of the one with this number, answered at `elapsed`.
+    /// Returns the latency of step `number` if its response arrives at `elapsed`.
     pub(super) fn latency(&self, number: u64, elapsed: Duration) -> Duration {
         elapsed.saturating_sub(self.due(number))
     }
@@ -83,8 +83,8 @@ mod tests {
         }
     }
 
-    /// A server that answers one after the other, 1 ms each, and does nothing from `stall.0` to `stall.1` (ms); on a
-    /// clock that is a number. Answers with the latencies, in ms.
+    /// Simulates a server that takes 1 ms for each request, and stalls from `stall.0` to `stall.1` ms. At most `most`
+    /// requests are in flight. Returns the latencies in ms.
     fn served(schedule: Schedule, most: usize, stall: (u64, u64)) -> Vec<u64> {
         let (mut sent, mut now) = (0, 0_u64);
         let mut due = VecDeque::new();

@@ -1,8 +1,8 @@
-//! Keeps what will be sent, ready before it is needed: signed ahead of the clock as far as memory allows, the rest
-//! while the run goes on, into a bounded buffer.
+//! The queue of steps to send. Transactions are signed before the run as far as memory allows, and the rest during the
+//! run, into a bounded buffer.
 //!
-//! Invariants: the order of the steps follows from the seed, whoever takes them; a sender that finds nothing ready is
-//! counted (an underrun), so a bench that could not keep up says so. Values are random bytes: they do not compress.
+//! The order of the steps depends only on the seed. If a sender finds nothing ready, that is counted as an underrun, so
+//! the report shows when the load generator was the bottleneck. Values are random bytes, which do not compress.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -20,50 +20,50 @@ use super::keys::{Chance, KeySpace};
 use crate::failure::Failure;
 use crate::tx::sign::Signer;
 
-/// Steps that are drawn and signed together.
+/// The number of steps that are generated and signed together.
 const CHUNK: u64 = 1024;
-/// What signed transactions may take where nothing else is said, MiB.
+/// The default memory limit for signed transactions, in MiB.
 pub(super) const MEMORY_MIB: u64 = 512;
-/// What a signed transaction takes beside its value, which it holds twice: as it is, and as it is sent.
+/// The memory of a signed transaction apart from its value, in bytes. It holds the value twice: decoded and encoded.
 const BESIDE_VALUE: u64 = 600;
 
-/// What a client does next.
+/// One operation of a client.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// Sends this.
+    /// Submit this transaction.
     Put(Box<SignedTransaction>),
-    /// Reads this key.
+    /// Read this key.
     Read(Vec<u8>),
-    /// Moves something between the accounts of these ranks; signed when their versions are known.
+    /// Transfer between the accounts with these ranks. It is signed once their versions have been read.
     Transfer { from: u64, to: u64 },
 }
 
-/// What is drawn, before it is signed.
+/// A generated step that may still need signing.
 enum Wish {
     Put { key: Vec<u8>, value: Vec<u8> },
     Ready(Step),
 }
 
-/// What all steps follow from.
+/// The parameters that determine all steps of a run.
 #[derive(Clone)]
 pub(super) struct Plan {
     pub(super) workload: Workload,
     pub(super) space: KeySpace,
-    /// Each transaction writes a key of its own.
+    /// Whether each transaction writes a new key.
     pub(super) fresh: bool,
     pub(super) namespace: Namespace,
     pub(super) value_bytes: usize,
-    /// Of a hundred steps of a mixed workload.
+    /// The percentage of reads in a mixed workload.
     pub(super) reads: u32,
     pub(super) seed: u64,
     pub(super) signer: Signer,
     pub(super) count: u64,
-    /// Bytes that may be signed and not sent.
+    /// The memory limit for transactions that are signed but not yet sent, in bytes.
     pub(super) memory: u64,
 }
 
 impl Plan {
-    /// How many steps are made before the clock starts, and how many chunks may wait while it runs.
+    /// Returns how many steps to prepare before the run, and how many chunks to buffer during it.
     fn ahead(&self) -> (u64, usize) {
         let value = u64::try_from(self.value_bytes).unwrap_or(u64::MAX);
         let each = value.saturating_mul(2).saturating_add(BESIDE_VALUE);
@@ -71,15 +71,16 @@ impl Plan {
         if self.count <= fit {
             return (self.count, 1);
         }
-        // Half for what is signed ahead, half for what follows: the first half is used up while the second is filled.
+        // Use half of the memory for steps that are signed in advance, and half for the buffer that fills as they are
+        // sent.
         let chunks = (fit / 2).div_ceil(CHUNK).max(1);
         let waiting = usize::try_from(chunks).unwrap_or(1);
         (chunks.saturating_mul(CHUNK).min(self.count), waiting)
     }
 
-    /// The steps of a chunk, drawn in order.
+    /// Generates the steps of a chunk.
     fn draw(&self, chunk: u64) -> Vec<Wish> {
-        // Not their sum: the next seed would draw the same, one chunk earlier.
+        // Do not add seed and chunk: the next seed would then give the same steps, one chunk earlier.
         let mut chance = Chance::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
         let first = chunk.saturating_mul(CHUNK);
         let last = first.saturating_add(CHUNK).min(self.count);
@@ -106,7 +107,7 @@ impl Plan {
         Wish::Put { key, value }
     }
 
-    /// A value that does not compress.
+    /// Generates a random value, which does not compress.
     pub(super) fn value(&self, chance: &mut Chance) -> Vec<u8> {
         let mut value = vec![0; self.value_bytes];
         chance.fill_bytes(&mut value);
@@ -130,39 +131,39 @@ impl Plan {
     }
 }
 
-/// How the signing went.
+/// Statistics about signing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Signing {
-    /// Signed before the clock started.
+    /// The number of transactions that were signed before the run.
     pub(super) ahead: u64,
-    /// In so long, on all cores.
+    /// How long that took, using all cores.
     pub(super) took: Duration,
-    /// How often a sender found nothing ready while the rest was signed.
+    /// How often the queue ran empty while the remaining steps were being signed.
     pub(super) underruns: u64,
 }
 
-/// What is taken from a supply.
+/// The result of taking a step from the queue.
 pub(super) enum Taken {
     Step(Step),
-    /// None is ready yet.
+    /// The next step is still being signed.
     NotYet,
-    /// That was all.
+    /// There are no more steps.
     End,
 }
 
 struct Stock {
     current: std::vec::IntoIter<Step>,
     ahead: VecDeque<Vec<Step>>,
-    /// Of the chunks that were signed ahead.
+    /// Half the number of chunks that were signed in advance. Background signing starts when this many are left.
     half: usize,
     rest: Option<Receiver<Result<Vec<Step>, Failure>>>,
-    /// Whether the last sender found nothing.
+    /// Whether the last attempt found nothing ready, so that one underrun is counted only once.
     dry: bool,
     underruns: u64,
     failed: Option<Failure>,
 }
 
-/// The steps of a run; shared by all its senders.
+/// The queue of a run's steps, shared by all senders.
 pub(super) struct Supply {
     plan: Arc<Plan>,
     stock: Mutex<Stock>,
@@ -171,7 +172,7 @@ pub(super) struct Supply {
 }
 
 impl Supply {
-    /// Signs as much ahead as memory allows, on all cores.
+    /// Signs as many steps in advance as memory allows, on all cores.
     pub(super) fn prepare(plan: &Arc<Plan>) -> Result<Self, Failure> {
         let begun = Instant::now();
         let (ahead, _) = plan.ahead();
@@ -197,7 +198,7 @@ impl Supply {
         })
     }
 
-    /// Lets a thread sign the rest, if there is one, from now on.
+    /// Starts a thread that signs the remaining steps, if there are any.
     fn go_on(&self) -> Option<Receiver<Result<Vec<Step>, Failure>>> {
         let (ahead, waiting) = self.plan.ahead();
         let first = ahead.div_ceil(CHUNK);
@@ -210,7 +211,7 @@ impl Supply {
         Some(receiver)
     }
 
-    /// The next step.
+    /// Takes the next step, without waiting for one.
     pub(super) fn take(&self) -> Taken {
         let mut stock = self.stock();
         let stock = &mut *stock;
@@ -220,7 +221,7 @@ impl Supply {
                 return Taken::Step(step);
             }
             if let Some(chunk) = stock.ahead.pop_front() {
-                // Not before half of it is used: a run that ends earlier is not disturbed by signing.
+                // Start signing only when half of the chunks are used, so that it does not disturb a shorter run.
                 if stock.ahead.len() == stock.half {
                     stock.rest = self.go_on().or(stock.rest.take());
                 }
@@ -244,7 +245,7 @@ impl Supply {
         }
     }
 
-    /// How it went; an error where signing failed.
+    /// Returns the statistics, or the error if background signing failed.
     pub(super) fn signing(&self) -> Result<Signing, Failure> {
         let stock = self.stock();
         match &stock.failed {
@@ -262,7 +263,7 @@ impl Supply {
     }
 }
 
-/// Signs what follows on one thread, as long as somebody takes it: the cores belong to what is measured.
+/// Signs the remaining chunks until the receiver is dropped. It uses one thread, to leave the cores to the nodes.
 fn sign_rest(plan: &Plan, first: u64, rest: &SyncSender<Result<Vec<Step>, Failure>>) {
     for chunk in first..plan.chunks() {
         let signed = plan.draw(chunk).into_iter().map(|wish| plan.sign(wish)).collect();

@@ -1,6 +1,6 @@
-//! Keeps what a run comes to: how many ended how, how long they took, and when.
+//! The statistics of a run: counts by outcome, latency histograms, and counts over time.
 //!
-//! Invariant: everything that was begun is counted once: committed, failed, refused, unresolved, or a read.
+//! Every step that was started is counted once: as committed, failed, rejected or unresolved, or as a read.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,45 +12,45 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 
-/// Longest latency that is told apart from longer ones, microseconds: ten minutes.
+/// The upper bound of the latency histograms, in microseconds: ten minutes.
 const LONGEST: u64 = 600_000_000;
-/// Significant digits of a latency.
+/// The precision of the latency histograms, in significant digits.
 const DIGITS: u8 = 3;
-/// Slots in a second of the course of a run.
+/// The number of time buckets per second.
 const SLOTS: u32 = 10;
 const SLOT_MS: u128 = 100;
-/// Quantiles of a latency curve: each half of what is left is drawn as wide as the half before.
+/// The quantiles of a latency curve, which get denser towards the tail.
 const CURVE: [f64; 20] = [
     0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.85, 0.9, 0.95, 0.975, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.99999,
     1.0,
 ];
 
-/// How something ended.
+/// The outcome of one step.
 #[derive(Debug)]
 pub(super) enum End {
-    /// Executed, with effect.
+    /// The transaction was executed and took effect.
     Applied,
-    /// Executed without effect: stands in the chain with this reason.
+    /// The transaction is in the chain, but had no effect for this reason.
     Failed(Failure),
-    /// Not taken: in no block.
+    /// The transaction was rejected, and is in no block.
     Refused(Failure),
-    /// The same, because the node had too much to do; it asked for a pause of so many ms.
+    /// The transaction was rejected because the node was busy, with a hint to retry after this many milliseconds.
     Busy(u64),
-    /// Nobody knows.
+    /// The outcome of the transaction is unknown.
     Unresolved(Failure),
-    /// Read.
+    /// A read succeeded.
     Read,
-    /// Could not be read.
+    /// A read failed.
     Unread(Failure),
 }
 
-/// Times in microseconds.
+/// A histogram of durations in microseconds.
 pub(super) type Times = Histogram<u64>;
 
-/// How many ended for each reason, by its code.
+/// Counts by error code.
 type Reasons = BTreeMap<Cow<'static, str>, u64>;
 
-/// One tenth of a second.
+/// The counts of one tenth of a second.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
     applied: u64,
@@ -66,20 +66,20 @@ pub(super) struct Tally {
     failed: Reasons,
     refused: Reasons,
     pub(super) unresolved: u64,
-    /// Answers *busy* after which a client of a closed loop waited and sent the same again.
+    /// The number of busy responses after which a closed loop waited and retried.
     pub(super) busy: u64,
-    /// Shortest and longest pause that busy nodes asked for, ms.
+    /// The shortest and the longest retry delay that busy nodes asked for, in milliseconds.
     pub(super) hints: Option<(u64, u64)>,
-    /// Transactions that were sent again because nobody said what had become of them.
+    /// The number of transactions that were resent because their outcome was unknown.
     pub(super) resent: u64,
     pub(super) latency: Times,
     pub(super) reads: u64,
     unread: Reasons,
     pub(super) read_latency: Times,
-    /// In an open loop: how much later than due it was begun.
+    /// In an open loop, how long after its due time each step was started.
     pub(super) lag: Times,
     slots: Vec<Slot>,
-    /// The first that went wrong.
+    /// The first error of the run.
     first: Option<Failure>,
 }
 
@@ -105,13 +105,14 @@ impl Tally {
         })
     }
 
-    /// A busy node asked for this pause.
+    /// Records the retry delay that a busy node asked for.
     pub(super) fn hint(&mut self, ms: u64) {
         let (least, most) = self.hints.unwrap_or((ms, ms));
         self.hints = Some((least.min(ms), most.max(ms)));
     }
 
-    /// Counts what ended at `elapsed` after `latency`. Only what was executed, or read, has a latency.
+    /// Counts a step that ended at `elapsed`. `latency` is recorded only for executed transactions and successful
+    /// reads.
     pub(super) fn count(&mut self, end: End, elapsed: Duration, latency: Duration) {
         let mut slot = Slot::default();
         let failure = match end {
@@ -137,7 +138,7 @@ impl Tally {
                 self.hint(retry_after_ms);
                 add(self.refused.entry(rejection.code().into()).or_default());
                 add(&mut slot.refused);
-                // Many are refused: only the first is put into words.
+                // There can be very many of these, so build an error only for the first.
                 self.first.is_none().then(|| rejection.into())
             }
             End::Unresolved(failure) => {
@@ -163,7 +164,7 @@ impl Tally {
 
     fn fill(&mut self, with: Slot, elapsed: Duration) {
         let index = usize::try_from(elapsed.as_millis() / SLOT_MS).unwrap_or(usize::MAX);
-        // Ten minutes at most, and then the last answers.
+        // A timed run lasts at most an hour. Anything later is counted in the last bucket.
         let index = index.min(60 * 60 * 10);
         if self.slots.len() <= index {
             self.slots.resize(index.saturating_add(1), Slot::default());
@@ -176,7 +177,7 @@ impl Tally {
         }
     }
 
-    /// Executed, with effect or without.
+    /// The number of executed transactions, whether or not they took effect.
     pub(super) fn executed(&self) -> u64 {
         self.committed.saturating_add(sum(&self.failed))
     }
@@ -185,7 +186,7 @@ impl Tally {
         sum(&self.refused)
     }
 
-    /// Counts by reason.
+    /// Returns the counts by error code, as JSON.
     pub(super) fn reasons(&self) -> Value {
         let texts = |counts: &Reasons| -> BTreeMap<String, String> {
             let text = |(reason, count): (&Cow<'static, str>, &u64)| (reason.to_string(), count.to_string());
@@ -194,7 +195,7 @@ impl Tally {
         json!({"failed": texts(&self.failed), "rejected": texts(&self.refused), "unread": texts(&self.unread)})
     }
 
-    /// What happened in each whole or begun second.
+    /// Returns the counts of each second, including the last, partial one.
     pub(super) fn seconds(&self) -> Vec<Value> {
         let second = |slots: &[Slot]| {
             let total = |of: fn(&Slot) -> u64| slots.iter().map(of).fold(0_u64, u64::saturating_add);
@@ -211,9 +212,9 @@ impl Tally {
             .collect()
     }
 
-    /// Committed a second in each quarter of the run; none where it was too short to tell.
+    /// Returns the commit rate in each quarter of the run, or `None` if the run was too short.
     pub(super) fn quarters(&self) -> Option<[f64; 4]> {
-        // The last slot has only begun.
+        // Leave out the last bucket, which is incomplete.
         let slots = self.slots.split_last().map_or(&[][..], |(_, whole)| whole);
         let length = slots.len().checked_div(4).filter(|length| *length >= 2)?;
         let mut rates = [0.0; 4];
@@ -225,7 +226,8 @@ impl Tally {
         Some(rates)
     }
 
-    /// A run in which nothing was done, or something is in doubt, is no measurement.
+    /// Returns the run's first error if an outcome is unknown or nothing succeeded, because the measurement is then not
+    /// valid.
     pub(super) fn verdict(&self) -> Result<(), Failure> {
         match &self.first {
             Some(first) if self.unresolved > 0 || (self.committed == 0 && self.reads == 0) => Err(first.clone()),
@@ -240,7 +242,7 @@ pub(super) fn percentiles(times: &Times) -> Value {
     json!({"p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999), "max": times.max()})
 }
 
-/// Points of the curve: quantile and microseconds.
+/// Returns the points of a latency curve, as pairs of quantile and microseconds.
 pub(super) fn curve(times: &Times) -> Vec<Value> {
     let point = |quantile: &f64| json!([quantile, times.value_at_quantile(*quantile)]);
     if times.is_empty() {
