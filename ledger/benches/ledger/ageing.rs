@@ -1,19 +1,4 @@
 //! Measures open files and the cost of reads after many flushes, relative to a young store with the same blocks.
-//!
-//! Not a test: prints numbers. `cargo bench -p quipu-ledger --bench ageing -- FLUSHES VALUE_BYTES`.
-#![cfg(feature = "store")]
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::arithmetic_side_effects,
-    clippy::print_stdout
-)]
-
-#[path = "../tests/it/aged.rs"]
-mod aged;
-#[path = "../tests/it/network/mod.rs"]
-mod network;
 
 use std::hint::black_box;
 use std::path::Path;
@@ -24,11 +9,14 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::store::record::{Family, index_key};
 use quipu_ledger::store::{Store, StoreOptions};
 
+use crate::aged;
+use crate::measure::{median, open_files, temp_dir};
+
 /// Each round times the young store and then the other one. The median of the rounds' ratios is reported.
 const ROUNDS: u64 = 31;
 const READS_PER_ROUND: u64 = 500;
 
-/// A kind of read, of the record with this number.
+/// Reads the record with the given number.
 type Read = fn(&Store, u64);
 
 const READS: [(&str, Read); 4] = [
@@ -49,26 +37,18 @@ const READS: [(&str, Read); 4] = [
     }),
 ];
 
-fn open_files(dir: &Path) -> usize {
-    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
-    let targets = descriptors.filter_map(|entry| entry.unwrap().path().read_link().ok());
-    targets.filter(|target| target.starts_with(dir)).count()
-}
-
 fn report(name: &str, store: &Store, young: &Store, count: u64) {
     print!("{name:32}");
     for (_, read) in READS {
         let time = |store, round: u64| {
-            let begun = Instant::now();
+            let started = Instant::now();
             for index in round * READS_PER_ROUND..(round + 1) * READS_PER_ROUND {
                 read(store, (index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % count);
             }
-            begun.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         };
         let ratio = |round| time(young, round).recip() * time(store, round);
-        let mut ratios: Vec<f64> = (0..ROUNDS).map(ratio).collect();
-        ratios.sort_by(f64::total_cmp);
-        print!("{:9.2}", ratios[ratios.len() / 2]);
+        print!("{:9.2}", median((0..ROUNDS).map(ratio).collect()));
     }
     let dir = store.dir();
     println!(
@@ -80,18 +60,15 @@ fn report(name: &str, store: &Store, young: &Store, count: u64) {
 }
 
 /// Waits until the number of tables has not changed for two seconds.
-fn settle(dir: &Path) {
+fn wait_for_compaction(dir: &Path) {
     let mut before = usize::MAX;
     while std::mem::replace(&mut before, aged::files(dir, "sst")) != before {
         std::thread::sleep(Duration::from_secs(2));
     }
 }
 
-fn main() {
-    let mut numbers = std::env::args().filter_map(|word| word.parse::<usize>().ok());
-    let [flushes, value_bytes] = [5_000, 100].map(|usual| numbers.next().unwrap_or(usual));
-    let root = std::env::var_os("QUIPU_BENCH_DIR").unwrap_or_else(|| ".".into());
-    let root = tempfile::tempdir_in(root).unwrap();
+pub(crate) fn run(flushes: usize, value_bytes: usize) {
+    let root = temp_dir();
     let dir = |name: &str| root.path().canonicalize().unwrap().join(name);
     let (count, options) = (flushes as u64, StoreOptions::default());
     let blocks = aged::chain(count, value_bytes);
@@ -107,7 +84,7 @@ fn main() {
     report("young: one flush", &young, &young, count);
 
     let old = aged::write(&dir("old"), &blocks, 1, &options);
-    settle(old.dir());
+    wait_for_compaction(old.dir());
     report("one flush for each block", &old, &young, count);
     drop(old);
 
@@ -115,10 +92,10 @@ fn main() {
     report("uncompacted, read-only", &read_only, &young, count);
     drop(read_only);
 
-    let begun = Instant::now();
+    let started = Instant::now();
     let upgraded = Store::open(&dir("released")).unwrap();
-    let opened = begun.elapsed();
-    settle(upgraded.dir());
+    let opened = started.elapsed();
+    wait_for_compaction(upgraded.dir());
     report("the same, opened for writing", &upgraded, &young, count);
     println!("opening it for writing took {opened:.1?}");
 }

@@ -1,27 +1,10 @@
-//! Measures execution apart from the disk: a state in memory, blocks of 200-byte puts or transfers, one thread or more.
-//!
-//! Not a test: prints medians of interleaved runs. `cargo bench -p quipu-ledger --bench execution -- ROUNDS THREADS`.
-#![cfg(feature = "store")]
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::arithmetic_side_effects,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::cast_precision_loss,
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss
-)]
-
-mod core_time;
-#[path = "../tests/it/network/mod.rs"]
-mod network;
+//! Measures block execution on an in-memory state, with one thread and with several. Blocks hold 200-byte puts or
+//! transfers. The results are medians of interleaved rounds.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use core_time::on_core;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Term;
 use quipu_ledger::block::{Block, Body};
@@ -31,16 +14,19 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::{Digesting, Held, StateKey, StoredValue};
 use quipu_ledger::store::Workers;
 
+use crate::measure::{foreground_cpu_time, median};
+use crate::network;
+
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug)]
 enum Workload {
-    /// Puts of keys that nobody else in the block writes.
+    /// Puts of keys that no other transaction in the block writes.
     Uncontended,
-    /// Puts of keys by Zipf's law over 1,000.
+    /// Puts of 1,000 keys with a Zipf distribution.
     Zipf,
     /// Puts of one key.
     Hot,
-    /// Two conditions and two writes each, over accounts by Zipf's law.
+    /// Two conditions and two writes each, on accounts with a Zipf distribution.
     Transfers,
 }
 
@@ -53,12 +39,12 @@ const WORKLOADS: [Workload; 4] = [
 const SIZES: [u64; 3] = [100, 500, 2000];
 
 #[derive(Default)]
-struct Maps {
+struct MemoryState {
     state: HashMap<StateKey, StoredValue>,
     recent: HashSet<Remembered>,
 }
 
-impl StateView for Maps {
+impl StateView for MemoryState {
     type Error = Infallible;
 
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
@@ -77,7 +63,7 @@ fn random(seed: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// A rank below `count`, the first ones more often: Zipf with exponent 1, by inverting its continuous form.
+/// Samples a rank below `count` from a Zipf distribution with exponent 1, by inverting its continuous form.
 fn zipf(seed: u64, count: u64) -> u64 {
     let share = (random(seed) >> 11) as f64 / (1_u64 << 53) as f64;
     ((count as f64).powf(share) as u64).clamp(1, count) - 1
@@ -114,69 +100,56 @@ fn operations(workload: Workload, number: u64) -> Vec<Operation> {
 }
 
 /// A block of `size` transactions and the state before it, in which every key has a value.
-fn block(workload: Workload, size: u64, tip: &ChainTip) -> (Block, Maps) {
+fn block(workload: Workload, size: u64, tip: &ChainTip) -> (Block, MemoryState) {
     let expires_at = tip.header().time.plus(30_000);
     let make = |number: u64| {
         let operations = operations(workload, number);
         network::transaction(tip.network(), 0, number, expires_at, operations)
     };
     let block = network::next(tip, network::transactions_of((0..size).map(make).collect()));
-    let mut maps = Maps::default();
+    let mut memory = MemoryState::default();
     for operation in block.transactions().iter().flat_map(|tx| &tx.body().operations) {
         let stored = StoredValue {
             version: Version::default(),
             value: vec![7; 200],
         };
-        maps.state
+        memory
+            .state
             .insert(StateKey::new(operation.namespace(), operation.key()), stored);
     }
-    (block, maps)
+    (block, memory)
 }
 
-fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort_unstable();
-    times[times.len() / 2]
-}
-
-/// What a stage took, each round.
+/// The elapsed time and the CPU time of one stage in each round, in seconds.
 #[derive(Default)]
-struct Stage {
-    wall: Vec<Duration>,
-    core: Vec<Duration>,
+struct Timings {
+    wall: Vec<f64>,
+    cpu: Vec<f64>,
 }
 
-impl Stage {
+impl Timings {
     fn time<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        let (core, start) = (on_core(), Instant::now());
-        let made = std::hint::black_box(work());
-        self.wall.push(start.elapsed());
-        self.core.push(on_core() - core);
-        made
+        let (cpu, start) = (foreground_cpu_time(), Instant::now());
+        let result = std::hint::black_box(work());
+        self.wall.push(start.elapsed().as_secs_f64());
+        self.cpu.push((foreground_cpu_time() - cpu).as_secs_f64());
+        result
     }
 }
 
-fn main() {
-    let mut numbers = std::env::args().filter_map(|word| word.parse::<usize>().ok());
-    let rounds = numbers.next().unwrap_or(51);
-    let threads = numbers.next().unwrap_or(2);
+pub(crate) fn run(rounds: usize, threads: usize) {
     let membership = network::membership(1);
     let tip = ChainTip::genesis(&network::genesis(1, membership.clone())).unwrap();
     let tip = tip.check(&network::opening(&tip, Term(1), 0, &[0])).unwrap();
     let (one, many) = (Workers::none(), Workers::new(threads).unwrap());
-    println!(
-        "us a transaction: decode and after on core; execute with 1 and {threads} threads, on the clock and on core"
-    );
-    println!("workload      size  decode  after | clock 1  clock {threads}  times | core 1  core {threads}  times");
+    println!("us per transaction: CPU time to decode and to commit, and execution with 1 and {threads} threads");
+    println!("workload      size  decode commit |  wall 1   wall {threads}  gain  |  cpu 1   cpu {threads}   cost");
     for workload in WORKLOADS {
         for size in SIZES {
             let (block, view) = block(workload, size, &tip);
             let bytes = block.body().encode();
-            let [mut decode, mut after, mut serial, mut shared] = [const {
-                Stage {
-                    wall: vec![],
-                    core: vec![],
-                }
-            }; 4];
+            let [mut decode, mut after, mut serial, mut shared]: [Timings; 4] =
+                std::array::from_fn(|_| Timings::default());
             for _ in 0..rounds {
                 decode.time(|| Body::decode(&bytes).unwrap());
                 let expected = serial.time(|| execute::execute_by(&one, &view, &block, &membership).unwrap());
@@ -184,11 +157,11 @@ fn main() {
                 assert_eq!(effects, expected);
                 after.time(|| Progress::genesis().after(&effects, Hash::ZERO));
             }
-            let each = |times: Vec<Duration>| median(times).as_secs_f64() * 1e6 / size as f64;
-            let (decode, after) = (each(decode.core), each(after.core));
-            let (wall, core) = (
+            let each = |times: Vec<f64>| median(times) * 1e6 / size as f64;
+            let (decode, after) = (each(decode.cpu), each(after.cpu));
+            let (wall, cpu) = (
                 (each(serial.wall), each(shared.wall)),
-                (each(serial.core), each(shared.core)),
+                (each(serial.cpu), each(shared.cpu)),
             );
             println!(
                 "{:12} {size:5} {decode:7.2} {after:6.2} | {:7.2} {:8.2} {:6.2} | {:6.2} {:7.2} {:6.2}",
@@ -196,9 +169,9 @@ fn main() {
                 wall.0,
                 wall.1,
                 wall.0 / wall.1,
-                core.0,
-                core.1,
-                core.1 / core.0,
+                cpu.0,
+                cpu.1,
+                cpu.1 / cpu.0,
             );
         }
     }

@@ -1,30 +1,51 @@
-//! Keeps the clock of the benches that counts only time spent on a core: what others do on this machine does not count.
-#![allow(missing_docs, unreachable_pub)]
+//! Measuring tools that the benchmarks share. They use CPU time where they can, because other load on the machine
+//! disturbs it less than elapsed time.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-/// Time that the threads of this process have spent on a core, RocksDB's own ones apart.
-pub fn on_core() -> Duration {
-    of_threads(|name| !name.starts_with("rocksdb"))
+use procfs::process::{FDTarget, Process};
+use tempfile::TempDir;
+
+/// The CPU time of this process, without RocksDB's background threads.
+pub(crate) fn foreground_cpu_time() -> Duration {
+    cpu_time(|name| !name.starts_with("rocksdb"))
 }
 
-/// The same of RocksDB's own ones, which flush and merge.
-#[allow(dead_code, reason = "not every bench has a store")]
-pub fn in_background() -> Duration {
-    of_threads(|name| name.starts_with("rocksdb"))
+/// The CPU time of RocksDB's background threads, which flush and compact.
+pub(crate) fn background_cpu_time() -> Duration {
+    cpu_time(|name| name.starts_with("rocksdb"))
 }
 
-fn of_threads(counts: impl Fn(&str) -> bool) -> Duration {
-    // Linux books the time of a thread when it leaves its core.
+fn cpu_time(includes: impl Fn(&str) -> bool) -> Duration {
+    // Linux updates a thread's CPU time when the thread is descheduled.
     std::thread::yield_now();
-    let read = |task: &Path, name: &str| std::fs::read_to_string(task.join(name)).unwrap();
-    let tasks = std::fs::read_dir("/proc/self/task").unwrap();
-    let tasks = tasks.map(|task| task.unwrap().path());
-    let ours = tasks.filter(|task| counts(&read(task, "comm")));
-    let spent = |task: PathBuf| -> u64 {
-        let text = read(&task, "schedstat");
-        text.split(' ').next().unwrap().parse().unwrap()
-    };
-    Duration::from_nanos(ours.map(spent).sum())
+    // `Task::stat` has the name too, but is slower, and this function's own time is part of every measurement.
+    let name = |tid| std::fs::read_to_string(format!("/proc/self/task/{tid}/comm")).unwrap();
+    let tasks = Process::myself().unwrap().tasks().unwrap().map(Result::unwrap);
+    let tasks = tasks.filter(|task| includes(&name(task.tid)));
+    Duration::from_nanos(tasks.map(|task| task.schedstat().unwrap().sum_exec_runtime).sum())
+}
+
+/// The number of bytes that this process has sent to the disk.
+pub(crate) fn bytes_written() -> u64 {
+    Process::myself().unwrap().io().unwrap().write_bytes
+}
+
+/// The number of files under `dir` that this process has open.
+pub(crate) fn open_files(dir: &Path) -> usize {
+    let descriptors = Process::myself().unwrap().fd().unwrap().flatten();
+    descriptors
+        .filter(|descriptor| matches!(&descriptor.target, FDTarget::Path(path) if path.starts_with(dir)))
+        .count()
+}
+
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// Creates a temporary folder in `QUIPU_BENCH_DIR`, or else in the current folder: `TMPDIR` is often not on a disk.
+pub(crate) fn temp_dir() -> TempDir {
+    tempfile::tempdir_in(std::env::var_os("QUIPU_BENCH_DIR").unwrap_or_else(|| ".".into())).unwrap()
 }

@@ -1,27 +1,8 @@
-//! Measures what a 200-byte put costs the store while it grows: time on a core, and bytes written to the disk.
-//!
-//! Not a test: prints numbers. `cargo bench -p quipu-ledger --bench throughput -- PUTS KEYS MIB THREADS`: how many
-//! puts, from how many keys they are drawn (0: each its own, in order), how much memory to write into, with three
-//! quarters of it again for the cache (an eighth shows what eight times as many puts cost), and how many threads
-//! execute.
-#![cfg(feature = "store")]
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    clippy::arithmetic_side_effects,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::cast_precision_loss
-)]
-
-mod core_time;
-#[path = "../tests/it/network/mod.rs"]
-mod network;
+//! Measures the CPU time and the bytes written for a 200-byte put, as the store grows.
 
 use std::path::Path;
 use std::time::Duration;
 
-use core_time::{in_background, on_core};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Incarnation, Slot, Term};
 use quipu_ledger::block::Block;
@@ -32,9 +13,12 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
+use crate::measure::{background_cpu_time, bytes_written, foreground_cpu_time, temp_dir};
+use crate::network;
+
 /// About as many 200-byte puts as a busy leader puts into one block.
 const BLOCK: u64 = 500;
-/// Lines of the report.
+/// The number of lines in the report.
 const PARTS: u64 = 10;
 
 /// A put like `model`. Its signature is random bytes: the store checks none, and signing would take half of a run.
@@ -66,18 +50,11 @@ fn next(tip: &ChainTip, keys: u64) -> Block {
     rules::seal(header, body, &network::node_key(0)).unwrap()
 }
 
-/// Bytes that this process has sent to the disk.
-fn written() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/io").unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    line.unwrap().parse().unwrap()
-}
-
-/// Adds the time on a core that `work` takes.
+/// Runs `work`, and adds its CPU time to `sum`.
 fn timed<T>(sum: &mut Duration, work: impl FnOnce() -> T) -> T {
-    let before = on_core();
+    let before = foreground_cpu_time();
     let outcome = work();
-    *sum += on_core() - before;
+    *sum += foreground_cpu_time() - before;
     outcome
 }
 
@@ -106,49 +83,47 @@ impl Ledger {
         Self { store, executor, tip }
     }
 
-    /// Takes so many blocks as a node does, and says what each step took.
+    /// Processes `blocks` blocks as a node would, and returns the CPU time of each step.
     fn grow(&mut self, blocks: u64, keys: u64) -> [Duration; 5] {
-        let [mut making, mut asking, mut appending, mut executing] = [Duration::ZERO; 4];
-        let before = in_background();
+        let [mut making, mut admitting, mut appending, mut executing] = [Duration::ZERO; 4];
+        let before = background_cpu_time();
         for _ in 0..blocks {
             let block = timed(&mut making, || next(&self.tip, keys));
             self.tip = self.tip.extend(&block).unwrap();
             let ids: Vec<_> = block.transactions().iter().map(Remembered::of).collect();
             let append = [LogChange::Append(block.clone())];
-            timed(&mut asking, || self.store.were_executed(&ids)).unwrap();
+            timed(&mut admitting, || self.store.were_executed(&ids)).unwrap();
             timed(&mut appending, || self.store.write_log(&append, true)).unwrap();
             timed(&mut executing, || self.executor.execute(&block)).unwrap();
         }
-        [making, asking, appending, executing, in_background() - before]
+        [making, admitting, appending, executing, background_cpu_time() - before]
     }
 }
 
-fn main() {
-    let mut numbers = std::env::args().filter_map(|word| word.parse::<u64>().ok());
-    let [puts, keys, mebibytes, threads] = [100_000, u64::MAX, 128, 1].map(|usual| numbers.next().unwrap_or(usual));
-    let root = std::env::var_os("QUIPU_BENCH_DIR").unwrap_or_else(|| ".".into());
-    let dir = tempfile::tempdir_in(root).unwrap();
-    let mut ledger = Ledger::create(dir.path(), mebibytes.try_into().unwrap(), threads.try_into().unwrap());
+/// Each put picks one of `keys` keys at random. If `keys` is 0, it writes a new key, in ascending order.
+pub(crate) fn run(puts: u64, keys: u64, mebibytes: usize, threads: usize) {
+    let dir = temp_dir();
+    let mut ledger = Ledger::create(dir.path(), mebibytes, threads);
     let blocks = puts.div_ceil(BLOCK * PARTS);
-    let (count, first) = (blocks * BLOCK, written());
+    let (count, first) = (blocks * BLOCK, bytes_written());
 
-    println!("for one put, times in us; making it is always the same work, so it shows how the machine drifts");
-    println!("      puts     make    admit   append  execute    merge    bytes");
+    println!("CPU time per put, in us; `make` is constant work, so it shows how the machine's speed drifts");
+    println!("      puts     make    admit   append  execute  compact    bytes");
     for part in 1..=PARTS {
-        let before = written();
+        let before = bytes_written();
         let times = ledger.grow(blocks, keys);
         let times = times.map(|time| format!("{:9.1}", time.as_secs_f64() * 1e6 / count as f64));
         println!(
             "{:10}{}{:9}",
             part * count,
             times.concat(),
-            (written() - before) / count
+            (bytes_written() - before) / count
         );
     }
     ledger.store.flush().unwrap();
     drop(ledger);
     let files = std::fs::read_dir(dir.path()).unwrap();
     let kept: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
-    let (written, kept) = ((written() - first) / (count * PARTS), kept / (count * PARTS));
-    println!("in all: {written} bytes written for a put, {kept} on the disk");
+    let (written, kept) = ((bytes_written() - first) / (count * PARTS), kept / (count * PARTS));
+    println!("total per put: {written} bytes written, {kept} bytes on disk");
 }

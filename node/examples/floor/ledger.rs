@@ -1,6 +1,6 @@
-//! Keeps the last cost: the ledger itself, with real transactions, blocks and execution, and nothing of a node.
+//! The real ledger, with its transactions, blocks and execution, but without the rest of a node.
 //!
-//! Invariant: each put is a block of its own, of one leader in one term.
+//! Each put gets its own block. There is one leader and one term.
 
 use quipu_crypto::id::{Incarnation, Term};
 use quipu_crypto::key::SecretKey;
@@ -24,7 +24,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// The same at every party: block 0 and the opening block, executed.
+    /// Creates a ledger with the genesis block and the opening block executed, identical in every process.
     pub(crate) fn new() -> Self {
         let genesis = network::genesis(0, network::membership(3));
         let tip = ChainTip::genesis(&genesis).unwrap();
@@ -68,7 +68,7 @@ impl Ledger {
     }
 
     /// Checks the leader's block: the rules of the chain, and both signatures in one batch.
-    pub(crate) fn inspect(&mut self, block: &[u8]) -> Block {
+    pub(crate) fn validate(&mut self, block: &[u8]) -> Block {
         let block = Block::decode(block).unwrap();
         let (mut proposers, signature) = (ProposerClaims::default(), block.signature().copied());
         proposers

@@ -1,9 +1,9 @@
-//! Prints how long a single client's put takes at three nodes that are nothing but QUIC, RocksDB and Ed25519: one cost
-//! after the other, in short turns, so that all meet the same machine.
+//! Measures a lower bound for the latency of one client's put on three nodes that consist only of QUIC, RocksDB and
+//! Ed25519. It adds one cost after another, up to the real ledger, and alternates between them in short rounds so that
+//! drift in the machine's speed affects all alike.
 //!
-//! Each node is a process, and does all on one thread. The last cost is the real ledger. There is no engine, pool,
-//! watermark or certificate; and followers execute nothing, as if that were in nobody's way.
-//! `cargo run --release -p quipu-node --example floor`; it stores under `TMPDIR`.
+//! Each node is a single-threaded process. There is no Raft engine, mempool, watermark or certificate, and followers
+//! execute nothing. Run it with `cargo xtask bench floor`. It stores its data under `TMPDIR`.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -11,7 +11,7 @@
     clippy::indexing_slicing
 )]
 
-#[expect(dead_code, reason = "nobody is told apart here")]
+#[expect(dead_code, reason = "peers are not identified here")]
 #[path = "../../src/network/identity.rs"]
 mod identity;
 mod ledger;
@@ -42,32 +42,32 @@ use tokio::time::timeout;
 use self::identity::{Identity, SERVER_NAME};
 use self::ledger::Ledger;
 
-/// That of a node.
+/// The allocator that a node uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ALPN: &[u8] = b"floor";
-/// Bytes of a record in the log: about those of a put with 200 bytes of value.
-const RECORD: usize = 400;
-/// A node that nobody calls for so long ends.
-const PATIENCE: Duration = Duration::from_secs(30);
-const TURNS: usize = 20;
-const PUTS_IN_A_TURN: usize = 110;
-/// The first puts of a turn meet what the turn before has left, and are not counted.
+/// The size of a log record: about that of a put with a 200-byte value.
+const RECORD_BYTES: usize = 400;
+/// A node exits if no connection arrives within this time.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
+const ROUNDS: usize = 20;
+const PUTS_PER_ROUND: usize = 110;
+/// The first puts of a round are not counted, because work left over from the previous round slows them down.
 const WARM_UP: usize = 10;
 
-/// What a put pays for; each has those before it as well.
+/// The work that a put includes. Each variant adds to the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
 enum Cost {
-    /// To the leader, to the followers, and back from one of them.
+    /// Messages to the leader, to the followers, and back from one of them.
     Messages,
-    /// A synced write at the leader, beside those at the followers.
+    /// A synced write at the leader, concurrent with those at the followers.
     Log,
-    /// The leader checks the sender's and makes the block's; followers check both.
+    /// The leader verifies the sender's signature and signs the block. Followers verify both signatures.
     Signatures,
-    /// The id and the key are looked for; value, history, result and id are written, without a log.
+    /// The id and the key are looked up. Value, history, result and id are written, bypassing the write-ahead log.
     State,
-    /// All that as the ledger does it: with a chain of blocks, digest and journal of the state, and every record.
+    /// The same work done by the real ledger, with its chain of blocks, state digest, journal and all records.
     Ledger,
 }
 
@@ -76,14 +76,14 @@ struct Put {
     cost: Cost,
     number: u64,
     id: Hash,
-    /// Of the sender, and of the leader.
+    /// The sender's signature and the leader's.
     signatures: [Signature; 2],
-    /// The transaction, or its block; nothing on the way back.
+    /// The transaction or its block. Empty in a response.
     #[serde(with = "serde_bytes")]
     bytes: Vec<u8>,
 }
 
-/// A socket, a bare store, a ledger, and the keys of sender and leader.
+/// A node or the client. `keys` are those of the sender and the leader.
 struct Party {
     endpoint: Endpoint,
     store: DB,
@@ -92,7 +92,7 @@ struct Party {
 }
 
 impl Party {
-    /// Does `work` on the calling thread, and on no other.
+    /// Runs `work` on a single-threaded runtime.
     fn run(socket: UdpSocket, work: impl AsyncFnOnce(&mut Self)) {
         let keys = [1, 2].map(|seed| SecretKey::from_seed([seed; 32]));
         let identity = Identity::new(&keys[1]).unwrap();
@@ -123,7 +123,7 @@ impl Party {
     }
 
     async fn accept(&self) -> (SendStream, RecvStream) {
-        let caller = timeout(PATIENCE, self.endpoint.accept()).await.unwrap();
+        let caller = timeout(ACCEPT_TIMEOUT, self.endpoint.accept()).await.unwrap();
         let connection = caller.unwrap().await.unwrap();
         connection.accept_bi().await.unwrap()
     }
@@ -161,7 +161,7 @@ impl Party {
     async fn follow(&mut self) {
         let (mut leader, mut puts) = self.accept().await;
         while let Some(mut put) = receive(&mut puts).await {
-            let block = (put.cost == Cost::Ledger).then(|| self.ledger.inspect(&put.bytes));
+            let block = (put.cost == Cost::Ledger).then(|| self.ledger.validate(&put.bytes));
             assert!(block.is_some() || put.cost < Cost::Signatures || verify_batch(&self.claims(&put)));
             self.log(&put, block.as_ref());
             put.bytes.clear();
@@ -171,16 +171,16 @@ impl Party {
 
     async fn measure(&self, leader: SocketAddr) {
         let costs = [Cost::Messages, Cost::Log, Cost::Signatures, Cost::State, Cost::Ledger];
-        let turns = costs.repeat(TURNS).into_iter().flat_map(|cost| [cost; PUTS_IN_A_TURN]);
-        let puts: Vec<Put> = turns.zip(1..).map(|(cost, number)| self.sign(cost, number)).collect();
+        let rounds = costs.repeat(ROUNDS).into_iter().flat_map(|cost| [cost; PUTS_PER_ROUND]);
+        let puts: Vec<Put> = rounds.zip(1..).map(|(cost, number)| self.sign(cost, number)).collect();
         let mut times = costs.map(|_| Vec::<Duration>::new());
         let (mut leader, mut answers) = self.dial(leader).await;
-        for (place, put) in puts.into_iter().enumerate() {
-            let begun = Instant::now();
+        for (index, put) in puts.into_iter().enumerate() {
+            let started = Instant::now();
             send([&mut leader], &put).await;
             assert_eq!(receive(&mut answers).await.unwrap().number, put.number);
-            if place % PUTS_IN_A_TURN >= WARM_UP {
-                times[put.cost as usize].push(begun.elapsed());
+            if index % PUTS_PER_ROUND >= WARM_UP {
+                times[put.cost as usize].push(started.elapsed());
             }
         }
         for (cost, mut times) in costs.into_iter().zip(times) {
@@ -216,7 +216,9 @@ impl Party {
         } else if put.cost >= Cost::Log {
             let mut how = WriteOptions::default();
             how.set_sync(true);
-            self.store.put_opt(put.number.to_be_bytes(), [0; RECORD], &how).unwrap();
+            self.store
+                .put_opt(put.number.to_be_bytes(), [0; RECORD_BYTES], &how)
+                .unwrap();
         }
     }
 
@@ -240,10 +242,10 @@ async fn send(streams: impl IntoIterator<Item = &mut SendStream>, put: &Put) {
     let put = codec::encode(put);
     let message = [&u16::try_from(put.len()).unwrap().to_be_bytes(), put.as_slice()].concat();
     for stream in streams {
-        // Who has left ends the other direction, too.
+        // If the peer has gone, the receiving side notices.
         let _gone = stream.write_all(&message).await;
     }
-    // The packets leave before this thread waits for the disk.
+    // Let QUIC send the packets before this thread blocks on the disk.
     yield_now().await;
 }
 
@@ -253,7 +255,7 @@ async fn receive(stream: &mut RecvStream) -> Option<Put> {
     Some(postcard::from_bytes(&message).unwrap())
 }
 
-/// Starts this program as a node, with its socket as standard input. It ends with the connection that it serves.
+/// Starts this program as a node, with its socket as standard input. It exits when its connection closes.
 fn start(followers: &[SocketAddr]) -> (Child, SocketAddr) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
@@ -262,7 +264,7 @@ fn start(followers: &[SocketAddr]) -> (Child, SocketAddr) {
     (command.stdin(OwnedFd::from(socket)).spawn().unwrap(), address)
 }
 
-/// A node leads where it has followers.
+/// Runs a node: the leader if it has followers, and otherwise a follower.
 fn serve(followers: Vec<SocketAddr>) {
     let socket = io::stdin().as_fd().try_clone_to_owned().unwrap().into();
     if followers.is_empty() {

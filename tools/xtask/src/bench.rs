@@ -1,280 +1,116 @@
-//! Keeps `cargo xtask bench`: the standard set of measurements, on networks of its own, in under five minutes; written
-//! down with where and when, and laid beside an earlier set. Asserts nothing about times: machines differ, and are
-//! busy. Leaves measuring, and drawing, to `quipu bench`.
+//! `cargo xtask bench`: the harness for all developers' benchmarks. None of them asserts a speed.
+//!
+//! Those that need a network start their own, and generate load with `quipu bench`. Those that link RocksDB are built
+//! and run through cargo, so that xtask itself stays quick to build.
 
 mod compare;
 mod host;
 mod interleaved;
+mod network;
 pub(crate) mod read_load;
+mod report;
+mod standard;
 pub(crate) mod state_sync;
 
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Instant;
 
-use anyhow::{Context, bail, ensure};
-use serde_json::{Value, json};
+use crate::{command, setup};
 
-use crate::cleanup::Keeper;
-use crate::{command, demo, setup};
-
-/// How long each run sends, seconds.
-const SECONDS: &str = "6";
-
-/// What to run.
 #[derive(clap::Args)]
-pub(crate) struct Options {
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_value_name = "NAME",
+    subcommand_help_heading = "Benchmarks"
+)]
+pub(crate) struct BenchOptions {
+    #[command(subcommand)]
+    benchmark: Option<Benchmark>,
+    #[command(flatten)]
+    standard: standard::StandardOptions,
+}
+
+#[derive(clap::Subcommand)]
+enum Benchmark {
+    /// The effect of HTTP subscribers and readers on the latency of writes.
+    ReadLoad(read_load::ReadLoadOptions),
+    /// The effect on writes of a node that joins by state sync, and is killed several times on the way.
+    StateSync(state_sync::StateSyncOptions),
+    /// A lower bound for the latency of a put on three nodes, without a consensus engine.
+    Floor,
+    /// The CPU time and the bytes written for a put as one store grows, without a network.
+    Throughput {
+        /// Number of puts.
+        #[arg(long, value_name = "N", default_value = "100000")]
+        puts: NonZeroU64,
+        /// Number of keys to choose from at random; 0 writes new keys in ascending order.
+        #[arg(long, value_name = "N", default_value_t = u64::MAX)]
+        keys: u64,
+        /// Size of the write buffers. The block cache gets three quarters of this in addition. An eighth of the
+        /// memory shows the cost of eight times as many puts.
+        #[arg(long, value_name = "MIB", default_value_t = 128)]
+        memory: u64,
+        /// Number of threads that execute a block.
+        #[arg(long, value_name = "N", default_value_t = 1)]
+        threads: u64,
+    },
+    /// The cost of reads, and the number of open files, in a store that was flushed many times.
+    Ageing {
+        /// Number of flushes, each of one block with one put.
+        #[arg(long, value_name = "N", default_value = "5000")]
+        flushes: NonZeroU64,
+        /// Size of each value.
+        #[arg(long, value_name = "BYTES", default_value_t = 100)]
+        value_bytes: u64,
+    },
+    /// The speed-up of parallel execution, on an in-memory state.
+    Execution {
+        /// Number of rounds to take the median of.
+        #[arg(long, value_name = "N", default_value = "51")]
+        rounds: NonZeroU64,
+        /// Number of threads to compare with one.
+        #[arg(long, value_name = "N", default_value_t = 2)]
+        threads: u64,
+    },
+}
+
+/// The programs to measure.
+#[derive(clap::Args)]
+struct Programs {
     /// Use the programs in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Write the figures here, too, to compare with later.
-    #[arg(long, value_name = "FILE")]
-    save: Option<PathBuf>,
-    /// Lay the figures beside those that were saved here.
-    #[arg(long, value_name = "FILE")]
-    compare: Option<PathBuf>,
-    /// Only the runs whose name holds this.
-    #[arg(long, value_name = "PART", default_value = "")]
-    name: String,
-    /// Instead of the set: a single client's puts, in short turns with those of the programs in this folder. Shows
-    /// differences of a few percent even on a noisy machine.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["save", "compare", "name"])]
-    against: Option<PathBuf>,
 }
 
-/// One run of the set.
-struct Run {
-    name: &'static str,
-    /// How many nodes its network has.
-    nodes: &'static str,
-    words: &'static [&'static str],
-}
-
-/// The standard set. What changes here makes earlier figures of that name worthless: give it another name then.
-const SET: [Run; 9] = [
-    Run {
-        name: "3 nodes, put, 1 client",
-        nodes: "3",
-        words: &["--clients", "1"],
-    },
-    Run {
-        name: "3 nodes, put, 64 clients",
-        nodes: "3",
-        words: &["--clients", "64"],
-    },
-    Run {
-        name: "3 nodes, put, 1024 clients",
-        nodes: "3",
-        words: &["--clients", "1024"],
-    },
-    Run {
-        name: "3 nodes, put, 2000 a second",
-        nodes: "3",
-        words: &["--rate", "2000", "--clients", "4096"],
-    },
-    Run {
-        name: "3 nodes, put zipf, 256 clients",
-        nodes: "3",
-        words: &["--clients", "256", "--keys", "zipf", "--key-count", "100000"],
-    },
-    Run {
-        name: "3 nodes, transfer zipf, 64 clients",
-        nodes: "3",
-        words: &[
-            "--workload",
-            "transfer",
-            "--clients",
-            "64",
-            "--keys",
-            "zipf",
-            "--key-count",
-            "1000",
-        ],
-    },
-    Run {
-        name: "3 nodes, mixed, 256 clients",
-        nodes: "3",
-        words: &["--workload", "mixed", "--clients", "256"],
-    },
-    Run {
-        name: "1 node, put, 1 client",
-        nodes: "1",
-        words: &["--clients", "1"],
-    },
-    Run {
-        name: "1 node, put, 1024 clients",
-        nodes: "1",
-        words: &["--clients", "1024"],
-    },
-];
-
-/// `cargo xtask bench`.
-pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let earlier = options.compare.as_deref().map(compare::read).transpose()?;
-    let programs = demo::programs(root, options.programs.as_deref())?;
-    let quipu = programs.join("quipu");
-    let keeper = Keeper::new("bench", &quipu)?;
-    if let Some(other) = &options.against {
-        let compared = interleaved::run(&other.join("quipu"), &quipu, keeper.folder());
-        return compared.and(keeper.end(false));
+impl Programs {
+    /// Returns the path of `quipu`, after building both programs unless a folder was given.
+    fn quipu(&self, root: &Path) -> anyhow::Result<PathBuf> {
+        Ok(setup::programs(root, self.programs.as_deref())?.join("quipu"))
     }
-    let begun = Instant::now();
-    let measured = measure(&quipu, keeper.folder(), &options.name);
-    let ended = keeper.end(false);
-    let runs = measured?;
-    ended?;
-    let rows = earlier
-        .map(|earlier| compare::rows(&earlier, &runs))
-        .unwrap_or_default();
-    let document = json!({
-        "machine": host::facts(root),
-        "comparison": rows,
-        "runs": runs,
-    });
-    let folder = setup::target_directory(root)?.join("bench");
-    std::fs::create_dir_all(&folder)?;
-    let (saved, page) = (folder.join("bench.json"), folder.join("bench.html"));
-    let text = serde_json::to_string_pretty(&document)?;
-    for file in std::iter::once(&saved).chain(&options.save) {
-        std::fs::write(file, &text).with_context(|| format!("cannot write {}", file.display()))?;
+}
+
+/// Runs the named benchmark, or the standard set.
+pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
+    let ledger = |arguments: String| run_cargo(root, &format!("bench --bench ledger -- {arguments}"));
+    match &options.benchmark {
+        None => standard::run(root, &options.standard),
+        Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
+        Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
+        Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
+        Some(Benchmark::Throughput {
+            puts,
+            keys,
+            memory,
+            threads,
+        }) => ledger(format!("throughput {puts} {keys} {memory} {threads}")),
+        Some(Benchmark::Ageing { flushes, value_bytes }) => ledger(format!("ageing {flushes} {value_bytes}")),
+        Some(Benchmark::Execution { rounds, threads }) => ledger(format!("execution {rounds} {threads}")),
     }
-    draw(&quipu, &saved, &page)?;
-    compare::print(&rows);
-    println!("\n{} runs in {} s", runs.len(), begun.elapsed().as_secs());
-    println!("figures {}\npage    {}", saved.display(), page.display());
-    Ok(())
 }
 
-/// All runs whose name holds `part`, each network's one after the other.
-fn measure(quipu: &Path, folder: &Path, part: &str) -> anyhow::Result<Vec<Value>> {
-    let mut done = Vec::new();
-    for nodes in ["3", "1"] {
-        let wanted: Vec<&Run> = SET
-            .iter()
-            .filter(|run| run.nodes == nodes && run.name.contains(part))
-            .collect();
-        if wanted.is_empty() {
-            continue;
-        }
-        let network = folder.join(format!("net{nodes}"));
-        println!("\n== a network of {nodes}");
-        ask(
-            quipu,
-            &network,
-            &["network", "up", "--nodes", nodes, "--detach", "--dir"],
-            Some(&network),
-        )?;
-        for run in wanted {
-            let words = [&["bench", "--seconds", SECONDS], run.words].concat();
-            let report = ask(quipu, &network, &words, None).with_context(|| format!("`{}`", run.name))?;
-            println!("{:36} {}", run.name, line(&report));
-            done.push(json!({"name": run.name, "report": report}));
-        }
-        ask(quipu, &network, &["network", "down"], None)?;
-    }
-    ensure!(!done.is_empty(), "no run of the set has '{part}' in its name");
-    Ok(done)
-}
-
-/// What a run came to, in one line.
-fn line(report: &Value) -> String {
-    let text = |pointer: &str| match report.pointer(pointer) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    };
-    format!(
-        "{:>9}/s  p50 {:>7} us  p99 {:>8} us  failed {:>5}  rejected {:>5}  {:>5} bytes and {:>5} us cpu a transaction",
-        text("/rate"),
-        text("/latency_us/p50"),
-        text("/latency_us/p99"),
-        text("/failed"),
-        text("/rejected"),
-        text("/processes/0/written_per_transaction"),
-        text("/processes/0/cpu_us_per_transaction"),
-    )
-}
-
-/// `quipu` for that network, speaking JSON.
-fn program(quipu: &Path, network: &Path) -> Command {
-    let mut command = Command::new(quipu);
-    command
-        .args(["--output", "json"])
-        .env("QUIPU_NETWORK", network)
-        .env_remove("QUIPU_KEY")
-        .stdin(Stdio::null());
-    command
-}
-
-/// Runs `quipu` and answers with what it says in JSON.
-pub(crate) fn ask(quipu: &Path, network: &Path, words: &[&str], last: Option<&Path>) -> anyhow::Result<Value> {
-    let mut command = program(quipu, network);
-    command.args(words).args(last);
-    // Not through a pipe: a node that was started keeps standard error open.
-    let (out, err) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
-    command.stdout(out.reopen()?).stderr(err.reopen()?);
-    let ok = command::succeeds(&mut command)?;
-    if !ok {
-        let said = std::fs::read_to_string(err.path()).unwrap_or_default();
-        bail!("`{}` failed: {}", command::shown(&command), said.trim());
-    }
-    let said = std::fs::read_to_string(out.path())?;
-    serde_json::from_str(&said).with_context(|| format!("`{}` said no JSON: {said}", command::shown(&command)))
-}
-
-/// Lets `quipu` draw the page.
-fn draw(quipu: &Path, saved: &Path, page: &Path) -> anyhow::Result<()> {
-    let mut command = Command::new(quipu);
-    command.args(["bench", "--render"]).arg(saved).arg("--html").arg(page);
-    command.stdin(Stdio::null()).stderr(Stdio::null());
-    ensure!(
-        command::succeeds(&mut command)?,
-        "`{}` failed",
-        command::shown(&command)
-    );
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_run_has_a_name_of_its_own_that_tells_its_nodes() {
-        let mut names: Vec<&str> = SET.iter().map(|run| run.name).collect();
-        assert!(SET.iter().all(|run| run.name.starts_with(run.nodes)));
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!(names.len(), SET.len());
-    }
-
-    #[test]
-    fn networks_are_taken_down_where_a_run_fails() {
-        // A stand-in for `quipu` that writes down what it is asked, and fails at the second run.
-        let folder = tempfile::tempdir().unwrap();
-        let quipu = folder.path().join("quipu");
-        let script = r#"#!/bin/sh
-echo "$*" >>"$(dirname "$0")/asked"
-case "$*" in
-*"network up"*) mkdir -p "$QUIPU_NETWORK"; : >"$QUIPU_NETWORK/genesis.toml";;
-*"clients 64"*) exit 5;;
-esac
-echo '{}'
-"#;
-        std::fs::write(&quipu, script).unwrap();
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        std::fs::set_permissions(&quipu, mode).unwrap();
-        let options = Options {
-            programs: Some(folder.path().to_owned()),
-            save: None,
-            compare: None,
-            against: None,
-            name: "3 nodes, put".to_owned(),
-        };
-        let error = run(folder.path(), &options).unwrap_err();
-        assert!(format!("{error:#}").contains("64 clients"), "{error:#}");
-        let asked = std::fs::read_to_string(folder.path().join("asked")).unwrap();
-        assert!(asked.ends_with("network down\n"), "{asked}");
-        assert_eq!(asked.lines().count(), 4, "up, two runs, down: {asked}");
-    }
+/// Runs cargo with `arguments`, which are separated by spaces. They must not select a package, because that would
+/// change the features of dependencies and compile them again.
+fn run_cargo(root: &Path, arguments: &str) -> anyhow::Result<()> {
+    let environment = setup::prepare(root, setup::Purpose::Build, false)?;
+    command::run(command::cargo(root, &environment).args(arguments.split(' ')))
 }

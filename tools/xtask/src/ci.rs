@@ -133,7 +133,7 @@ impl Suite<'_> {
         self.check("JavaScript lints and types", |suite| {
             lint::javascript(suite.root, &suite.environment)
         });
-        self.check("licences and sources of dependencies", Self::supply_chain);
+        self.check("licences, sources and direction of dependencies", Self::supply_chain);
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Suite<'_> {
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
     fn test_runner(&self, ignored: Option<&str>) -> Command {
-        let nextest = command::answer("cargo", ["nextest", "--version"]).is_some();
+        let nextest = command::output_of("cargo", ["nextest", "--version"]).is_some();
         let mut runner = self.compile(
             if nextest { "nextest run" } else { "test" },
             "--tests --no-fail-fast --",
@@ -179,8 +179,8 @@ impl Suite<'_> {
         let skipped = tempfile::NamedTempFile::new()?;
         runner.env(quipu_testkit::SKIPPED_FILE, skipped.path());
         timed(name, || {
-            println!("$ {}", command::shown(&runner));
-            let (succeeded, lines) = command::passed_on(&mut runner)?;
+            println!("$ {}", command::display(&runner));
+            let (succeeded, lines) = command::run_captured(&mut runner)?;
             let failed_before = self.count.failed;
             self.count.add_summaries(&lines);
             let records = std::fs::read_to_string(skipped.path())?;
@@ -203,15 +203,15 @@ impl Suite<'_> {
             let _ = rustix::process::nice(19);
             [("Rust lints", clippy), ("API documentation", doc)].map(|(name, mut cargo)| {
                 let output = cargo.output();
-                (name, command::shown(&cargo), output)
+                (name, command::display(&cargo), output)
             })
         });
         self.end_to_end()?;
-        for (name, shown, output) in lints.join().ok().context("the thread of the lints panicked")? {
+        for (name, command_line, output) in lints.join().ok().context("the thread of the lints panicked")? {
             self.check(name, |_| {
                 let output = output?;
-                print!("$ {shown}\n{}", String::from_utf8_lossy(&output.stderr));
-                ensure!(output.status.success(), "`{shown}` failed; see above");
+                print!("$ {command_line}\n{}", String::from_utf8_lossy(&output.stderr));
+                ensure!(output.status.success(), "`{command_line}` failed; see above");
                 Ok(Outcome::Passed)
             });
         }
@@ -223,11 +223,11 @@ impl Suite<'_> {
         let root = self.root;
         let programs = self.output_folder().join("release");
         for page in manual_test::pages(root)? {
-            self.check(&page, |_| manual_test::play(root, &page, &programs));
+            self.check(&page, |_| manual_test::check(root, &page, &programs));
         }
         self.check("demo", |_| demo::check(root, &programs));
         self.check("metrics, alerts and dashboard", |_| {
-            monitoring_test::play(root, &programs)
+            monitoring_test::check(root, &programs)
         });
         Ok(())
     }
@@ -236,7 +236,7 @@ impl Suite<'_> {
     fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
         let root = self.root;
         let programs = self.output_folder().join("release");
-        self.check("Debian package", |_| package::play(root, &programs));
+        self.check("Debian package", |_| package::check(root, &programs));
         self.check("install from a git URL", |suite| {
             install_test::check(root, &suite.environment)
         });

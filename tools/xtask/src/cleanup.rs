@@ -22,12 +22,12 @@ done
 "#;
 
 /// A temporary folder, and the shell that cleans it up.
-pub(crate) struct Keeper {
+pub(crate) struct CleanupGuard {
     folder: PathBuf,
     shell: Child,
 }
 
-impl Keeper {
+impl CleanupGuard {
     /// Creates a temporary folder. `quipu` is the program that will stop the networks in it.
     pub(crate) fn new(name: &str, quipu: &Path) -> anyhow::Result<Self> {
         let prefix = format!("quipu-{name}-");
@@ -42,7 +42,19 @@ impl Keeper {
             .process_group(0)
             .spawn()
             .context("cannot start `sh`")?;
-        Ok(Keeper { folder, shell })
+        Ok(CleanupGuard { folder, shell })
+    }
+
+    /// Runs `work` in a new temporary folder, and cleans up whether or not it succeeds.
+    pub(crate) fn scope<T>(
+        name: &str,
+        quipu: &Path,
+        work: impl FnOnce(&Path) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let guard = Self::new(name, quipu)?;
+        let result = work(guard.folder());
+        let cleaned = guard.finish(false);
+        result.and_then(|value| cleaned.map(|()| value))
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -50,7 +62,7 @@ impl Keeper {
     }
 
     /// Stops the networks, and removes the folder unless `keep` is set.
-    pub(crate) fn end(mut self, keep: bool) -> anyhow::Result<()> {
+    pub(crate) fn finish(mut self, keep: bool) -> anyhow::Result<()> {
         if let Some(mut pipe) = self.shell.stdin.take()
             && keep
         {
@@ -66,8 +78,8 @@ mod tests {
     use super::*;
 
     /// The file in which the fake `quipu` records its arguments.
-    fn stand_in(keeper: &Keeper) -> PathBuf {
-        keeper.folder().join("asked")
+    fn call_log(guard: &CleanupGuard) -> PathBuf {
+        guard.folder().join("asked")
     }
 
     #[test]
@@ -78,11 +90,11 @@ mod tests {
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(&quipu, mode).unwrap();
         for keep in [true, false] {
-            let keeper = Keeper::new("test", &quipu).unwrap();
-            let (folder, asked) = (keeper.folder().to_owned(), stand_in(&keeper));
+            let guard = CleanupGuard::new("test", &quipu).unwrap();
+            let (folder, asked) = (guard.folder().to_owned(), call_log(&guard));
             std::fs::create_dir(folder.join("net")).unwrap();
             std::fs::write(folder.join("net/genesis.toml"), "").unwrap();
-            keeper.end(keep).unwrap();
+            guard.finish(keep).unwrap();
             assert_eq!(folder.exists(), keep);
             if keep {
                 assert_eq!(std::fs::read_to_string(asked).unwrap(), "network down\n");

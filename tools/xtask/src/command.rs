@@ -35,12 +35,12 @@ pub(crate) fn cargo_tree(root: &Path, arguments: &[&str]) -> anyhow::Result<Stri
     let mut tree = cargo(root, &[]);
     tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments);
     let output = tree.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
-    ensure!(output.status.success(), "`{}` failed; see above", shown(&tree));
+    ensure!(output.status.success(), "`{}` failed; see above", display(&tree));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Runs a program and returns its trimmed standard output, or `None` if it is missing, fails or prints nothing.
-pub(crate) fn answer<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = I>) -> Option<String> {
+pub(crate) fn output_of<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterator<Item = I>) -> Option<String> {
     let output = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -50,10 +50,10 @@ pub(crate) fn answer<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterato
     (output.status.success() && !text.is_empty()).then_some(text)
 }
 
-/// The standard output of git in `root`, as [`answer`] returns it.
+/// The standard output of git in `root`, as [`output_of`] returns it.
 pub(crate) fn git(root: &Path, arguments: &[&str]) -> Option<String> {
     let folder = [OsStr::new("-C"), root.as_os_str()];
-    answer("git", folder.into_iter().chain(arguments.iter().map(OsStr::new)))
+    output_of("git", folder.into_iter().chain(arguments.iter().map(OsStr::new)))
 }
 
 /// Every file of the checkout that git tracks or would add, relative to `root`.
@@ -77,25 +77,25 @@ pub(crate) fn git_files(root: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Prints and runs a command that must succeed.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
-    println!("$ {}", shown(command));
-    ensure!(succeeds(command)?, "`{}` failed; see above", shown(command));
+    println!("$ {}", display(command));
+    ensure!(succeeds(command)?, "`{}` failed; see above", display(command));
     Ok(())
 }
 
 /// Formats a command as a user would type it.
-pub(crate) fn shown(command: &Command) -> String {
+pub(crate) fn display(command: &Command) -> String {
     let program = Path::new(command.get_program())
         .file_name()
         .unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
     words
-        .map(|word| quoted(&word.to_string_lossy()))
+        .map(|word| shell_quote(&word.to_string_lossy()))
         .collect::<Vec<_>>()
         .join(" ")
 }
 
 /// Quotes a word for a POSIX shell, if it needs quoting.
-pub(crate) fn quoted(word: &str) -> String {
+pub(crate) fn shell_quote(word: &str) -> String {
     let plain = |character: char| character.is_alphanumeric() || "-_=./:,+@%".contains(character);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()
@@ -108,26 +108,26 @@ pub(crate) fn quoted(word: &str) -> String {
 pub(crate) fn succeeds(command: &mut Command) -> anyhow::Result<bool> {
     let status = command
         .status()
-        .with_context(|| format!("cannot start `{}`", shown(command)))?;
+        .with_context(|| format!("cannot start `{}`", display(command)))?;
     Ok(status.success())
 }
 
 /// Runs a command, printing its standard output and standard error as they arrive. Returns whether it succeeded, and
 /// the lines of both streams.
-pub(crate) fn passed_on(command: &mut Command) -> anyhow::Result<(bool, Vec<String>)> {
+pub(crate) fn run_captured(command: &mut Command) -> anyhow::Result<(bool, Vec<String>)> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command
         .spawn()
-        .with_context(|| format!("cannot start `{}`", shown(command)))?;
+        .with_context(|| format!("cannot start `{}`", display(command)))?;
     let output = child.stdout.take().context("standard output is not piped")?;
     let errors = child.stderr.take().context("standard error is not piped")?;
-    let reader = std::thread::spawn(move || pass_on(errors));
-    let mut lines = pass_on(output);
+    let reader = std::thread::spawn(move || echo_lines(errors));
+    let mut lines = echo_lines(output);
     lines.extend(reader.join().unwrap_or_default());
     Ok((child.wait()?.success(), lines))
 }
 
-fn pass_on(from: impl Read) -> Vec<String> {
+fn echo_lines(from: impl Read) -> Vec<String> {
     let mut lines = Vec::new();
     let mut from = BufReader::new(from);
     let mut line = Vec::new();
@@ -148,12 +148,12 @@ mod tests {
     fn a_command_is_shown_as_it_can_be_typed() {
         let mut command = Command::new("/usr/bin/git");
         command.args(["commit", "-m", "it's done", ""]);
-        assert_eq!(shown(&command), r"git commit -m 'it'\''s done' ''");
+        assert_eq!(display(&command), r"git commit -m 'it'\''s done' ''");
     }
 
     #[test]
     fn output_is_passed_on_and_kept() {
-        let (ok, mut lines) = passed_on(Command::new("sh").args(["-c", "echo one; echo two >&2; exit 3"])).unwrap();
+        let (ok, mut lines) = run_captured(Command::new("sh").args(["-c", "echo one; echo two >&2; exit 3"])).unwrap();
         lines.sort();
         assert!(!ok);
         assert_eq!(lines, ["one", "two"]);
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn a_question_to_nobody_has_no_answer() {
-        assert_eq!(answer("no-such-program-here", ["x"]), None);
-        assert_eq!(answer("sh", ["-c", "echo yes; exit 1"]), None);
-        assert_eq!(answer("sh", ["-c", "echo ' yes '"]), Some("yes".to_owned()));
+        assert_eq!(output_of("no-such-program-here", ["x"]), None);
+        assert_eq!(output_of("sh", ["-c", "echo yes; exit 1"]), None);
+        assert_eq!(output_of("sh", ["-c", "echo ' yes '"]), Some("yes".to_owned()));
     }
 }

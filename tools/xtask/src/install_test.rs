@@ -30,11 +30,11 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
         .env("CARGO_TERM_COLOR", "never");
     // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.
     shell.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
-    let (installed, lines) = command::passed_on(shell.env_remove("CARGO_TARGET_DIR"))?;
+    let (installed, lines) = command::run_captured(shell.env_remove("CARGO_TARGET_DIR"))?;
     ensure!(installed, "the install command failed; see above");
     let twice = compiled_twice(&lines);
     ensure!(twice.is_empty(), "both programs compiled: {}", twice.join(", "));
-    manual_test::play(root, "docs/tutorial.md", &prefix.path().join("bin"))
+    manual_test::check(root, "docs/tutorial.md", &prefix.path().join("bin"))
 }
 
 /// The packages that cargo compiled for the first program, and again for the second.

@@ -18,7 +18,7 @@ const EXCLUDED: &str = include_str!("../../lint/excluded.txt");
 /// Checks the Python files of the git checkout at `root`.
 pub(crate) fn python(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
     let tool = |arguments: &[&str]| tool(root, environment, "python3", arguments);
-    if !runs(&mut tool(&["-c", "import ruff, mypy"])) {
+    if !succeeds_quietly(&mut tool(&["-c", "import ruff, mypy"])) {
         return Ok(Outcome::Skipped("ruff or mypy is not installed"));
     }
     let (files, settings) = (files(root, &["py", "pyi"])?, settings()?);
@@ -38,7 +38,7 @@ pub(crate) fn python(root: &Path, environment: &Environment) -> anyhow::Result<O
             failed.push("mypy");
         }
     }
-    verdict(&files, failed)
+    summarise(&files, failed)
 }
 
 /// Checks the JavaScript and TypeScript files of the git checkout at `root`.
@@ -52,7 +52,7 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
         node.arg(settings.join("node_modules/.bin").join(name));
         node
     };
-    if !runs(tool("tsc").arg("--version")) {
+    if !succeeds_quietly(tool("tsc").arg("--version")) {
         return Ok(Outcome::Skipped(
             "Node.js or the packages of tools/lint are not installed",
         ));
@@ -66,14 +66,14 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
         failed.push("eslint");
     }
     let sources: Vec<_> = files.iter().filter(|file| !is_test(file)).collect();
-    if !sources.is_empty() && !types_hold(tool("tsc"), &settings, &sources)? {
+    if !sources.is_empty() && !type_check(tool("tsc"), &settings, &sources)? {
         failed.push("tsc");
     }
-    verdict(&files, failed)
+    summarise(&files, failed)
 }
 
 /// Runs tsc. It also checks imported files, so its errors in excluded files are dropped.
-fn types_hold(mut tsc: Command, settings: &Path, sources: &[&String]) -> anyhow::Result<bool> {
+fn type_check(mut tsc: Command, settings: &Path, sources: &[&String]) -> anyhow::Result<bool> {
     let options = "--noEmit --strict --allowJs --checkJs --skipLibCheck --pretty false --target es2022 \
                    --module preserve --moduleResolution bundler --types node --typeRoots";
     tsc.args(options.split_whitespace())
@@ -83,15 +83,15 @@ fn types_hold(mut tsc: Command, settings: &Path, sources: &[&String]) -> anyhow:
     // An error is `FILE(LINE,COLUMN): ...`, followed by indented lines.
     let errors: Vec<&str> = text.lines().filter(|line| !line.starts_with(' ')).collect();
     let is_ours = |error: &&str| !error.split('(').next().is_some_and(is_excluded);
-    let holds = output.status.success() || !errors.is_empty() && !errors.iter().any(is_ours);
-    if !holds {
+    let passes = output.status.success() || !errors.is_empty() && !errors.iter().any(is_ours);
+    if !passes {
         errors.into_iter().filter(is_ours).for_each(|error| println!("{error}"));
         print!("{}", String::from_utf8_lossy(&output.stderr));
     }
-    Ok(holds)
+    Ok(passes)
 }
 
-fn verdict(files: &[String], mut failed: Vec<&str>) -> anyhow::Result<Outcome> {
+fn summarise(files: &[String], mut failed: Vec<&str>) -> anyhow::Result<Outcome> {
     failed.dedup();
     ensure!(failed.is_empty(), "{} found problems; see above", failed.join(" and "));
     println!("   files checked: {}", files.len());
@@ -104,7 +104,7 @@ fn tool(root: &Path, environment: &Environment, program: &str, arguments: &[&str
     tool
 }
 
-fn runs(command: &mut Command) -> bool {
+fn succeeds_quietly(command: &mut Command) -> bool {
     command.output().is_ok_and(|output| output.status.success())
 }
 
@@ -141,7 +141,7 @@ mod tests {
     /// Checks a checkout with each case's files, and expects that exactly the named tools complain.
     fn expect(check: Check, cases: &[(&[(&str, &str)], &str)]) {
         let target = setup::target_directory(&crate::workspace_root().unwrap()).unwrap();
-        let environment = setup::of_programs(&target);
+        let environment = setup::interpreter_environment(&target);
         for (files, tools) in cases {
             let root = tempfile::tempdir().unwrap();
             command::git(root.path(), &["init"]).unwrap();

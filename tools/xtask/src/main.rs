@@ -14,15 +14,15 @@
 //! | [`manual_test`] | runs the manual's commands and compares their output |
 //! | [`install_test`] | tests the README's install command |
 //! | [`released`] | builds the released commit for the compatibility tests |
-//! | [`mod@package`] | makes the Debian package, and tests installing it |
+//! | [`mod@package`] | builds the Debian package, and tests installing it |
 //! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
 //! | [`simulate`] | runs seeds of the simulator, or traces one |
 //! | [`mutants`] | searches for the seed that kills each mutant of the Raft engine |
-//! | [`mod@bench`] | the standard benchmarks |
+//! | [`mod@bench`] | `cargo xtask bench`: all benchmarks |
 //! | [`cleanup`] | stops the networks of a run, however it ends |
 //! | [`command`] | runs other programs |
 #![forbid(unsafe_code)]
-#![expect(clippy::print_stdout, reason = "a developer's tool speaks to its terminal")]
+#![expect(clippy::print_stdout, reason = "printing to the terminal is this program's job")]
 
 mod bench;
 mod check;
@@ -47,31 +47,31 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 
-/// What developers of Quipu run.
+/// Commands for developing Quipu; see docs/contributing.md.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    task: Task,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Find or install what the build needs: libclang for RocksDB, a C++ compiler, the tools of the tests.
+enum Task {
+    /// Find or install what the build and the tests need, such as a C++ compiler and libclang.
     Setup {
-        /// Only look; install nothing.
+        /// Report what is missing without installing anything.
         #[arg(long)]
         check: bool,
     },
-    /// Run every check: format, lints, documentation, house rules, tests. Installs the tools that they need.
+    /// Run every check: format, lints, documentation and tests. Installs the tools that they need.
     Test {
         /// Run the full tier: more seeds, longer chaos runs, the install from git, and the upgrade from the release.
         #[arg(long)]
         full: bool,
     },
-    /// Only the house rules.
+    /// Run the repository checks that clippy and cargo-deny cannot do. They are also part of `test`.
     Tidy,
-    /// Three nodes, a real data set, a killed leader, three verified copies, one flipped byte.
+    /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect a flipped byte.
     ///
     /// Installs only what the build needs, and says so first.
     Demo {
@@ -91,45 +91,47 @@ enum Verb {
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
     },
-    /// Make the Debian package, with both programs, manual pages and completions.
+    /// Build the Debian package, with both programs, manual pages and completions.
     Package {
         /// Use the programs in this folder instead of building them.
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
-        /// Install it in a small Debian of its own, and run nodes of it; needs root.
+        /// Test the package by installing it in a chroot and running nodes there. Needs root.
         #[arg(long)]
         play: bool,
     },
-    /// Let Prometheus read a live network, our alerts and our dashboard.
+    /// Test the metrics, alert rules and dashboard with Prometheus on a live network.
     Observe {
         /// Use the programs in this folder instead of building them.
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
     },
-    /// Run seeds of the simulated network under every fault; or show the trace of one.
+    /// Run seeds of the deterministic simulator with fault injection, or print the trace of one seed.
     Simulate(simulate::Options),
-    /// Measure the standard set on networks of one and three nodes, in under five minutes. Sets up what it needs.
-    Bench(bench::Options),
-    /// Measure what writers feel of a thousand subscribers and five hundred readers over HTTP.
-    Audience(bench::read_load::Options),
-    /// Bring a new node into a network with a million keys while writes go on, and kill it on its way.
-    Join(bench::state_sync::Options),
-    /// Search, for each planted bug of the ordering engine, the first seed that kills it and the scenarios that break.
+    /// Run a benchmark. Without a name, run the standard set on one and three nodes, in under five minutes.
+    Bench(bench::BenchOptions),
+    /// The former name of `bench read-load`.
+    #[command(hide = true)]
+    Audience(bench::read_load::ReadLoadOptions),
+    /// The former name of `bench state-sync`.
+    #[command(hide = true)]
+    Join(bench::state_sync::StateSyncOptions),
+    /// For each mutant of the Raft engine, find the first seed and the scenarios that kill it.
     Mutants {
-        /// Only those whose name holds this, or one of several, with commas between.
+        /// Try only the mutants whose name contains one of these comma-separated parts.
         #[arg(long, value_name = "PART", default_value = "")]
         name: String,
-        /// How many seeds to try.
+        /// Number of seeds to try.
         #[arg(long, value_name = "N", default_value_t = 2000)]
         seeds: u64,
-        /// Write the seeds that are found into the tables.
+        /// Write the results into the tables of mutants in the source.
         #[arg(long)]
         record: bool,
     },
 }
 
 fn main() -> ExitCode {
-    match run(&Arguments::parse().verb) {
+    match run(&Arguments::parse().task) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             println!("\nxtask: {error:#}");
@@ -138,25 +140,25 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(verb: &Verb) -> anyhow::Result<()> {
+fn run(task: &Task) -> anyhow::Result<()> {
     let root = workspace_root()?;
-    match verb {
-        Verb::Setup { check } => setup::run(&root, *check),
-        Verb::Test { full } => ci::run(&root, *full),
-        Verb::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
-        Verb::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
-        Verb::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
-        Verb::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
-        Verb::Bench(options) => bench::run(&root, options),
-        Verb::Audience(options) => bench::read_load::run(&root, options),
-        Verb::Join(options) => bench::state_sync::run(&root, options),
-        Verb::Simulate(options) => simulate::run(&root, options),
-        Verb::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
-        Verb::Tidy => tidy::run(&root),
+    match task {
+        Task::Setup { check } => setup::run(&root, *check),
+        Task::Test { full } => ci::run(&root, *full),
+        Task::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
+        Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
+        Task::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
+        Task::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
+        Task::Bench(options) => bench::run(&root, options),
+        Task::Audience(options) => bench::read_load::run(&root, options),
+        Task::Join(options) => bench::state_sync::run(&root, options),
+        Task::Simulate(options) => simulate::run(&root, options),
+        Task::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
+        Task::Tidy => tidy::run(&root),
     }
 }
 
-/// The root of the checkout that this runs for: cargo says where the crate is; by hand, the current folder counts.
+/// Finds the root of the checkout, starting from this crate's folder under cargo and from the current folder otherwise.
 fn workspace_root() -> anyhow::Result<PathBuf> {
     let start = match std::env::var_os("CARGO_MANIFEST_DIR") {
         Some(directory) => PathBuf::from(directory),
@@ -168,4 +170,28 @@ fn workspace_root() -> anyhow::Result<PathBuf> {
         .find(is_root)
         .context("not inside a checkout of Quipu")?;
     Ok(root.to_path_buf())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn released_and_current_benchmark_commands_parse() {
+        Arguments::command().debug_assert();
+        let parses = |line: &str| Arguments::try_parse_from(format!("xtask {line}").split(' ')).is_ok();
+        for line in [
+            "bench --programs a --save b --compare c --name d",
+            "bench --against a",
+            "audience --pairs 1 --programs a",
+            "join --keys 1 --programs a",
+            "bench read-load --pairs 1 --programs a",
+            "bench ageing --value-bytes 5000",
+        ] {
+            assert!(parses(line), "{line}");
+        }
+        assert!(!parses("bench --save a floor"));
+    }
 }

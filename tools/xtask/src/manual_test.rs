@@ -18,11 +18,11 @@ use std::time::Instant;
 use anyhow::{Context, bail, ensure};
 
 use crate::check::Outcome;
-use crate::cleanup::Keeper;
+use crate::cleanup::CleanupGuard;
 use crate::setup::Purpose;
-use crate::{command, demo, setup};
+use crate::{command, setup};
 use pattern::Bindings;
-use shell::Session;
+use shell::Shell;
 
 /// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
 const TOOLS: [(&str, &str, &str); 4] = [
@@ -46,7 +46,7 @@ const TOOLS: [(&str, &str, &str); 4] = [
 
 /// One command of a page, with its expected exit code and output.
 #[derive(Debug, PartialEq, Eq)]
-struct Scene {
+struct PageCommand {
     /// The line number in the page, starting at 1.
     line: usize,
     command: String,
@@ -59,10 +59,10 @@ pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyho
     if built.is_none() {
         setup::prepare(root, Purpose::Tests, false)?;
     }
-    let programs = demo::programs(root, built)?;
+    let programs = setup::programs(root, built)?;
     let all = pages(root)?;
     for page in if chosen.is_empty() { &all } else { chosen } {
-        play(root, page, &programs)?.report(quipu_testkit::is_ci()).map(drop)?;
+        check(root, page, &programs)?.report(quipu_testkit::is_ci()).map(drop)?;
     }
     Ok(())
 }
@@ -77,61 +77,61 @@ pub(crate) fn pages(root: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Tests one page with built programs.
-pub(crate) fn play(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
     let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
-    let scenes = scenes(page, &text)?;
-    ensure!(!scenes.is_empty(), "{page} has no ```console block to test");
-    if let Some(reason) = missing_tool(root, &scenes) {
+    let steps = parse_commands(page, &text)?;
+    ensure!(!steps.is_empty(), "{page} has no ```console block to test");
+    if let Some(reason) = missing_tool(root, &steps) {
         return Ok(Outcome::Skipped(reason));
     }
-    let keeper = Keeper::new("tour", &programs.join("quipu"))?;
-    let played = follow(page, &scenes, root, programs, keeper.folder());
-    let ended = keeper.end(false);
-    played?;
-    ended?;
-    println!("{page}: {} commands print the expected output", scenes.len());
+    CleanupGuard::scope("manual", &programs.join("quipu"), |folder| {
+        run_commands(page, &steps, root, programs, folder)
+    })?;
+    println!("{page}: {} commands print the expected output", steps.len());
     Ok(Outcome::Passed)
 }
 
 /// Says which optional tool the commands use that this machine does not have.
-fn missing_tool(root: &Path, scenes: &[Scene]) -> Option<&'static str> {
+fn missing_tool(root: &Path, steps: &[PageCommand]) -> Option<&'static str> {
     let missing = TOOLS.iter().find(|(usage, probe, _)| {
         let works = || {
             let target = setup::target_directory(root);
-            let environment = target.map(|target| setup::of_programs(&target)).unwrap_or_default();
+            let environment = target
+                .map(|target| setup::interpreter_environment(&target))
+                .unwrap_or_default();
             let mut shell = Command::new("sh");
             let output = shell.args(["-c", probe]).current_dir(root).envs(environment).output();
             output.is_ok_and(|output| output.status.success())
         };
-        scenes.iter().any(|scene| scene.command.contains(usage)) && !works()
+        steps.iter().any(|step| step.command.contains(usage)) && !works()
     });
     missing.map(|(_, _, reason)| *reason)
 }
 
-fn follow(page: &str, scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
-    let session = Session::new(root, programs, folder)?;
+fn run_commands(page: &str, steps: &[PageCommand], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
+    let shell = Shell::new(root, programs, folder)?;
     let mut bound = Bindings::new();
-    for scene in scenes {
-        let command = pattern::filled(&scene.command, &bound);
+    for step in steps {
+        let command = pattern::substitute(&step.command, &bound);
         println!("$ {command}");
         let started = Instant::now();
-        let (exit, output) = session
+        let (exit, output) = shell
             .run(&command)
             .map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
         let actual: Vec<&str> = output.lines().collect();
-        let (line, exit_said) = (scene.line, scene.exit);
+        let (line, expected_code) = (step.line, step.exit);
         ensure!(
-            exit == exit_said,
-            "{page}:{line}: exits with {exit}, but the page says {exit_said}"
+            exit == expected_code,
+            "{page}:{line}: exits with {exit}, but the page says {expected_code}"
         );
-        if !scene.output.is_empty() {
-            bound = pattern::matched(&scene.output, &actual, &bound).map_err(|matched| {
-                let said = scene.output.get(matched).map_or("no more lines", String::as_str);
+        if !step.output.is_empty() {
+            bound = pattern::match_output(&step.output, &actual, &bound).map_err(|matched| {
+                let expected = step.output.get(matched).map_or("no more lines", String::as_str);
                 let after = line
-                    .saturating_add(scene.command.lines().count())
+                    .saturating_add(step.command.lines().count())
                     .saturating_add(matched);
-                anyhow::anyhow!("{page}:{after}: the command above does not print: {said}")
+                anyhow::anyhow!("{page}:{after}: the command above does not print: {expected}")
             })?;
         }
         println!("    ({} ms)", started.elapsed().as_millis());
@@ -140,17 +140,17 @@ fn follow(page: &str, scenes: &[Scene], root: &Path, programs: &Path, folder: &P
 }
 
 /// The commands of all console blocks, in order.
-fn scenes(page: &str, text: &str) -> anyhow::Result<Vec<Scene>> {
-    let mut scenes: Vec<Scene> = Vec::new();
+fn parse_commands(page: &str, text: &str) -> anyhow::Result<Vec<PageCommand>> {
+    let mut steps: Vec<PageCommand> = Vec::new();
     let (mut inside, mut first, mut continues) = (false, 0_usize, false);
     for (index, line) in text.lines().enumerate() {
         let number = index.saturating_add(1);
         let fence = line.trim_start().starts_with("```");
         if fence {
             inside = !inside && line.trim() == "```console";
-            first = scenes.len();
+            first = steps.len();
         } else if inside && let Some(command) = line.strip_prefix("$ ") {
-            scenes.push(Scene {
+            steps.push(PageCommand {
                 line: number,
                 command: command.to_owned(),
                 exit: 0,
@@ -158,29 +158,29 @@ fn scenes(page: &str, text: &str) -> anyhow::Result<Vec<Scene>> {
             });
             continues = true;
         } else if inside {
-            let Some(scene) = scenes.get_mut(first..).and_then(<[Scene]>::last_mut) else {
+            let Some(step) = steps.get_mut(first..).and_then(<[PageCommand]>::last_mut) else {
                 bail!("{page}:{number}: output before the first command of a block");
             };
             match line.strip_prefix("> ").filter(|_| continues) {
                 Some(rest) => {
-                    scene.command.push('\n');
-                    scene.command.push_str(rest);
+                    step.command.push('\n');
+                    step.command.push_str(rest);
                 }
                 None => {
-                    scene.output.push(line.to_owned());
+                    step.output.push(line.to_owned());
                     continues = false;
                 }
             }
         }
     }
-    for scene in &mut scenes {
-        scene.exit = said_exit(&scene.command)?;
+    for step in &mut steps {
+        step.exit = expected_exit(&step.command)?;
     }
-    Ok(scenes)
+    Ok(steps)
 }
 
 /// Returns the exit code in the command's `# exits with` comment, or 0.
-fn said_exit(command: &str) -> anyhow::Result<i32> {
+fn expected_exit(command: &str) -> anyhow::Result<i32> {
     let Some((_, code)) = command.rsplit_once("# exits with ") else {
         return Ok(0);
     };
@@ -199,43 +199,46 @@ mod tests {
     fn console_blocks_are_scenes() {
         let text =
             "# A\n```sh\n$ not this\n```\n```console\n$ one \\\n> two\nout\n\nmore\n$ three  # exits with 3\n```\nx\n";
-        let scene = |line, command: &str, exit, output: &[&str]| Scene {
+        let step = |line, command: &str, exit, output: &[&str]| PageCommand {
             line,
             command: command.to_owned(),
             exit,
             output: output.iter().map(|line| (*line).to_owned()).collect(),
         };
         let expected = [
-            scene(6, "one \\\ntwo", 0, &["out", "", "more"]),
-            scene(11, "three  # exits with 3", 3, &[]),
+            step(6, "one \\\ntwo", 0, &["out", "", "more"]),
+            step(11, "three  # exits with 3", 3, &[]),
         ];
-        assert_eq!(scenes(README, text).unwrap(), expected);
-        assert!(scenes(README, "```console\nout first\n```\n").is_err());
-        assert!(scenes(README, "```console\n$ x # exits with pleasure\n```\n").is_err());
+        assert_eq!(parse_commands(README, text).unwrap(), expected);
+        assert!(parse_commands(README, "```console\nout first\n```\n").is_err());
+        assert!(parse_commands(README, "```console\n$ x # exits with pleasure\n```\n").is_err());
     }
 
     /// Tests a README in a temporary checkout.
-    fn tour(text: &str) -> anyhow::Result<()> {
+    fn check_readme(text: &str) -> anyhow::Result<()> {
         let root = tempfile::tempdir()?;
         std::fs::create_dir_all(root.path().join("tools"))?;
         std::fs::write(root.path().join("tools/data"), "from the repository\n")?;
         std::fs::write(root.path().join(README), text)?;
-        play(root.path(), README, root.path()).map(drop)
+        check(root.path(), README, root.path()).map(drop)
     }
 
     #[test]
     fn a_true_tour_passes() {
-        tour("```console\n$ cat tools/data\nfrom the repository\n$ cd .. ; x=$(basename $OLDPWD); cd $x\n```\n")
+        check_readme(
+            "```console\n$ cat tools/data\nfrom the repository\n$ cd .. ; x=$(basename $OLDPWD); cd $x\n```\n",
+        )
+        .unwrap();
+        check_readme("```console\n$ echo id $$; sh -c 'exit 3'  # exits with 3\nid <id>\n$ test <id> = $$\n```\n")
             .unwrap();
-        tour("```console\n$ echo id $$; sh -c 'exit 3'  # exits with 3\nid <id>\n$ test <id> = $$\n```\n").unwrap();
-        tour("```console\n$ a=1\n$ printf '%s\\n' $a b c >&2\n1\n...\n```\n").unwrap();
+        check_readme("```console\n$ a=1\n$ printf '%s\\n' $a b c >&2\n1\n...\n```\n").unwrap();
     }
 
     #[test]
     fn a_page_whose_tool_is_missing_is_skipped() {
         let root = tempfile::tempdir().unwrap();
         std::fs::write(root.path().join(README), "```console\n$ xdg-open address\n```\n").unwrap();
-        let outcome = play(root.path(), README, root.path()).unwrap();
+        let outcome = check(root.path(), README, root.path()).unwrap();
         assert_eq!(outcome, Outcome::Skipped("no Chromium with Playwright"));
     }
 
@@ -253,7 +256,7 @@ mod tests {
             ("# no tour\n", "README.md has no ```console block to test"),
             ("```console\n$ exit 1\n```\n", "README.md: the shell exited"),
         ] {
-            assert_eq!(tour(text).unwrap_err().to_string(), error);
+            assert_eq!(check_readme(text).unwrap_err().to_string(), error);
         }
     }
 }

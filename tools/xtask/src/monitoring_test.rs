@@ -12,14 +12,14 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use crate::check::Outcome;
-use crate::cleanup::Keeper;
-use crate::{command, demo, setup};
+use crate::cleanup::CleanupGuard;
+use crate::{command, setup};
 
 const ALERTS: &str = "node/packaging/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "node/packaging/prometheus/alerts.test.yml";
 const DASHBOARD: &str = "node/packaging/grafana/quipu.json";
 /// How long a query may return no data. A rate needs several scrapes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The programs of Prometheus.
 struct Tools {
@@ -32,13 +32,13 @@ pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
     if built.is_none() {
         setup::prepare(root, setup::Purpose::Tests, false)?;
     }
-    play(root, &demo::programs(root, built)?)?
+    check(root, &setup::programs(root, built)?)?
         .report(quipu_testkit::is_ci())
         .map(drop)
 }
 
 /// Runs the test with the programs in `programs`. Skipped if Prometheus is not installed.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let tools = setup::downloads::prometheus(&target).zip(setup::downloads::promtool(&target));
     let Some((prometheus, promtool)) = tools else {
@@ -54,11 +54,9 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         );
     }
     let quipu = programs.join("quipu");
-    let keeper = Keeper::new("observe", &quipu)?;
-    let watched = watch(root, &tools, &quipu, keeper.folder());
-    let ended = keeper.end(false);
-    watched?;
-    ended?;
+    CleanupGuard::scope("observe", &quipu, |folder| {
+        check_live_network(root, &tools, &quipu, folder)
+    })?;
     Ok(Outcome::Passed)
 }
 
@@ -73,7 +71,7 @@ impl Drop for Server {
     }
 }
 
-fn watch(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Result<()> {
+fn check_live_network(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Result<()> {
     let network = folder.join("network");
     let run = |words: &[&str]| {
         let mut command = Command::new(quipu);
@@ -85,27 +83,27 @@ fn watch(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Res
     let targets = ["node1", "node2", "node3"].map(|node| operations_address(&network.join(node)));
     let targets = targets.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-    let _server = serve(root, tools, folder, &targets, &address)?;
+    let _server = start_prometheus(root, tools, folder, &targets, &address)?;
     let url = format!("http://{address}");
-    let questions = questions(root)?;
-    for question in &questions {
-        let begun = Instant::now();
-        while ask(tools, &url, question)?.is_empty() {
+    let queries = dashboard_queries(root)?;
+    for query in &queries {
+        let started = Instant::now();
+        while evaluate(tools, &url, query)?.is_empty() {
             ensure!(
-                begun.elapsed() < PATIENCE,
-                "this dashboard query returns no data for a live network: {question}"
+                started.elapsed() < QUERY_TIMEOUT,
+                "this dashboard query returns no data for a live network: {query}"
             );
             // Rates have data only if there is traffic.
             run(&["tx", "put", "greeting", "hello"])?;
         }
     }
-    let raised = ask(tools, &url, r#"ALERTS{alertstate="firing"}"#)?;
-    ensure!(raised.is_empty(), "an alert fires on a healthy network: {raised}");
-    let pending = ask(tools, &url, "prometheus_rule_evaluation_failures_total > 0")?;
-    ensure!(pending.is_empty(), "alerts cannot be evaluated: {pending}");
+    let firing = evaluate(tools, &url, r#"ALERTS{alertstate="firing"}"#)?;
+    ensure!(firing.is_empty(), "an alert fires on a healthy network: {firing}");
+    let failures = evaluate(tools, &url, "prometheus_rule_evaluation_failures_total > 0")?;
+    ensure!(failures.is_empty(), "alerts cannot be evaluated: {failures}");
     println!(
         "   all {} dashboard queries return data, and no alert fires",
-        questions.len()
+        queries.len()
     );
     Ok(())
 }
@@ -120,7 +118,13 @@ fn operations_address(node: &Path) -> anyhow::Result<String> {
     Ok(listen.to_owned())
 }
 
-fn serve(root: &Path, tools: &Tools, folder: &Path, targets: &[String], address: &str) -> anyhow::Result<Server> {
+fn start_prometheus(
+    root: &Path,
+    tools: &Tools,
+    folder: &Path,
+    targets: &[String],
+    address: &str,
+) -> anyhow::Result<Server> {
     let config = serde_json::json!({
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [root.join(ALERTS)],
@@ -140,16 +144,16 @@ fn serve(root: &Path, tools: &Tools, folder: &Path, targets: &[String], address:
         .args(["--log.level=error"])
         .current_dir(folder);
     let server = Server(server.spawn().context("cannot start prometheus")?);
-    let begun = Instant::now();
-    while ask(tools, &format!("http://{address}"), "vector(1)").is_err() {
-        ensure!(begun.elapsed() < PATIENCE, "prometheus did not start in time");
+    let started = Instant::now();
+    while evaluate(tools, &format!("http://{address}"), "vector(1)").is_err() {
+        ensure!(started.elapsed() < QUERY_TIMEOUT, "prometheus did not start in time");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(server)
 }
 
 /// Returns the dashboard's queries, with Grafana's variables filled in.
-fn questions(root: &Path) -> anyhow::Result<Vec<String>> {
+fn dashboard_queries(root: &Path) -> anyhow::Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(root.join(DASHBOARD))?)?;
     let panels = dashboard
         .get("panels")
@@ -159,22 +163,22 @@ fn questions(root: &Path) -> anyhow::Result<Vec<String>> {
         .iter()
         .filter_map(|panel| panel.get("targets")?.as_array())
         .flatten();
-    let asked = targets.filter_map(|target| target.get("expr")?.as_str());
-    let asked: Vec<String> = asked
+    let expressions = targets.filter_map(|target| target.get("expr")?.as_str());
+    let expressions: Vec<String> = expressions
         .map(|expression| expression.replace("$__rate_interval", "5s").replace("$node", ".*"))
         .collect();
-    match asked.is_empty() {
+    match expressions.is_empty() {
         true => bail!("{DASHBOARD} has no queries"),
-        false => Ok(asked),
+        false => Ok(expressions),
     }
 }
 
 /// Evaluates a PromQL query. The result is empty if there is no data.
-fn ask(tools: &Tools, url: &str, question: &str) -> anyhow::Result<String> {
+fn evaluate(tools: &Tools, url: &str, query: &str) -> anyhow::Result<String> {
     let output = Command::new(&tools.promtool)
-        .args(["query", "instant", url, question])
+        .args(["query", "instant", url, query])
         .output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{question}: {}", errors.trim());
+    ensure!(output.status.success(), "{query}: {}", errors.trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

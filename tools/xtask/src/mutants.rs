@@ -22,7 +22,7 @@ pub(crate) fn run(root: &Path, name: &str, seeds: u64, record: bool) -> anyhow::
     ]);
     cargo.args(["--seeds", &seeds.to_string(), "--name", name]);
     cargo.args(record.then_some("--record"));
-    println!("$ {}", command::shown(&cargo));
+    println!("$ {}", command::display(&cargo));
     ensure!(
         command::succeeds(&mut cargo)?,
         "a mutant survived, or was not killed by the recorded seed and scenarios; `--record` updates them"

@@ -13,31 +13,31 @@ use crate::setup::Purpose;
 use crate::{command, demo, setup};
 
 /// The script that creates the chroot.
-const ROOM: &str = include_str!("package/create_chroot.sh");
+const CREATE_CHROOT: &str = include_str!("package/create_chroot.sh");
 /// The script that runs inside the chroot.
-const PLAY: &str = include_str!("package/test_install.sh");
+const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 /// The `PATH` inside the chroot.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 const UNIT: &str = "node/packaging/quipu-node.service";
 
 /// `cargo xtask package`.
-pub(crate) fn run(root: &Path, built: Option<&Path>, try_it: bool) -> anyhow::Result<()> {
+pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Result<()> {
     setup::prepare(root, Purpose::Package, false)?;
-    let programs = demo::programs(root, built)?;
-    if try_it {
-        return play(root, &programs)?.report(quipu_testkit::is_ci()).map(drop);
+    let programs = setup::programs(root, built)?;
+    if test {
+        return check(root, &programs)?.report(quipu_testkit::is_ci()).map(drop);
     }
     let folder = setup::target_directory(root)?.join("package");
     std::fs::create_dir_all(&folder)?;
     let package = folder.join("quipu.deb");
-    make(root, &programs, &package)?;
+    build(root, &programs, &package)?;
     println!("{}", package.display());
     Ok(())
 }
 
 /// Builds the package, with the manual pages and completions that the programs generate.
-fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
+fn build(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let target = setup::target_directory(root)?;
     let cargo_deb = setup::downloads::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
     let parts = target.join("release/package");
@@ -75,46 +75,52 @@ fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
             "--output",
         ])
         .arg(package);
-    println!("$ {}", command::shown(&deb));
+    println!("$ {}", command::display(&deb));
     ensure!(command::succeeds(&mut deb)?, "cargo-deb failed; see above");
     Ok(())
 }
 
 /// Builds the package and installs it in a chroot, runs a single node and the compose file's network, and removes it.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
-    let has_systemd = command::answer("systemd-analyze", ["--version"]).is_some();
-    if !setup::apt_is_ours() || !has_systemd || setup::downloads::cargo_deb(&target).is_none() {
+    let has_systemd = command::output_of("systemd-analyze", ["--version"]).is_some();
+    if !setup::can_use_apt() || !has_systemd || setup::downloads::cargo_deb(&target).is_none() {
         return Ok(Outcome::Skipped(
             "testing the package needs Debian, root, systemd and cargo-deb",
         ));
     }
     check_unit(root, &programs.join("quipu-node"))?;
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
-    let room = folder.path();
-    let made = command::succeeds(Command::new("sh").args(["-c", ROOM, "room.sh"]).arg(room))?;
+    let chroot = folder.path();
+    let made = command::succeeds(
+        Command::new("sh")
+            .args(["-c", CREATE_CHROOT, "create_chroot.sh"])
+            .arg(chroot),
+    )?;
     ensure!(made, "cannot create the chroot; see above");
-    make(root, programs, &room.join("quipu.deb"))?;
-    std::fs::copy(root.join(COMPOSE), room.join("compose.yaml"))?;
-    std::fs::copy(root.join(demo::PACKAGES), room.join("records.ndjson"))?;
-    std::fs::write(room.join("play.sh"), PLAY)?;
-    let mut play = Command::new("timeout");
-    play.args(["--foreground", "120", "chroot"])
-        .arg(room)
-        .args(["sh", "/play.sh", &own_address()]);
-    play.env_clear()
+    build(root, programs, &chroot.join("quipu.deb"))?;
+    std::fs::copy(root.join(COMPOSE), chroot.join("compose.yaml"))?;
+    std::fs::copy(root.join(demo::PACKAGES), chroot.join("records.ndjson"))?;
+    std::fs::write(chroot.join("test_install.sh"), TEST_INSTALL)?;
+    let mut script = Command::new("timeout");
+    script
+        .args(["--foreground", "120", "chroot"])
+        .arg(chroot)
+        .args(["sh", "/test_install.sh", &loopback_address()]);
+    script
+        .env_clear()
         .env("PATH", PATH)
         .env("HOME", "/root")
         .env("LC_ALL", "C.UTF-8");
     ensure!(
-        command::succeeds(&mut play)?,
+        command::succeeds(&mut script)?,
         "the test of the installed package failed; see above"
     );
     Ok(Outcome::Passed)
 }
 
 /// Returns a loopback address derived from the process id, so that concurrent runs do not collide.
-fn own_address() -> String {
+fn loopback_address() -> String {
     let [.., high, low] = std::process::id().to_be_bytes();
     format!("127.77.{high}.{}", low.clamp(1, 254))
 }
@@ -134,9 +140,9 @@ fn check_unit(root: &Path, program: &Path) -> anyhow::Result<()> {
         .arg(&unit)
         .output()
         .context("cannot start systemd-analyze")?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let errors = String::from_utf8_lossy(&output.stderr);
     // systemd also reports problems in this machine's own units.
-    let ours: Vec<&str> = said.lines().filter(|line| line.contains("quipu")).collect();
+    let ours: Vec<&str> = errors.lines().filter(|line| line.contains("quipu")).collect();
     ensure!(ours.is_empty(), "systemd rejects the unit: {}", ours.join("; "));
     println!("   systemd accepts the unit");
     Ok(())

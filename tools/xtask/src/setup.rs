@@ -13,10 +13,10 @@ mod unity;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
+use parking_lot::Mutex;
 
 use crate::command;
 use needs::Need;
@@ -107,9 +107,32 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     Ok(environment)
 }
 
+/// Returns the folder with both programs: `built` if it is given, or else the target folder, after building them.
+pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<PathBuf> {
+    if let Some(folder) = built {
+        return folder
+            .canonicalize()
+            .with_context(|| format!("no folder {}", folder.display()));
+    }
+    println!("== What the build needs");
+    let environment = prepare(root, Purpose::Build, false)?;
+    println!("\n== Building the programs. The first build compiles RocksDB, and prints nothing for some minutes.");
+    let mut cargo = command::cargo(root, &environment);
+    command::run(cargo.args([
+        "build",
+        "--release",
+        "--timings",
+        "--bin",
+        "quipu",
+        "--bin",
+        "quipu-node",
+    ]))?;
+    Ok(target_directory(root)?.join("release"))
+}
+
 /// The environment in which Python and Node.js find what was installed for them. Installs nothing. Call it after
 /// [`prepare`]: finding the interpreters takes about a second, so it is done once in a process.
-pub(crate) fn of_programs(target: &Path) -> Environment {
+pub(crate) fn interpreter_environment(target: &Path) -> Environment {
     static FOUND: Mutex<BTreeMap<PathBuf, Environment>> = Mutex::new(BTreeMap::new());
     let find = || {
         python::environment(target)
@@ -117,7 +140,7 @@ pub(crate) fn of_programs(target: &Path) -> Environment {
             .chain([path_with(&interpreters(target))])
             .collect()
     };
-    let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut found = FOUND.lock();
     found.entry(target.to_owned()).or_insert_with(find).clone()
 }
 
@@ -144,7 +167,7 @@ pub(crate) fn target_directory(root: &Path) -> anyhow::Result<PathBuf> {
 
 /// Announces and installs what it can. A failure is no error here: the caller reports what is still missing.
 fn install(missing: &[&Need], target: &Path) {
-    let with_apt = apt_is_ours();
+    let with_apt = can_use_apt();
     for line in missing.iter().filter_map(|need| announcement(need, with_apt)) {
         println!("    {line}");
     }
@@ -152,9 +175,9 @@ fn install(missing: &[&Need], target: &Path) {
     if with_apt && !packages.is_empty() {
         apt(&["update", "-qq"]);
         // If one package is unavailable, still install the others.
-        if !apt_installs(&packages) {
+        if !apt_install(&packages) {
             for package in packages {
-                apt_installs(&[package]);
+                apt_install(&[package]);
             }
         }
     }
@@ -185,17 +208,17 @@ fn announcement(need: &Need, with_apt: bool) -> Option<String> {
 }
 
 /// Whether we run as root on a system with apt.
-pub(crate) fn apt_is_ours() -> bool {
-    rustix::process::geteuid().is_root() && command::answer("apt-get", ["--version"]).is_some()
+pub(crate) fn can_use_apt() -> bool {
+    rustix::process::geteuid().is_root() && command::output_of("apt-get", ["--version"]).is_some()
 }
 
-fn apt_installs(packages: &[&str]) -> bool {
+fn apt_install(packages: &[&str]) -> bool {
     let arguments = ["install", "-y", "-qq", "--no-install-recommends"];
     apt(&[&arguments, packages].concat())
 }
 
 fn apt(arguments: &[&str]) -> bool {
-    announced(
+    run_with_retries(
         Command::new("apt-get")
             .args(arguments)
             .env("DEBIAN_FRONTEND", "noninteractive"),
@@ -203,8 +226,8 @@ fn apt(arguments: &[&str]) -> bool {
 }
 
 /// Prints and runs a command that downloads something, with retries. Returns whether it succeeded.
-fn announced(command: &mut Command) -> bool {
-    println!("    $ {}", command::shown(command));
+fn run_with_retries(command: &mut Command) -> bool {
+    println!("    $ {}", command::display(command));
     command.stdin(Stdio::null());
     let mut pauses = PAUSES.into_iter();
     loop {
@@ -224,7 +247,7 @@ fn announced(command: &mut Command) -> bool {
 
 /// Installs packages from PyPI into `folder`. Returns whether it succeeded.
 fn pip_install(folder: &Path, packages: &[&str]) -> bool {
-    if command::answer("python3", ["-m", "pip", "--version"]).is_none() {
+    if command::output_of("python3", ["-m", "pip", "--version"]).is_none() {
         println!(
             "    cannot install {}: there is no python3 with pip",
             packages.join(", ")
@@ -233,7 +256,7 @@ fn pip_install(folder: &Path, packages: &[&str]) -> bool {
     }
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]);
-    announced(pip.arg(folder).args(packages).env("PIP_ROOT_USER_ACTION", "ignore"))
+    run_with_retries(pip.arg(folder).args(packages).env("PIP_ROOT_USER_ACTION", "ignore"))
 }
 
 #[cfg(test)]

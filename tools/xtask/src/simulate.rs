@@ -90,7 +90,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     number("--lines", Some(options.lines));
     let summary = setup::target_directory(root)?.join("simulation-summary.txt");
     cargo.arg("--summary").arg(&summary);
-    println!("$ {}", command::shown(&cargo));
+    println!("$ {}", command::display(&cargo));
     if options.trace.is_none() {
         println!("a summary is written to {} every minute", summary.display());
     }

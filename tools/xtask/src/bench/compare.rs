@@ -1,63 +1,36 @@
-//! Keeps how two sets of figures are laid beside each other: the ratio of each, and the middle one of each kind.
+//! Compares two sets of results: the ratio of each figure, and the median ratio of each kind of figure.
 
-use std::path::Path;
-
-use anyhow::Context;
 use serde_json::{Value, json};
 
-/// Where a figure stands in the report of a run.
-pub(super) enum Place {
-    /// At this pointer.
-    Here(&'static str),
-    /// In each process, under this name: they are added up, for it matters little which of them led.
-    InAll(&'static str),
-}
+use super::report::{Metric, median};
 
-/// What is compared: its name, where it stands, and whether more is better.
-const FIGURES: [(&str, Place, bool); 5] = [
-    ("committed a second", Place::Here("/rate"), true),
-    ("p50, us", Place::Here("/latency_us/p50"), false),
-    ("p99, us", Place::Here("/latency_us/p99"), false),
+/// The figures that are compared: name, location, and whether more is better.
+const FIGURES: [(&str, Metric, bool); 5] = [
+    ("committed a second", Metric::At("/rate"), true),
+    ("p50, us", Metric::At("/latency_us/p50"), false),
+    ("p99, us", Metric::At("/latency_us/p99"), false),
     (
         "cpu us a transaction, all processes",
-        Place::InAll("cpu_us_per_transaction"),
+        Metric::ProcessSum("cpu_us_per_transaction"),
         false,
     ),
     (
         "bytes a transaction, all nodes",
-        Place::InAll("written_per_transaction"),
+        Metric::ProcessSum("written_per_transaction"),
         false,
     ),
 ];
 
-impl Place {
-    pub(super) fn read(&self, report: &Value) -> Option<f64> {
-        match self {
-            Place::Here(pointer) => report.pointer(pointer)?.as_f64(),
-            Place::InAll(name) => {
-                let processes = report.get("processes")?.as_array()?;
-                processes.iter().map(|process| process.get(*name)?.as_f64()).sum()
-            }
-        }
-    }
-}
-
-/// A set that was saved.
-pub(super) fn read(path: &Path) -> anyhow::Result<Value> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{}: no saved figures", path.display()))
-}
-
-/// Each figure that both sets have, and the median of each kind at the end.
+/// Returns a row for each figure that both sets have, followed by the median ratio of each kind.
 pub(super) fn rows(earlier: &Value, runs: &[Value]) -> Vec<Value> {
     let mut rows = Vec::new();
     let mut medians = Vec::new();
-    for (figure, place, more_is_better) in &FIGURES {
+    for (figure, metric, more_is_better) in &FIGURES {
         let mut ratios = Vec::new();
         for run in runs {
             let name = run.get("name").and_then(Value::as_str).unwrap_or_default();
-            let before = named(earlier, name).and_then(|before| place.read(before));
-            let now = run.get("report").and_then(|report| place.read(report));
+            let before = find_report(earlier, name).and_then(|before| metric.read(before));
+            let now = run.get("report").and_then(|report| metric.read(report));
             let (Some(before), Some(now)) = (before, now) else {
                 continue;
             };
@@ -80,27 +53,18 @@ pub(super) fn rows(earlier: &Value, runs: &[Value]) -> Vec<Value> {
     rows
 }
 
-/// The report of that name.
-fn named<'a>(set: &'a Value, name: &str) -> Option<&'a Value> {
+fn find_report<'a>(set: &'a Value, name: &str) -> Option<&'a Value> {
     let runs = set.get("runs")?.as_array()?;
     runs.iter()
         .find(|run| run.get("name").is_some_and(|found| found == name))?
         .get("report")
 }
 
-fn median(mut all: Vec<f64>) -> Option<f64> {
-    all.sort_unstable_by(f64::total_cmp);
-    all.get(all.len() / 2).copied()
-}
-
-/// For people.
 pub(super) fn print(rows: &[Value]) {
     if rows.is_empty() {
         return;
     }
-    println!(
-        "\n== beside the earlier set: one run each, so differences of some percent, more on a busy machine, are noise"
-    );
+    println!("\n== compared with the earlier set (one run each: a few percent are noise, and more on a busy machine)");
     for row in rows {
         let number = |name: &str| {
             let value = row.get(name).and_then(Value::as_f64);
@@ -109,13 +73,13 @@ pub(super) fn print(rows: &[Value]) {
         let text = |name: &str| row.get(name).and_then(Value::as_str).unwrap_or_default();
         let ratio = row.get("ratio").and_then(Value::as_f64).unwrap_or(1.0);
         let more_is_better = row.get("more_is_better") == Some(&Value::Bool(true));
-        let word = match ratio {
+        let verdict = match ratio {
             _ if (ratio - 1.0).abs() < 0.05 => "",
             _ if (ratio > 1.0) == more_is_better => "better",
             _ => "worse",
         };
         println!(
-            "{:36} {:36} {:>10} {:>10}  x {ratio:.2} {word}",
+            "{:36} {:36} {:>10} {:>10}  x {ratio:.2} {verdict}",
             text("run"),
             text("figure"),
             number("before"),

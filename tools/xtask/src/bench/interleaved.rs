@@ -1,8 +1,8 @@
-//! Keeps how two builds are compared on a machine whose speed changes by the second: each has a network, and their
-//! clients take short turns, so that both meet the same machine.
+//! `cargo xtask bench --against`: compares two builds on a machine whose speed drifts. Each build has its own network,
+//! and their clients take short turns, so that drift affects both alike.
 //!
-//! Invariant: one client runs at a time, the other is stopped by a signal. Rates and the slowest answers have those
-//! pauses in them and are not shown; processor time has what a network takes while it is idle.
+//! One client runs at a time, while the other is paused with SIGSTOP. Rates and tail latencies include those pauses and
+//! are not shown. CPU time includes what a network uses while it is idle.
 
 use std::fs::File;
 use std::path::Path;
@@ -14,28 +14,28 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::compare::Place;
-use super::{ask, program};
+use super::network::Network;
+use super::report::{self, Metric};
 
-/// Long beside a put, short beside the changes of the machine.
+/// The length of a turn: much longer than a put, and much shorter than the drift in the machine's speed.
 const TURN: Duration = Duration::from_millis(150);
-/// What each client does. It ends within a minute: after that, the scrubbers of the idle network would be at work.
+/// The command of each client. It must finish within a minute, before the idle network's scrubbers start.
 const LOAD: [&str; 5] = ["bench", "--clients", "1", "--transactions", "5000"];
-/// What pauses leave as it is.
-const FIGURES: [(&str, Place); 3] = [
-    ("p50, us", Place::Here("/latency_us/p50")),
-    ("p90, us", Place::Here("/latency_us/p90")),
+/// The figures that the pauses do not distort.
+const FIGURES: [(&str, Metric); 3] = [
+    ("p50, us", Metric::At("/latency_us/p50")),
+    ("p90, us", Metric::At("/latency_us/p90")),
     (
         "cpu us a transaction, all processes",
-        Place::InAll("cpu_us_per_transaction"),
+        Metric::ProcessSum("cpu_us_per_transaction"),
     ),
 ];
 
-/// A running client. One that is dropped is killed: stopped, it would stay for ever.
+/// A running client. Dropping this kills it, because a paused process would never exit.
 struct Client(Child);
 
 impl Client {
-    /// Sends a signal unless it has ended; answers with whether it has not.
+    /// Sends a signal and returns `true`, or returns `false` if the client has finished.
     fn signal(&mut self, signal: Signal) -> anyhow::Result<bool> {
         if let Some(status) = self.0.try_wait()? {
             ensure!(status.success(), "a client failed: {status}");
@@ -52,34 +52,37 @@ impl Drop for Client {
     }
 }
 
-/// Lays a single client's puts with the program `ours` beside those with `other`, on networks in `folder`.
+/// Compares one client's puts with the programs `other` and `ours`, on networks in `folder`.
 pub(super) fn run(other: &Path, ours: &Path, folder: &Path) -> anyhow::Result<()> {
-    let builds = [(other, folder.join("other")), (ours, folder.join("ours"))];
+    let networks = [
+        Network::new(other, folder.join("other")),
+        Network::new(ours, folder.join("ours")),
+    ];
     println!("\n== 3 nodes, put, 1 client, in turns of {TURN:?}");
-    for (quipu, network) in &builds {
-        ask(quipu, network, &["network", "up", "--detach", "--dir"], Some(network))?;
+    for network in &networks {
+        network.start("3")?;
     }
     let mut clients = Vec::new();
-    for (quipu, network) in &builds {
-        let report = File::create(network.with_extension("json"))?;
-        clients.push(Client(program(quipu, network).args(LOAD).stdout(report).spawn()?));
+    for network in &networks {
+        let report = File::create(network.dir.with_extension("json"))?;
+        clients.push(Client(network.command(&LOAD).stdout(report).spawn()?));
     }
     take_turns(&mut clients)?;
-    let [other, ours] = builds.map(|(_, network)| super::compare::read(&network.with_extension("json")));
+    let [other, ours] = networks.map(|network| report::read(&network.dir.with_extension("json")));
     print(&other?, &ours?)
 }
 
-/// Lets one run after the other, until all have ended.
+/// Runs the clients in turns until all have finished.
 fn take_turns(clients: &mut [Client]) -> anyhow::Result<()> {
     for client in &mut *clients {
         client.signal(Signal::STOP)?;
     }
-    let mut goes_on = true;
-    while std::mem::take(&mut goes_on) {
+    let mut is_running = true;
+    while std::mem::take(&mut is_running) {
         for client in &mut *clients {
             if client.signal(Signal::CONT)? {
                 thread::sleep(TURN);
-                goes_on |= client.signal(Signal::STOP)?;
+                is_running |= client.signal(Signal::STOP)?;
             }
         }
     }
@@ -88,8 +91,8 @@ fn take_turns(clients: &mut [Client]) -> anyhow::Result<()> {
 
 fn print(other: &Value, ours: &Value) -> anyhow::Result<()> {
     println!("{:36} {:>10} {:>10}", "", "other", "ours");
-    for (figure, place) in &FIGURES {
-        let both = place.read(other).zip(place.read(ours));
+    for (figure, metric) in &FIGURES {
+        let both = metric.read(other).zip(metric.read(ours));
         let (other, ours) = both.with_context(|| format!("a report has no '{figure}'"))?;
         println!("{figure:36} {other:>10.0} {ours:>10.0}  x {:.2}", ours / other);
     }
@@ -102,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Ends well once it and the other one have seen each other stopped.
+    /// Succeeds once it and the other script have each seen the other one paused.
     const WATCH: &str = r#"
 echo $$ >"$0"
 for look in $(seq 500); do

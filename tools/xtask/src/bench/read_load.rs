@@ -1,12 +1,11 @@
-//! Keeps `cargo xtask audience`: how much those who read and follow the ledger over HTTP slow down those who write.
+//! `cargo xtask bench read-load`: how much HTTP readers and subscribers slow down writes.
 //!
-//! Writers send at half of the highest rate, in pairs of runs: one alone, one before an audience of subscribers that
-//! wait for what never comes and of readers that ask once a second. This process is the audience, so what it costs the
-//! machine is told apart. Asserts nothing: machines differ. Leaves measuring writers to `quipu bench`.
+//! Writers send at half of their highest rate, in pairs of runs: one alone, and one with idle subscribers and with
+//! readers that send one request a second. This process generates the read load, and reports its own CPU use.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -14,177 +13,163 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::bench::ask;
-use crate::cleanup::Keeper;
-use crate::demo;
+use super::Programs;
+use super::network::Network;
+use super::report::{Metric, median};
+use crate::cleanup::CleanupGuard;
 
-/// How long each run sends, seconds.
-const SECONDS: &str = "8";
-/// Readers of one thread: each asks once a second, one after the other.
-const READERS_OF_A_THREAD: usize = 20;
-/// What they read.
-const KEY: &str = "audience";
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SECONDS_PER_RUN: u32 = 8;
+/// The number of readers that share a thread and take turns on it.
+const READERS_PER_THREAD: usize = 20;
+/// The key that the readers read.
+const KEY: &str = "greeting";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What to run.
 #[derive(clap::Args)]
-pub(crate) struct Options {
-    /// Use the programs in this folder instead of building them.
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// How many pairs of runs.
+pub(crate) struct ReadLoadOptions {
+    #[command(flatten)]
+    programs: Programs,
+    /// Number of pairs of runs.
     #[arg(long, value_name = "N", default_value_t = 5)]
     pairs: usize,
-    /// Subscribers whose filter fits nothing.
+    /// Number of subscribers, whose filter matches no event.
     #[arg(long, value_name = "N", default_value_t = 1000)]
     subscribers: usize,
-    /// Readers that ask once a second.
+    /// Number of readers, which each send one request a second.
     #[arg(long, value_name = "N", default_value_t = 500)]
     readers: usize,
 }
 
-/// What an audience has seen, and what it has cost.
-struct Seen {
-    /// Time of each answer, microseconds.
-    answers: Vec<u128>,
-    /// Of one processor.
-    share: f64,
+/// The measurements of the read load itself.
+struct ReadStats {
+    /// The latency of each read, in microseconds.
+    latencies: Vec<f64>,
+    /// The CPU use of this process, in cores.
+    cores: f64,
 }
 
-/// `cargo xtask audience`.
-pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let quipu = demo::programs(root, options.programs.as_deref())?.join("quipu");
-    let keeper = Keeper::new("audience", &quipu)?;
-    let measured = measure(&quipu, &keeper.folder().join("net"), options);
-    keeper.end(false)?;
-    println!("\n{}", serde_json::to_string_pretty(&measured?)?);
+/// Runs the benchmark, and prints the result as JSON.
+pub(crate) fn run(root: &Path, options: &ReadLoadOptions) -> anyhow::Result<()> {
+    let quipu = options.programs.quipu(root)?;
+    let result = CleanupGuard::scope("read-load", &quipu, |folder| {
+        measure(&Network::new(&quipu, folder.join("net")), options)
+    })?;
+    println!("\n{}", serde_json::to_string_pretty(&result)?);
     Ok(())
 }
 
-fn measure(quipu: &Path, network: &Path, options: &Options) -> anyhow::Result<Value> {
-    let up = ["network", "up", "--nodes", "3", "--detach", "--dir"];
-    let up = ask(quipu, network, &up, Some(network))?;
+fn measure(network: &Network, options: &ReadLoadOptions) -> anyhow::Result<Value> {
+    let up = network.start("3")?;
     let nodes = up.get("nodes").and_then(Value::as_array);
-    let nodes = nodes.context("`network up` names no nodes")?;
+    let nodes = nodes.context("the output of `network up` lists no nodes")?;
     let address = |node: &Value| Some(node.get("http")?.as_str()?.strip_prefix("http://")?.to_owned());
     let nodes: Option<Vec<String>> = nodes.iter().map(address).collect();
-    let nodes = nodes.context("a node serves no HTTP")?;
-    ask(quipu, network, &["tx", "put", KEY, "applause"], None)?;
-    let highest = ask(
-        quipu,
-        network,
-        &["bench", "--seconds", SECONDS, "--clients", "1024"],
-        None,
-    )?;
-    let rate = highest.get("rate").and_then(Value::as_f64);
-    let rate = rate.context("`bench` tells no rate")? / 2.0;
-    let rate = format!("{rate:.0}");
-    println!("writers send {rate} a second, half of what they can");
-    let write = || {
-        let words = ["bench", "--seconds", SECONDS, "--clients", "4096", "--rate", &rate];
-        let report = ask(quipu, network, &words, None)?;
-        report
-            .pointer("/latency_us/p50")
-            .and_then(Value::as_f64)
-            .context("`bench` tells no median")
+    let nodes = nodes.context("a node has no HTTP address")?;
+    network.run(&["tx", "put", KEY, "hello"])?;
+    let bench = |options: &str, pointer| {
+        let report = network.bench(&format!("--seconds {SECONDS_PER_RUN} {options}"))?;
+        let figure = Metric::At(pointer).read(&report);
+        figure.with_context(|| format!("the report has no {pointer}"))
     };
-    let (mut pairs, mut answers, mut shares) = (Vec::new(), Vec::new(), Vec::new());
+    let rate = format!("{:.0}", bench("--clients 1024", "/rate")? / 2.0);
+    println!("writers send {rate} puts a second, half of their highest rate");
+    let write = || bench(&format!("--clients 4096 --rate {rate}"), "/latency_us/p50");
+    let (mut pairs, mut latencies, mut cpu_use) = (Vec::new(), Vec::new(), Vec::new());
     for pair in 0..options.pairs {
-        // The order changes, for whatever comes second finds a longer chain.
+        // Alternate the order, because the second run of a pair has a longer chain.
         let before = if pair % 2 == 0 { Some(write()?) } else { None };
-        let (watched, seen) = watch(&nodes, options, write)?;
+        let (loaded, stats) = with_read_load(&nodes, options, write)?;
         let alone = before.map_or_else(write, Ok)?;
-        println!("median of the writers: {alone:.0} us alone, {watched:.0} us with an audience");
-        pairs.push((alone, watched));
-        answers.extend(seen.answers);
-        shares.push(seen.share);
+        println!("median write latency: {alone:.0} us alone, {loaded:.0} us with the read load");
+        pairs.push((alone, loaded));
+        latencies.extend(stats.latencies);
+        cpu_use.push(stats.cores);
     }
-    ask(quipu, network, &["network", "down"], None)?;
+    network.stop()?;
     Ok(json!({
         "writers_per_s": rate,
         "alone_us": median(pairs.iter().map(|(alone, _)| *alone)),
-        "with_audience_us": median(pairs.iter().map(|(_, watched)| *watched)),
-        "ratio": median(pairs.iter().map(|(alone, watched)| watched / alone)),
-        "answers": answers.len(),
-        "answer_us": median(answers.into_iter().map(|time| u32::try_from(time).map_or(f64::MAX, f64::from))),
-        "cores_of_the_audience": median(shares),
+        "with_audience_us": median(pairs.iter().map(|(_, loaded)| *loaded)),
+        "ratio": median(pairs.iter().map(|(alone, loaded)| loaded / alone)),
+        "answers": latencies.len(),
+        "answer_us": median(latencies),
+        "cores_of_the_audience": median(cpu_use),
     }))
 }
 
-fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied()
-}
-
-/// Does `work` before an audience.
-fn watch<T>(
+/// Runs `work` while subscribers and readers are connected to `nodes`.
+fn with_read_load<T>(
     nodes: &[String],
-    options: &Options,
+    options: &ReadLoadOptions,
     work: impl FnOnce() -> anyhow::Result<T>,
-) -> anyhow::Result<(T, Seen)> {
-    let places = || nodes.iter().cycle();
-    let subscribers = places().take(options.subscribers).map(|node| subscribe(node));
+) -> anyhow::Result<(T, ReadStats)> {
+    let addresses = || nodes.iter().cycle();
+    let subscribers = addresses().take(options.subscribers).map(|node| subscribe(node));
     let mut subscribers = subscribers.collect::<anyhow::Result<Vec<_>>>()?;
-    let readers = places().take(options.readers).map(|node| connect(node));
+    let readers = addresses().take(options.readers).map(|node| connect(node));
     let mut readers = readers.collect::<anyhow::Result<Vec<_>>>()?;
-    let over = AtomicBool::new(false);
-    let (begun, before) = (Instant::now(), processor_time()?);
-    let (done, answers) = thread::scope(|scope| {
+    let stop = AtomicBool::new(false);
+    let (started, before) = (Instant::now(), cpu_seconds()?);
+    let (done, latencies) = thread::scope(|scope| {
         let threads = readers
-            .chunks_mut(READERS_OF_A_THREAD)
-            .map(|some| scope.spawn(|| read(some, &over)));
+            .chunks_mut(READERS_PER_THREAD)
+            .map(|some| scope.spawn(|| read(some, &stop)));
         let threads: Vec<_> = threads.collect();
         let done = work();
-        over.store(true, Ordering::Relaxed);
-        let answers = threads
+        stop.store(true, Ordering::Relaxed);
+        let latencies = threads
             .into_iter()
             .map(|thread| thread.join().unwrap_or_else(|_| Ok(Vec::new())));
-        (done, answers.collect::<anyhow::Result<Vec<_>>>())
+        (done, latencies.collect::<anyhow::Result<Vec<_>>>())
     });
-    let share = (processor_time()? - before) / begun.elapsed().as_secs_f64();
+    let cores = (cpu_seconds()? - before) / started.elapsed().as_secs_f64();
     for subscriber in &mut subscribers {
         subscriber.set_nonblocking(true)?;
-        let heard = subscriber.read(&mut [0; 4096]);
-        let waits = heard.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        let received = subscriber.read(&mut [0; 4096]);
+        let is_idle = received
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         ensure!(
-            waits || heard.is_ok_and(|length| length > 0),
-            "a subscriber was sent away"
+            is_idle || received.is_ok_and(|length| length > 0),
+            "a node disconnected a subscriber"
         );
     }
-    let answers = answers?.into_iter().flatten().collect();
-    Ok((done?, Seen { answers, share }))
+    let latencies = latencies?.into_iter().flatten().collect();
+    Ok((done?, ReadStats { latencies, cores }))
 }
 
 fn connect(node: &str) -> anyhow::Result<BufReader<TcpStream>> {
     let stream = TcpStream::connect(node).with_context(|| format!("cannot connect to {node}"))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(BufReader::new(stream))
 }
 
-/// One more that waits for what never comes.
+/// Opens an event stream whose filter matches nothing.
 fn subscribe(node: &str) -> anyhow::Result<TcpStream> {
-    let mut line = connect(node)?;
-    line.get_mut()
+    let mut stream = connect(node)?;
+    stream
+        .get_mut()
         .write_all(b"GET /v1/events?namespace=nowhere HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-    head(&mut line)?;
-    Ok(line.into_inner())
+    read_head(&mut stream)?;
+    Ok(stream.into_inner())
 }
 
-/// Reads the head of an answer: how long its body is.
-fn head(line: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
+/// Reads the head of a successful response, and returns the length of its body.
+fn read_head(stream: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     let (mut length, mut text) = (0, String::new());
-    line.read_line(&mut text)?;
+    stream.read_line(&mut text)?;
     ensure!(
         text.starts_with("HTTP/1.1 200"),
-        "an answer begins with '{}'",
+        "unexpected response '{}'",
         text.trim_end()
     );
     while text != "\r\n" {
         text.clear();
-        ensure!(line.read_line(&mut text)? > 0, "an answer ends in its head");
+        ensure!(
+            stream.read_line(&mut text)? > 0,
+            "the connection closed within the response headers"
+        );
         if let Some(value) = text.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse()?;
         }
@@ -192,31 +177,28 @@ fn head(line: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     Ok(length)
 }
 
-/// Each of these asks once a second until it is over; how long the answers took.
-fn read(readers: &mut [BufReader<TcpStream>], over: &AtomicBool) -> anyhow::Result<Vec<u128>> {
+/// Sends one request a second on each connection until `stop` is set. Returns the latencies in microseconds.
+fn read(readers: &mut [BufReader<TcpStream>], stop: &AtomicBool) -> anyhow::Result<Vec<f64>> {
     let request = format!("GET /v1/state/default/{KEY} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let pause = Duration::from_secs(1).checked_div(u32::try_from(readers.len())?);
-    let pause = pause.context("nobody reads")?;
+    let pause = pause.context("there are no readers")?;
     let (mut times, mut next) = (Vec::new(), Instant::now());
-    while !over.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         for reader in &mut *readers {
             thread::sleep(next.saturating_duration_since(Instant::now()));
-            let asked = Instant::now();
+            let sent = Instant::now();
             reader.get_mut().write_all(request.as_bytes())?;
-            let length = head(reader)?;
+            let length = read_head(reader)?;
             reader.read_exact(&mut vec![0; length])?;
-            times.push(asked.elapsed().as_micros());
-            next = next.checked_add(pause).context("the clock has no such time")?;
+            times.push(sent.elapsed().as_micros() as f64);
+            next = next.checked_add(pause).context("the time overflows")?;
         }
     }
     Ok(times)
 }
 
-/// What this process has taken of the processors, seconds.
-fn processor_time() -> anyhow::Result<f64> {
-    let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let (_, after) = stat.rsplit_once(')').context("/proc/self/stat has no name")?;
-    let ticks = after.split_whitespace().skip(11).take(2).map(str::parse::<f64>);
-    // Linux counts in hundredths of a second for programs, whatever it does itself.
-    Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
+/// The CPU time of this process, in seconds.
+fn cpu_seconds() -> anyhow::Result<f64> {
+    let stat = procfs::process::Process::myself()?.stat()?;
+    Ok(stat.utime.saturating_add(stat.stime) as f64 / procfs::ticks_per_second() as f64)
 }

@@ -1,6 +1,6 @@
-//! Keeps `cargo xtask join`: a network with many keys takes in a new node while writes go on, and the node is killed
-//! and started again several times on its way. Tells how long writes take before and meanwhile. Asserts nothing about
-//! times; but every copy must verify, the new one too. Leaves measuring to `quipu bench`.
+//! `cargo xtask bench state-sync`: the latency of writes before and while a new node joins a network with many keys.
+//!
+//! The node is killed and restarted several times during its state sync. Afterwards every copy must verify.
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
@@ -10,113 +10,95 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::bench::ask;
-use crate::cleanup::Keeper;
-use crate::{command, demo};
+use super::Programs;
+use super::network::Network;
+use super::report::field;
+use crate::cleanup::CleanupGuard;
+use crate::command;
 
-/// What a node logs when it begins to take a snapshot, and when it has one.
-const BEGUN: &str = "it takes a snapshot";
-const WHOLE: &str = "the snapshot is whole";
-/// Longest wait for it.
-const LONGEST: Duration = Duration::from_secs(3_600);
+/// What a node logs when it starts to download a snapshot, and when it has finished.
+const SYNC_STARTED: &str = "it takes a snapshot";
+const SYNC_FINISHED: &str = "the snapshot is whole";
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// How large, and under which load.
 #[derive(clap::Args)]
-pub(crate) struct Options {
-    /// Use the programs in this folder instead of building them.
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// How many keys the network has before the node comes.
+pub(crate) struct StateSyncOptions {
+    #[command(flatten)]
+    programs: Programs,
+    /// Number of keys to write before the node joins.
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     keys: u64,
-    /// Writes a second, before and meanwhile.
+    /// Writes a second during the measurements.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     rate: u32,
-    /// How long writes are measured each time, seconds.
+    /// Duration of each of the two measurements, in seconds.
     #[arg(long, value_name = "N", default_value_t = 30)]
     seconds: u32,
-    /// How often the new node is killed on its way.
+    /// Number of times to kill the joining node.
     #[arg(long, value_name = "N", default_value_t = 4)]
     kills: u32,
 }
 
-/// `cargo xtask join`.
-pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let programs = demo::programs(root, options.programs.as_deref())?;
-    let keeper = Keeper::new("join", &programs.join("quipu"))?;
-    let told = tell(&programs, keeper.folder(), options);
-    let ended = keeper.end(false);
-    told.and(ended)
+/// Runs the benchmark, and prints the results.
+pub(crate) fn run(root: &Path, options: &StateSyncOptions) -> anyhow::Result<()> {
+    let quipu = options.programs.quipu(root)?;
+    CleanupGuard::scope("state-sync", &quipu, |folder| measure(&quipu, folder, options))
 }
 
-fn tell(programs: &Path, folder: &Path, options: &Options) -> anyhow::Result<()> {
-    let (quipu, network) = (programs.join("quipu"), folder.join("net"));
-    let quipu = |words: &[&str]| ask(&quipu, &network, words, None);
-    let place = network.display().to_string();
-    quipu(&["network", "up", "--nodes", "3", "--detach", "--dir", &place])?;
-    println!("\n== {} keys are written", options.keys);
-    let filled = quipu(&[
-        "bench",
-        "--clients",
-        "1024",
-        "--transactions",
-        &options.keys.to_string(),
-    ])?;
+fn measure(quipu: &Path, folder: &Path, options: &StateSyncOptions) -> anyhow::Result<()> {
+    let StateSyncOptions {
+        keys,
+        rate,
+        seconds,
+        kills,
+        ..
+    } = *options;
+    let network = Network::new(quipu, folder.join("net"));
+    network.start("3")?;
+    println!("\n== writing {keys} keys");
+    let filled = network.bench(&format!("--clients 1024 --transactions {keys}"))?;
     println!(
         "{} keys in {} s",
         field(&filled, "/committed"),
         field(&filled, "/seconds")
     );
-    let (rate, seconds) = (options.rate.to_string(), options.seconds.to_string());
-    let load = ["bench", "--rate", &rate, "--clients", "4096", "--seconds", &seconds];
+    let load = format!("--rate {rate} --clients 4096 --seconds {seconds}");
     println!("\n== {rate} writes a second");
-    println!("before     {}", latencies(&quipu(&load)?));
+    println!("before     {}", latencies(&network.bench(&load)?));
 
-    let mut node = Newcomer::make(programs, folder, &network)?;
-    let public = node.dir.join("node.pub.toml").display().to_string();
-    quipu(&["node", "add", &public])?;
+    let genesis = network.dir.join("genesis.toml");
+    let mut node = JoiningNode::create(quipu.with_file_name("quipu-node"), folder, &genesis)?;
+    network.run(&["node", "add", &node.dir.join("node.pub.toml").to_string_lossy()])?;
     let (meanwhile, joined) = thread::scope(|scope| {
-        let load = scope.spawn(|| quipu(&load));
-        let joined = node.join(options.kills);
+        let load = scope.spawn(|| network.bench(&load));
+        let joined = node.join(kills);
         (load.join(), joined)
     });
-    let meanwhile = meanwhile.map_err(|_| anyhow::anyhow!("the load has panicked"))??;
+    let meanwhile = meanwhile.ok().context("the thread of the load panicked")??;
     println!("meanwhile  {}", latencies(&meanwhile));
-    println!(
-        "joined in {:.1} s, killed {} times on the way",
+    let (seconds, restarts) = (
         joined?.as_secs_f32(),
-        node.begun()?.saturating_sub(1)
+        node.log()?.matches(SYNC_STARTED).count().saturating_sub(1),
     );
+    println!("joined in {seconds:.1} s, killed {restarts} times on the way");
 
-    println!("\n== every copy, from the genesis alone");
-    quipu(&["network", "down"])?;
+    println!("\n== verifying every copy against the genesis file");
+    network.stop()?;
     node.stop()?;
-    let genesis = network.join("genesis.toml").display().to_string();
-    for dir in ["node1", "node2", "node3"]
-        .map(|name| network.join(name))
-        .iter()
-        .chain([&node.dir])
-    {
-        let report = quipu(&["verify", &dir.display().to_string(), "--genesis", &genesis, "--partial"])?;
-        let open = report
-            .pointer("/unchecked")
-            .and_then(Value::as_array)
-            .map_or(0, Vec::len);
+    let founders = ["node1", "node2", "node3"].map(|name| network.dir.join(name));
+    for dir in founders.iter().chain([&node.dir]) {
+        let (dir, genesis) = (dir.to_string_lossy(), genesis.to_string_lossy());
+        let report = network.run(&["verify", &dir, "--genesis", &genesis, "--partial"])?;
+        let unchecked = report.get("unchecked").and_then(Value::as_array).map_or(0, Vec::len);
         println!(
-            "{}: ok up to block {}, {open} things left open",
-            dir.display(),
+            "{dir}: ok up to block {}, {unchecked} checks not possible",
             field(&report, "/height")
         );
     }
     Ok(())
-}
-
-/// A value of a report, as people read it.
-fn field(report: &Value, pointer: &str) -> String {
-    let found = report.pointer(pointer).map(Value::to_string);
-    found.unwrap_or_default().replace('"', "")
 }
 
 fn latencies(report: &Value) -> String {
@@ -130,24 +112,24 @@ fn latencies(report: &Value) -> String {
     )
 }
 
-/// The node that comes; ended with this.
-struct Newcomer {
+/// The node that joins. Dropping this kills it.
+struct JoiningNode {
     program: PathBuf,
     dir: PathBuf,
     process: Option<Child>,
 }
 
-impl Newcomer {
-    fn make(programs: &Path, folder: &Path, network: &Path) -> anyhow::Result<Self> {
-        let (program, dir) = (programs.join("quipu-node"), folder.join("newcomer"));
+impl JoiningNode {
+    fn create(program: PathBuf, folder: &Path, genesis: &Path) -> anyhow::Result<Self> {
+        let dir = folder.join("newcomer");
         let address = UdpSocket::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let mut init = Command::new(&program);
         init.args(["init", "--name", "newcomer", "--address", &address, "--dir"])
             .arg(&dir)
             .stdout(Stdio::null());
-        ensure!(command::succeeds(&mut init)?, "`{}` failed", command::shown(&init));
-        fs::copy(network.join("genesis.toml"), dir.join("genesis.toml"))?;
-        // However short the chain is.
+        ensure!(command::succeeds(&mut init)?, "`{}` failed", command::display(&init));
+        fs::copy(genesis, dir.join("genesis.toml"))?;
+        // Make the node use a snapshot even though the chain is short.
         let config = dir.join("node.toml");
         let text = fs::read_to_string(&config)?.replace("snapshot_blocks = 10000", "snapshot_blocks = 100");
         fs::write(&config, text)?;
@@ -162,7 +144,7 @@ impl Newcomer {
             .arg(&self.dir)
             .stdin(Stdio::null())
             .stderr(log);
-        self.process = Some(run.spawn().context("the new node does not start")?);
+        self.process = Some(run.spawn().context("cannot start the new node")?);
         Ok(())
     }
 
@@ -170,18 +152,14 @@ impl Newcomer {
         Ok(fs::read_to_string(self.dir.join("log"))?)
     }
 
-    /// How often it has begun to take a snapshot.
-    fn begun(&self) -> anyhow::Result<usize> {
-        Ok(self.log()?.matches(BEGUN).count())
-    }
-
-    /// Runs it until it has the snapshot, killed again and again, each time a little later.
+    /// Runs the node until it has the snapshot, and returns how long that took. Each kill comes a little later than
+    /// the one before.
     fn join(&mut self, kills: u32) -> anyhow::Result<Duration> {
-        let since = Instant::now();
+        let started = Instant::now();
         for kill in 1..=kills {
             self.start()?;
             thread::sleep(Duration::from_millis(500).saturating_mul(kill));
-            if self.log()?.contains(WHOLE) {
+            if self.log()?.contains(SYNC_FINISHED) {
                 break;
             }
             self.kill()?;
@@ -189,15 +167,15 @@ impl Newcomer {
         if self.process.is_none() {
             self.start()?;
         }
-        while !self.log()?.contains(WHOLE) {
+        while !self.log()?.contains(SYNC_FINISHED) {
             ensure!(
-                since.elapsed() < LONGEST,
-                "the new node gets no snapshot:\n{}",
+                started.elapsed() < SYNC_TIMEOUT,
+                "the new node did not finish its state sync in time:\n{}",
                 self.log()?
             );
             thread::sleep(Duration::from_millis(20));
         }
-        Ok(since.elapsed())
+        Ok(started.elapsed())
     }
 
     fn kill(&mut self) -> anyhow::Result<()> {
@@ -208,17 +186,17 @@ impl Newcomer {
         Ok(())
     }
 
-    /// Ends it in good order.
+    /// Shuts the node down cleanly.
     fn stop(&mut self) -> anyhow::Result<()> {
         if let Some(mut process) = self.process.take() {
-            command::answer("kill", [process.id().to_string()]);
+            kill_process(Pid::from_child(&process), Signal::TERM)?;
             process.wait()?;
         }
         Ok(())
     }
 }
 
-impl Drop for Newcomer {
+impl Drop for JoiningNode {
     fn drop(&mut self) {
         let _gone = self.kill();
     }

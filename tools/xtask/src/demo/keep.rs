@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 
-use super::runner::Stage;
+use super::runner::Runner;
 use super::{KEY, nodes, text};
 
 /// The instructions that are printed for the user.
@@ -16,12 +16,12 @@ pub(super) struct Instructions {
 }
 
 /// Starts the network and leaves it running.
-pub(super) fn restart(stage: &Stage) -> anyhow::Result<Instructions> {
-    stage.chapter("The network starts again, and keeps running");
-    stage.show(&["network", "up", "--dir", stage.network(), "--detach"])?;
-    let status = stage.json(&["network", "status"])?;
+pub(super) fn restart(runner: &Runner) -> anyhow::Result<Instructions> {
+    runner.heading("The network starts again, and keeps running");
+    runner.show(&["network", "up", "--dir", runner.network(), "--detach"])?;
+    let status = runner.json(&["network", "status"])?;
     let explorer = nodes(&status).find_map(|node| text(node, "/http").ok());
-    let mut commands = stage.exports();
+    let mut commands = runner.exports();
     commands.extend([
         "quipu tx put greeting hello".to_owned(),
         "quipu get greeting --proof".to_owned(),

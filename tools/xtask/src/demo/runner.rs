@@ -8,44 +8,46 @@ use std::fs::File;
 use std::io::{BufRead, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use super::{PATIENCE, nodes, text};
+use super::{nodes, text};
 use crate::command;
 
 /// The number of output lines that are printed for each command.
-const SHOWN: usize = 24;
+const MAX_LINES: usize = 24;
+/// How long one command may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Stage {
+pub(super) struct Runner {
     root: PathBuf,
     quipu: PathBuf,
     network: String,
-    chapter: Cell<u32>,
+    heading: Cell<u32>,
 }
 
 /// A command that runs in the background. Dropping this kills it.
-pub(super) struct Running {
+pub(super) struct BackgroundCommand {
     child: std::cell::RefCell<Child>,
     output: File,
-    shown: String,
+    command_line: String,
 }
 
-impl Stage {
+impl Runner {
     pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> Self {
-        Stage {
+        Runner {
             root: root.to_owned(),
             quipu: programs.join("quipu"),
             network: folder.join("network").display().to_string(),
-            chapter: Cell::new(0),
+            heading: Cell::new(0),
         }
     }
 
-    pub(super) fn chapter(&self, title: &str) {
-        self.chapter.set(self.chapter.get().saturating_add(1));
-        println!("\n== {}. {title}", self.chapter.get());
+    pub(super) fn heading(&self, title: &str) {
+        self.heading.set(self.heading.get().saturating_add(1));
+        println!("\n== {}. {title}", self.heading.get());
     }
 
     /// The folder of the network.
@@ -67,10 +69,10 @@ impl Stage {
     /// The shell lines that a user needs before the commands.
     pub(super) fn exports(&self) -> Vec<String> {
         let programs = self.quipu.parent().unwrap_or(Path::new(".")).to_string_lossy();
-        let path = format!("export PATH={}:\"$PATH\"", command::quoted(&programs));
+        let path = format!("export PATH={}:\"$PATH\"", command::shell_quote(&programs));
         let others = self
             .variables()
-            .map(|(name, value)| format!("export {name}={}", command::quoted(&value)));
+            .map(|(name, value)| format!("export {name}={}", command::shell_quote(&value)));
         std::iter::once(path).chain(others).collect()
     }
 
@@ -87,7 +89,7 @@ impl Stage {
 
     /// Runs `quipu`, shows command and output, and expects an exit code.
     pub(super) fn show_failing(&self, arguments: &[&str], code: i32) -> anyhow::Result<()> {
-        let running = self.begin(arguments)?;
+        let running = self.spawn(arguments)?;
         let (exit, output) = running.finish()?;
         print!("{output}");
         expect_exit(&format!("quipu {}", arguments.join(" ")), exit, code)
@@ -97,7 +99,7 @@ impl Stage {
     pub(super) fn shell(&self, words: &[&str]) -> anyhow::Result<()> {
         let (program, arguments) = words.split_first().context("the command is empty")?;
         let mut command = Command::new(program);
-        println!("$ {}", command::shown(command.args(arguments)));
+        println!("$ {}", command::display(command.args(arguments)));
         ensure!(command::succeeds(&mut command)?, "`{}` failed", words.join(" "));
         Ok(())
     }
@@ -115,9 +117,9 @@ impl Stage {
     }
 
     /// Prints a `quipu` command and starts it in the background.
-    pub(super) fn begin(&self, arguments: &[&str]) -> anyhow::Result<Running> {
+    pub(super) fn spawn(&self, arguments: &[&str]) -> anyhow::Result<BackgroundCommand> {
         let mut quipu = self.quipu(arguments);
-        println!("$ {}", command::shown(&quipu));
+        println!("$ {}", command::display(&quipu));
         let output = tempfile::tempfile()?;
         quipu
             .stdin(Stdio::null())
@@ -126,10 +128,10 @@ impl Stage {
         let child = quipu
             .spawn()
             .with_context(|| format!("cannot start {}", self.quipu.display()))?;
-        Ok(Running {
+        Ok(BackgroundCommand {
             child: child.into(),
             output,
-            shown: format!("quipu {}", arguments.join(" ")),
+            command_line: format!("quipu {}", arguments.join(" ")),
         })
     }
 
@@ -143,14 +145,14 @@ impl Stage {
         quipu.args(["--output", "json"]).stdin(Stdio::null());
         let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
         quipu.stdout(output.try_clone()?).stderr(errors.try_clone()?);
-        let shown = command::shown(&quipu);
+        let command_line = command::display(&quipu);
         let mut child = quipu
             .spawn()
             .with_context(|| format!("cannot start {}", self.quipu.display()))?;
-        let exit = wait(&mut child, &shown)?;
-        let (output, errors) = (whole(&mut output)?, whole(&mut errors)?);
-        expect_exit(&shown, exit, code).with_context(|| errors.clone())?;
-        serde_json::from_str(&output).with_context(|| format!("`{shown}` printed no JSON: {output}{errors}"))
+        let exit = wait(&mut child, &command_line)?;
+        let (output, errors) = (read_all(&mut output)?, read_all(&mut errors)?);
+        expect_exit(&command_line, exit, code).with_context(|| errors.clone())?;
+        serde_json::from_str(&output).with_context(|| format!("`{command_line}` printed no JSON: {output}{errors}"))
     }
 
     /// The greatest height that a running node knows.
@@ -160,15 +162,19 @@ impl Stage {
         Ok(heights.max().unwrap_or(0))
     }
 
-    pub(super) fn wait_until(&self, what: &str, mut holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    pub(super) fn wait_until(
+        &self,
+        what: &str,
+        mut is_done: impl FnMut() -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
         let start = Instant::now();
-        while !holds()? {
+        while !is_done()? {
             ensure!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < COMMAND_TIMEOUT,
                 "timed out after {} s waiting until {what}",
-                PATIENCE.as_secs()
+                COMMAND_TIMEOUT.as_secs()
             );
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
@@ -201,7 +207,7 @@ impl Stage {
     }
 
     /// Writes `times` copies of `files` into one file, and returns its path.
-    pub(super) fn repeated(&self, files: &[&str], times: usize) -> anyhow::Result<String> {
+    pub(super) fn write_repeated(&self, files: &[&str], times: usize) -> anyhow::Result<String> {
         let mut once = Vec::new();
         for file in files {
             once.extend(std::fs::read(self.root.join(file))?);
@@ -215,54 +221,57 @@ impl Stage {
     }
 }
 
-impl Running {
-    pub(super) fn runs(&self) -> anyhow::Result<bool> {
+impl BackgroundCommand {
+    pub(super) fn is_running(&self) -> anyhow::Result<bool> {
         Ok(self.child.borrow_mut().try_wait()?.is_none())
     }
 
     /// Waits for the command to succeed, and returns its output.
-    pub(super) fn end(self) -> anyhow::Result<String> {
-        let shown = self.shown.clone();
+    pub(super) fn expect_success(self) -> anyhow::Result<String> {
+        let command_line = self.command_line.clone();
         let (exit, output) = self.finish()?;
-        expect_exit(&shown, exit, 0).with_context(|| output.clone())?;
+        expect_exit(&command_line, exit, 0).with_context(|| output.clone())?;
         Ok(output)
     }
 
     fn finish(mut self) -> anyhow::Result<(Option<i32>, String)> {
-        let exit = wait(&mut self.child.borrow_mut(), &self.shown)?;
-        Ok((exit, shortened(&whole(&mut self.output)?)))
+        let exit = wait(&mut self.child.borrow_mut(), &self.command_line)?;
+        Ok((exit, truncate(&read_all(&mut self.output)?)))
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         // The command has already exited, unless the demo failed.
         let _ = self.child.borrow_mut().kill();
     }
 }
 
-fn expect_exit(shown: &str, exit: Option<i32>, code: i32) -> anyhow::Result<()> {
-    let exit = exit.with_context(|| format!("`{shown}` was killed by a signal"))?;
-    ensure!(exit == code, "`{shown}` should exit with {code}, but exits with {exit}");
+fn expect_exit(command_line: &str, exit: Option<i32>, code: i32) -> anyhow::Result<()> {
+    let exit = exit.with_context(|| format!("`{command_line}` was killed by a signal"))?;
+    ensure!(
+        exit == code,
+        "`{command_line}` should exit with {code}, but exits with {exit}"
+    );
     Ok(())
 }
 
 /// Waits for a child's exit code, and kills the child after [`COMMAND_TIMEOUT`].
-fn wait(child: &mut Child, shown: &str) -> anyhow::Result<Option<i32>> {
+fn wait(child: &mut Child, command_line: &str) -> anyhow::Result<Option<i32>> {
     let start = Instant::now();
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(status.code());
         }
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > COMMAND_TIMEOUT {
             child.kill()?;
-            bail!("`{shown}` did not end within {} s", PATIENCE.as_secs());
+            bail!("`{command_line}` did not end within {} s", COMMAND_TIMEOUT.as_secs());
         }
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn whole(file: &mut File) -> anyhow::Result<String> {
+fn read_all(file: &mut File) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
@@ -270,9 +279,9 @@ fn whole(file: &mut File) -> anyhow::Result<String> {
 }
 
 /// The first lines of an output, and how many more there are.
-fn shortened(output: &str) -> String {
-    let mut lines: Vec<String> = output.lines().take(SHOWN).map(str::to_owned).collect();
-    let rest = output.lines().count().saturating_sub(SHOWN);
+fn truncate(output: &str) -> String {
+    let mut lines: Vec<String> = output.lines().take(MAX_LINES).map(str::to_owned).collect();
+    let rest = output.lines().count().saturating_sub(MAX_LINES);
     if rest > 0 {
         lines.push(format!("... ({rest} more lines)"));
     }
@@ -285,9 +294,9 @@ mod tests {
 
     #[test]
     fn long_output_is_shortened() {
-        assert_eq!(shortened("a\nb\n"), "a\nb\n");
-        let long = shortened(&"line\n".repeat(SHOWN + 3));
-        assert_eq!(long.lines().count(), SHOWN + 1);
+        assert_eq!(truncate("a\nb\n"), "a\nb\n");
+        let long = truncate(&"line\n".repeat(MAX_LINES + 3));
+        assert_eq!(long.lines().count(), MAX_LINES + 1);
         assert!(long.ends_with("... (3 more lines)\n"));
     }
 
@@ -298,12 +307,12 @@ mod tests {
         std::fs::write(&quipu, "#!/bin/sh\necho '{\"a\": \"1\"}'\nexit ${1#exit}\n").unwrap();
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(&quipu, mode).unwrap();
-        let stage = Stage::new(folder.path(), folder.path(), folder.path());
-        assert_eq!(text(&stage.json(&["exit0"]).unwrap(), "/a").unwrap(), "1");
-        assert!(stage.json_failing(&["exit3"], 3).is_ok());
-        let error = stage.show(&["exit3"]).unwrap_err();
+        let runner = Runner::new(folder.path(), folder.path(), folder.path());
+        assert_eq!(text(&runner.json(&["exit0"]).unwrap(), "/a").unwrap(), "1");
+        assert!(runner.json_failing(&["exit3"], 3).is_ok());
+        let error = runner.show(&["exit3"]).unwrap_err();
         assert_eq!(error.to_string(), "`quipu exit3` should exit with 0, but exits with 3");
-        let running = stage.begin(&["exit0"]).unwrap();
-        assert!(running.end().unwrap().contains("\"a\""));
+        let running = runner.spawn(&["exit0"]).unwrap();
+        assert!(running.expect_success().unwrap().contains("\"a\""));
     }
 }

@@ -12,33 +12,33 @@ pub(super) type Bindings = BTreeMap<String, String>;
 
 /// A part of a pattern line.
 #[derive(Debug, PartialEq, Eq)]
-enum Piece<'a> {
+enum Token<'a> {
     Text(&'a str),
     Anything,
     Name(&'a str),
 }
 
 /// The command with every bound name replaced.
-pub(super) fn filled(command: &str, bound: &Bindings) -> String {
-    let piece = |piece| match piece {
-        Piece::Text(text) => text.to_owned(),
-        Piece::Anything => "...".to_owned(),
-        Piece::Name(name) => bound.get(name).cloned().unwrap_or_else(|| format!("<{name}>")),
+pub(super) fn substitute(command: &str, bound: &Bindings) -> String {
+    let token = |token| match token {
+        Token::Text(text) => text.to_owned(),
+        Token::Anything => "...".to_owned(),
+        Token::Name(name) => bound.get(name).cloned().unwrap_or_else(|| format!("<{name}>")),
     };
-    pieces(command).into_iter().map(piece).collect()
+    tokenize(command).into_iter().map(token).collect()
 }
 
 /// Matches an output. Returns `bound` with the new bindings added, or else the number of lines that matched before the
 /// first mismatch.
-pub(super) fn matched(expected: &[String], actual: &[&str], bound: &Bindings) -> Result<Bindings, usize> {
+pub(super) fn match_output(expected: &[String], actual: &[&str], bound: &Bindings) -> Result<Bindings, usize> {
     let plain = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     let expected: Vec<String> = expected.iter().map(|line| plain(line)).collect();
     let actual: Vec<String> = actual.iter().map(|line| plain(line)).collect();
     let mut furthest = 0;
-    lines(&expected, &actual, bound, 0, &mut furthest).ok_or(furthest)
+    match_lines(&expected, &actual, bound, 0, &mut furthest).ok_or(furthest)
 }
 
-fn lines(
+fn match_lines(
     expected: &[String],
     actual: &[String],
     bound: &Bindings,
@@ -52,24 +52,24 @@ fn lines(
     let next = done.saturating_add(1);
     if first == "..." {
         let mut tails = (0..=actual.len()).filter_map(|skipped| actual.get(skipped..));
-        return tails.find_map(|tail| lines(rest, tail, bound, next, furthest));
+        return tails.find_map(|tail| match_lines(rest, tail, bound, next, furthest));
     }
     let (line, left) = actual.split_first()?;
-    let bound = within(&pieces(first), line, bound)?;
-    lines(rest, left, &bound, next, furthest)
+    let bound = match_line(&tokenize(first), line, bound)?;
+    match_lines(rest, left, &bound, next, furthest)
 }
 
 /// Matches one line.
-fn within(expected: &[Piece<'_>], actual: &str, bound: &Bindings) -> Option<Bindings> {
+fn match_line(expected: &[Token<'_>], actual: &str, bound: &Bindings) -> Option<Bindings> {
     let Some((first, rest)) = expected.split_first() else {
         return actual.is_empty().then(|| bound.clone());
     };
     let ends = || actual.char_indices().map(|(at, _)| at).chain([actual.len()]);
     match first {
-        Piece::Text(text) => within(rest, actual.strip_prefix(text)?, bound),
-        Piece::Anything => ends().find_map(|end| within(rest, actual.get(end..)?, bound)),
-        Piece::Name(name) => match bound.get(*name) {
-            Some(text) => within(rest, actual.strip_prefix(text.as_str())?, bound),
+        Token::Text(text) => match_line(rest, actual.strip_prefix(text)?, bound),
+        Token::Anything => ends().find_map(|end| match_line(rest, actual.get(end..)?, bound)),
+        Token::Name(name) => match bound.get(*name) {
+            Some(text) => match_line(rest, actual.strip_prefix(text.as_str())?, bound),
             None => {
                 let word = actual.split(' ').next().unwrap_or("").len();
                 let longest_first = ends()
@@ -80,7 +80,7 @@ fn within(expected: &[Piece<'_>], actual: &str, bound: &Bindings) -> Option<Bind
                 longest_first.into_iter().find_map(|end| {
                     let mut bound = bound.clone();
                     bound.insert((*name).to_owned(), actual.get(..end)?.to_owned());
-                    within(rest, actual.get(end..)?, &bound)
+                    match_line(rest, actual.get(end..)?, &bound)
                 })
             }
         },
@@ -88,34 +88,34 @@ fn within(expected: &[Piece<'_>], actual: &str, bound: &Bindings) -> Option<Bind
 }
 
 /// Splits a pattern line into tokens.
-fn pieces(line: &str) -> Vec<Piece<'_>> {
+fn tokenize(line: &str) -> Vec<Token<'_>> {
     let mut found = Vec::new();
     let (mut start, mut at) = (0, 0);
     while let Some(rest) = line.get(at..).filter(|rest| !rest.is_empty()) {
-        let piece = if rest.starts_with("...") {
-            Some((Piece::Anything, 3))
+        let token = if rest.starts_with("...") {
+            Some((Token::Anything, 3))
         } else {
             name(rest)
         };
-        let Some((piece, length)) = piece else {
+        let Some((token, length)) = token else {
             at = at.saturating_add(rest.chars().next().map_or(1, char::len_utf8));
             continue;
         };
-        found.extend(line.get(start..at).filter(|text| !text.is_empty()).map(Piece::Text));
-        found.push(piece);
+        found.extend(line.get(start..at).filter(|text| !text.is_empty()).map(Token::Text));
+        found.push(token);
         at = at.saturating_add(length);
         start = at;
     }
-    found.extend(line.get(start..).filter(|text| !text.is_empty()).map(Piece::Text));
+    found.extend(line.get(start..).filter(|text| !text.is_empty()).map(Token::Text));
     found
 }
 
 /// A `<name>` at the start of a text, and its length with the brackets.
-fn name(text: &str) -> Option<(Piece<'_>, usize)> {
+fn name(text: &str) -> Option<(Token<'_>, usize)> {
     let (name, _) = text.strip_prefix('<')?.split_once('>')?;
     let lower = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '_';
     let valid = name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(lower);
-    valid.then(|| (Piece::Name(name), name.len().saturating_add(2)))
+    valid.then(|| (Token::Name(name), name.len().saturating_add(2)))
 }
 
 #[cfg(test)]
@@ -124,7 +124,7 @@ mod tests {
 
     fn check(expected: &[&str], actual: &[&str]) -> Result<Bindings, usize> {
         let expected: Vec<String> = expected.iter().map(|line| (*line).to_owned()).collect();
-        matched(&expected, actual, &Bindings::new())
+        match_output(&expected, actual, &Bindings::new())
     }
 
     #[test]
@@ -151,15 +151,18 @@ mod tests {
         assert_eq!(check(&["<id>", "<id>"], &["a", "b"]), Err(1));
         assert!(check(&["<id>"], &["two words"]).is_err());
         assert!(check(&["<id>"], &[""]).is_err());
-        assert_eq!(filled("tx show <id> <other> ...", &bound), "tx show abc <other> ...");
+        assert_eq!(
+            substitute("tx show <id> <other> ...", &bound),
+            "tx show abc <other> ..."
+        );
     }
 
     #[test]
     fn what_is_no_name_is_text() {
         assert!(check(&["<KEY> < 3 ä"], &["<KEY> < 3 ä"]).is_ok());
         assert_eq!(
-            pieces("a<b-1>..."),
-            [Piece::Text("a"), Piece::Name("b-1"), Piece::Anything]
+            tokenize("a<b-1>..."),
+            [Token::Text("a"), Token::Name("b-1"), Token::Anything]
         );
     }
 }

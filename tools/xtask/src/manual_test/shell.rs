@@ -14,23 +14,25 @@ use anyhow::{Context, bail};
 use crate::setup;
 
 /// How long one command may take.
-const PATIENCE: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Session {
+pub(super) struct Shell {
     shell: std::cell::RefCell<(Child, ChildStdin)>,
     /// Holds the output files. It is outside the working folder, which must look empty.
-    notes: tempfile::TempDir,
+    scratch: tempfile::TempDir,
 }
 
-impl Session {
+impl Shell {
     /// Starts a shell in `folder`, with the programs on its `PATH` and a link to the checkout's `tools`.
     pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<Self> {
         std::os::unix::fs::symlink(root.join("tools"), folder.join("tools"))?;
-        let notes = tempfile::tempdir()?;
-        write_browser(root, notes.path())?;
+        let scratch = tempfile::tempdir()?;
+        write_browser(root, scratch.path())?;
         // Some tests run outside a checkout, where no tools have been installed.
         let target = setup::target_directory(root);
-        let installed = target.map(|target| setup::of_programs(&target)).unwrap_or_default();
+        let installed = target
+            .map(|target| setup::interpreter_environment(&target))
+            .unwrap_or_default();
         let own_path = installed.iter().find(|(name, _)| name == "PATH");
         let path = own_path.map_or_else(|| std::env::var("PATH").unwrap_or_default(), |(_, path)| path.clone());
         let mut bash = Command::new("bash");
@@ -38,7 +40,7 @@ impl Session {
         bash.envs(installed)
             .env(
                 "PATH",
-                format!("{}:{}:{path}", notes.path().display(), programs.display()),
+                format!("{}:{}:{path}", scratch.path().display(), programs.display()),
             )
             .env("LC_ALL", "C.UTF-8")
             .env("NO_COLOR", "1");
@@ -48,16 +50,16 @@ impl Session {
         bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut shell = bash.spawn().context("cannot start `bash`")?;
         let input = shell.stdin.take().context("standard input is not piped")?;
-        Ok(Session {
+        Ok(Shell {
             shell: (shell, input).into(),
-            notes,
+            scratch,
         })
     }
 
     /// Runs a command, and returns its exit code and its combined output.
     pub(super) fn run(&self, command: &str) -> anyhow::Result<(i32, String)> {
-        let note = |name: &str| -> PathBuf { self.notes.path().join(name) };
-        let (output, exit, written) = (note("output"), note("exit"), note("written"));
+        let scratch_file = |name: &str| -> PathBuf { self.scratch.path().join(name) };
+        let (output, exit, written) = (scratch_file("output"), scratch_file("exit"), scratch_file("written"));
         let mut shell = self.shell.borrow_mut();
         let line = format!(
             "{{ {command}\n}} </dev/null >'{}' 2>&1; echo $? >'{w}'; mv '{w}' '{}'\n",
@@ -71,8 +73,8 @@ impl Session {
             if shell.0.try_wait()?.is_some() {
                 bail!("the shell exited");
             }
-            if start.elapsed() > PATIENCE {
-                bail!("`{command}` did not end within {} s", PATIENCE.as_secs());
+            if start.elapsed() > COMMAND_TIMEOUT {
+                bail!("`{command}` did not end within {} s", COMMAND_TIMEOUT.as_secs());
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -98,7 +100,7 @@ fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Drop for Session {
+impl Drop for Shell {
     fn drop(&mut self) {
         let shell = self.shell.get_mut();
         // Kill the shell, because a hanging command would keep it from seeing the end of its input.

@@ -16,7 +16,7 @@ wait_for() {
     until "$@" >/tmp/tried 2>&1; do
         tries=$((tries + 1))
         if [ "$tries" -eq 60 ]; then
-            echo "in vain: $*"
+            echo "timed out: $*"
             cat /tmp/tried /tmp/*.log /tmp/trial/*.log
             exit 1
         fi

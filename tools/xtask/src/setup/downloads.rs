@@ -22,12 +22,12 @@ pub(crate) fn cargo_deny(target: &Path) -> Option<PathBuf> {
 
 /// The Prometheus server.
 pub(crate) fn prometheus(target: &Path) -> Option<PathBuf> {
-    find("prometheus", &unpacked(target).join("usr/bin"))
+    find("prometheus", &prometheus_folder(target).join("usr/bin"))
 }
 
 /// `promtool`, which checks alert rules and runs queries.
 pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
-    find("promtool", &unpacked(target).join("usr/bin"))
+    find("promtool", &prometheus_folder(target).join("usr/bin"))
 }
 
 /// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
@@ -47,12 +47,12 @@ fn find(name: &str, folder: &Path) -> Option<PathBuf> {
     let places = [PathBuf::from(name), folder.join(name)];
     places
         .into_iter()
-        .find(|program| command::answer(&program.display().to_string(), ["--version"]).is_some())
+        .find(|program| command::output_of(&program.display().to_string(), ["--version"]).is_some())
 }
 
 pub(super) fn install_cargo_deb(target: &Path) {
     // It works only on Debian and its derivatives.
-    if command::answer("dpkg", ["--version"]).is_some() {
+    if command::output_of("dpkg", ["--version"]).is_some() {
         compile(CARGO_DEB, &target.join("cargo-deb"));
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn install_cargo_deny(target: &Path) {
     let mut conda = Command::new("micromamba");
     conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
     conda.arg(&folder).arg(CARGO_DENY.replace('@', "="));
-    if command::answer("micromamba", ["--version"]).is_none() || !super::announced(&mut conda) {
+    if command::output_of("micromamba", ["--version"]).is_none() || !super::run_with_retries(&mut conda) {
         compile(CARGO_DENY, &folder);
     }
 }
@@ -80,11 +80,11 @@ fn compile(package: &str, folder: &Path) {
         "--root",
     ]);
     cargo.arg(folder).env_remove("CARGO_TARGET_DIR");
-    super::announced(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
+    super::run_with_retries(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
 }
 
 pub(super) fn install_prometheus(target: &Path) {
-    unpack("prometheus", &unpacked(target));
+    unpack("prometheus", &prometheus_folder(target));
 }
 
 pub(super) fn install_nginx(target: &Path) {
@@ -93,15 +93,15 @@ pub(super) fn install_nginx(target: &Path) {
 
 /// Unpacks a Debian package into `folder`. Installing it would start its server.
 fn unpack(package: &str, folder: &Path) {
-    if command::answer("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(folder).is_err() {
+    if command::output_of("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(folder).is_err() {
         return;
     }
-    if super::apt_is_ours() {
+    if super::can_use_apt() {
         super::apt(&["update", "-qq"]);
     }
     let script =
         format!("apt-get download -qq {package} && dpkg-deb --extract {package}_*.deb . && rm {package}_*.deb");
-    super::announced(
+    super::run_with_retries(
         Command::new("sh")
             .args(["-c", &script])
             .current_dir(folder)
@@ -109,6 +109,6 @@ fn unpack(package: &str, folder: &Path) {
     );
 }
 
-fn unpacked(target: &Path) -> PathBuf {
+fn prometheus_folder(target: &Path) -> PathBuf {
     target.join("prometheus")
 }

@@ -42,7 +42,7 @@ pub(super) const BUILD: &[Need] = &[
         why: "bindgen reads RocksDB's headers with it",
         advice: "install libclang (Debian: libclang-dev, Fedora: clang-devel, Arch: clang), or set LIBCLANG_PATH to \
                  the folder that holds libclang.so",
-        find: libclang::found,
+        find: libclang::describe,
         package: Some("libclang-dev"),
         install: Some((FROM_PYPI, libclang::install_wheel)),
         optional: false,
@@ -94,7 +94,7 @@ pub(super) const TESTS: &[Need] = &[
         name: "Python packages",
         why: "the Python client and its build, the independent verifier, API fuzzing and the linters need them",
         advice: "install Python 3.11 or later, with pip",
-        find: python::found,
+        find: python::describe,
         package: Some("python3-pip"),
         install: Some((FROM_PYPI, python::install)),
         optional: true,
@@ -194,7 +194,10 @@ const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Opt
 
 /// The first line that a program prints.
 fn version(program: &str, arguments: &[&str]) -> Option<String> {
-    command::answer(program, arguments)?.lines().next().map(str::to_owned)
+    command::output_of(program, arguments)?
+        .lines()
+        .next()
+        .map(str::to_owned)
 }
 
 fn location(program: Option<PathBuf>) -> Option<String> {
@@ -210,7 +213,7 @@ fn faketime() -> Option<String> {
 }
 
 fn rustup_add(component: &str) {
-    super::announced(Command::new("rustup").args(["component", "add", component]));
+    super::run_with_retries(Command::new("rustup").args(["component", "add", component]));
 }
 
 #[cfg(test)]

@@ -18,19 +18,19 @@ const PACKAGES: [&str; 6] = [
 
 /// A script that prints the location of blake3 if all packages are available. Its arguments are further folders to
 /// search.
-const LOOK: &str = "import sys; sys.path.extend(sys.argv[1:])
+const PROBE: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
 print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy', 'hatchling'])) else sys.exit(1))";
 
 /// Returns the location of the packages, for display.
-pub(super) fn found(target: &Path) -> Option<String> {
-    look(Some(&packages(target)))
+pub(super) fn describe(target: &Path) -> Option<String> {
+    probe(Some(&packages(target)))
 }
 
 /// Returns the variables that Python needs to find the packages.
 pub(super) fn environment(target: &Path) -> Environment {
     let packages = packages(target);
-    if look(None).is_some() || look(Some(&packages)).is_none() {
+    if probe(None).is_some() || probe(Some(&packages)).is_none() {
         return Environment::new();
     }
     let others = std::env::var_os("PYTHONPATH").unwrap_or_default();
@@ -45,7 +45,10 @@ pub(super) fn environment(target: &Path) -> Environment {
 
 /// The folder of the real `python3`. Tests start it hundreds of times, and a shim like pyenv's takes longer than it.
 pub(super) fn folder() -> Option<PathBuf> {
-    let program = PathBuf::from(command::answer("python3", ["-c", "import sys; print(sys.executable)"])?);
+    let program = PathBuf::from(command::output_of(
+        "python3",
+        ["-c", "import sys; print(sys.executable)"],
+    )?);
     let folder = program.parent().filter(|folder| folder.join("python3").is_file())?;
     // A system folder must not move to the front of the PATH, where it would hide other programs.
     let on_path = std::env::split_paths(&std::env::var_os("PATH")?).any(|listed| listed == folder);
@@ -57,9 +60,9 @@ pub(super) fn install(target: &Path) {
     super::pip_install(&packages(target), &PACKAGES);
 }
 
-fn look(packages: Option<&Path>) -> Option<String> {
-    let words = [OsString::from("-c"), LOOK.into()];
-    command::answer("python3", words.into_iter().chain(packages.map(OsString::from)))
+fn probe(packages: Option<&Path>) -> Option<String> {
+    let words = [OsString::from("-c"), PROBE.into()];
+    command::output_of("python3", words.into_iter().chain(packages.map(OsString::from)))
 }
 
 fn packages(target: &Path) -> PathBuf {

@@ -1,0 +1,60 @@
+//! A local network for a benchmark, controlled through the `quipu` program.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, bail};
+use serde_json::Value;
+
+use crate::command;
+
+/// A network's folder, and the program that runs it. Create it under a `CleanupGuard`, which stops it after a failure.
+pub(super) struct Network {
+    quipu: PathBuf,
+    pub(super) dir: PathBuf,
+}
+
+impl Network {
+    pub(super) fn new(quipu: &Path, dir: PathBuf) -> Self {
+        let quipu = quipu.to_owned();
+        Self { quipu, dir }
+    }
+
+    /// Creates and starts the network, and returns the output of `quipu network up`.
+    pub(super) fn start(&self, nodes: &str) -> anyhow::Result<Value> {
+        let dir = self.dir.to_string_lossy();
+        self.run(&["network", "up", "--nodes", nodes, "--detach", "--dir", &dir])
+    }
+
+    pub(super) fn stop(&self) -> anyhow::Result<()> {
+        self.run(&["network", "down"]).map(drop)
+    }
+
+    /// Runs `quipu bench` with `options`, which are separated by spaces, and returns its report.
+    pub(super) fn bench(&self, options: &str) -> anyhow::Result<Value> {
+        self.run(&std::iter::once("bench").chain(options.split(' ')).collect::<Vec<_>>())
+    }
+
+    /// Returns a `quipu` command for this network, with JSON output.
+    pub(super) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.quipu);
+        command.args(["--output", "json"]).args(arguments).stdin(Stdio::null());
+        command.env("QUIPU_NETWORK", &self.dir).env_remove("QUIPU_KEY");
+        command
+    }
+
+    /// Runs `quipu`, and returns its JSON output.
+    pub(super) fn run(&self, arguments: &[&str]) -> anyhow::Result<Value> {
+        let mut command = self.command(arguments);
+        // Use files, because a node that the command starts would keep a pipe open.
+        let (output, errors) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
+        command.stdout(output.reopen()?).stderr(errors.reopen()?);
+        let command_line = command::display(&command);
+        if !command::succeeds(&mut command)? {
+            let errors = std::fs::read_to_string(errors.path()).unwrap_or_default();
+            bail!("`{command_line}` failed: {}", errors.trim());
+        }
+        let output = std::fs::read_to_string(output.path())?;
+        serde_json::from_str(&output).with_context(|| format!("`{command_line}` printed no JSON: {output}"))
+    }
+}
