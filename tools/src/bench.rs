@@ -279,7 +279,10 @@ impl Bench {
 
     fn check_options(&self) -> Result<(), Failure> {
         if self.keys() == Keys::Fresh && self.workload != Workload::Put {
-            let text = format!("--workload {} needs existing keys, so it cannot use --keys fresh", self.workload.name());
+            let text = format!(
+                "--workload {} needs existing keys, so it cannot use --keys fresh",
+                self.workload.name()
+            );
             return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
         if self.key_space.is_some() && self.workload == Workload::Transfer {

@@ -81,7 +81,11 @@ async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> R
             format!("a transaction that preloads keys failed: {receipt:?}"),
         )),
         Fate::Rejected(rejection) => Err(rejection.into()),
-        Fate::Never => Err(Failure::new(Exit::Rejected, "expired", "a transaction that preloads keys expired before it was executed")),
+        Fate::Never => Err(Failure::new(
+            Exit::Rejected,
+            "expired",
+            "a preloading transaction expired",
+        )),
     }
 }
 
@@ -162,9 +166,12 @@ fn value(balance: u64, filler: &[u8]) -> Vec<u8> {
 
 fn balance(value: &[u8]) -> Result<u64, Failure> {
     let digits = value.get(..DIGITS).and_then(|digits| str::from_utf8(digits).ok());
-    digits
-        .and_then(|digits| digits.parse().ok())
-        .ok_or_else(|| Failure::general("internal", "the value of a benchmark account does not start with a balance"))
+    digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| {
+        Failure::general(
+            "internal",
+            "the value of a benchmark account does not start with a balance",
+        )
+    })
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl<'a> Node<'a> {
         loop {
             let (number, from) = receive(&self.socket)?;
             if from != client {
-                    continue; // a late acknowledgement from a follower
+                continue; // a late acknowledgement from a follower
             }
             if number != LAST {
                 let (sender, block) = self.signed(number)?;

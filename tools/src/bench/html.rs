@@ -275,7 +275,10 @@ fn limits(report: &Value) -> String {
         bar("signing", of("/signing/per_s")),
         bar("committed", of("/rate")),
     ];
-    format!("<h3>Compared with the limits of the machine</h3>{}\n", bars("Limits", &all))
+    format!(
+        "<h3>Compared with the limits of the machine</h3>{}\n",
+        bars("Limits", &all)
+    )
 }
 
 /// Renders the resource use of each process, and the time in each pipeline stage of the leader.
@@ -376,10 +379,7 @@ fn threads(process: &Value) -> String {
             word(thread, "/ready_s"),
         ]
     };
-    table(
-        &["threads", "count", "cpu s", "waiting for a cpu s"],
-        threads.map(row),
-    )
+    table(&["threads", "count", "cpu s", "waiting for a cpu s"], threads.map(row))
 }
 
 #[cfg(test)]

@@ -109,7 +109,8 @@ impl Load {
             Some(schedule) => Arc::clone(&shared).as_due(schedule, clients).await,
         }
         let elapsed = shared.begun.elapsed();
-        let shared = Arc::into_inner(shared).ok_or_else(|| Failure::general("internal", "a sender task is still running after the benchmark"))?;
+        let shared =
+            Arc::into_inner(shared).ok_or_else(|| Failure::general("internal", "a sender task is still running"))?;
         Ok(Measured {
             tally: shared.tally.into_inner().unwrap_or_else(PoisonError::into_inner),
             ran_dry: rate.is_none() && until.is_some_and(|until| elapsed < until),

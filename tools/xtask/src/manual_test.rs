@@ -253,7 +253,7 @@ mod tests {
                 "```console\n$ false\n```\n",
                 "README.md:2: exits with 1, but the page says 0",
             ),
-            ("# no tour\n", "README.md has no ```console block to test"),
+            ("# no commands\n", "README.md has no ```console block to test"),
             ("```console\n$ exit 1\n```\n", "README.md: the shell exited"),
         ] {
             assert_eq!(check_readme(text).unwrap_err().to_string(), error);

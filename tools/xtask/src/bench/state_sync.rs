@@ -94,7 +94,7 @@ fn measure(quipu: &Path, folder: &Path, options: &StateSyncOptions) -> anyhow::R
         let report = network.run(&["verify", &dir, "--genesis", &genesis, "--partial"])?;
         let unchecked = report.get("unchecked").and_then(Value::as_array).map_or(0, Vec::len);
         println!(
-            "{dir}: ok up to block {}, {unchecked} checks not possible",
+            "{dir}: ok up to block {}, {unchecked} items not checked",
             field(&report, "/height")
         );
     }
