@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{fetched, javascript, libclang, python};
+use super::{downloads, javascript, libclang, python};
 use crate::command;
 
 /// Installs something without root. Its argument is the target folder.
@@ -42,7 +42,7 @@ pub(super) const BUILD: &[Need] = &[
         why: "bindgen reads RocksDB's headers with it",
         advice: "install libclang (Debian: libclang-dev, Fedora: clang-devel, Arch: clang), or set LIBCLANG_PATH to \
                  the folder that holds libclang.so",
-        find: libclang::found,
+        find: libclang::describe,
         package: Some("libclang-dev"),
         install: Some((FROM_PYPI, libclang::install_wheel)),
         optional: false,
@@ -57,9 +57,9 @@ pub(super) const PACKAGE: &[Need] = &[
         name: "cargo-deb",
         why: "makes the Debian package",
         advice: "cargo install --locked cargo-deb",
-        find: |target| location(fetched::cargo_deb(target)),
+        find: |target| location(downloads::cargo_deb(target)),
         package: None,
-        install: Some(("from source into the target folder", fetched::install_cargo_deb)),
+        install: Some(("from source into the target folder", downloads::install_cargo_deb)),
         optional: true,
     },
 ];
@@ -94,7 +94,7 @@ pub(super) const TESTS: &[Need] = &[
         name: "Python packages",
         why: "the Python client and its build, the independent verifier, API fuzzing and the linters need them",
         advice: "install Python 3.11 or later, with pip",
-        find: python::found,
+        find: python::describe,
         package: Some("python3-pip"),
         install: Some((FROM_PYPI, python::install)),
         optional: true,
@@ -146,22 +146,22 @@ pub(super) const TESTS: &[Need] = &[
     },
     Need {
         name: "cargo-deny",
-        why: "checks the licences and sources of dependencies",
+        why: "checks the licences, sources and direction of dependencies",
         advice: "cargo install --locked cargo-deny",
-        find: |target| location(fetched::cargo_deny(target)),
+        find: |target| location(downloads::cargo_deny(target)),
         package: None,
-        install: Some(("into the target folder", fetched::install_cargo_deny)),
+        install: Some(("into the target folder", downloads::install_cargo_deny)),
         optional: true,
     },
     Need {
         name: "prometheus",
         why: "reads our metrics, alerts and dashboard in a test",
         advice: "put prometheus and promtool on the PATH",
-        find: |target| location(fetched::promtool(target).and(fetched::prometheus(target))),
+        find: |target| location(downloads::promtool(target).and(downloads::prometheus(target))),
         package: None,
         install: Some((
             "by unpacking Debian's package into the target folder",
-            fetched::install_prometheus,
+            downloads::install_prometheus,
         )),
         optional: true,
     },
@@ -169,11 +169,11 @@ pub(super) const TESTS: &[Need] = &[
         name: "nginx",
         why: "is the reverse proxy in tests of the HTTP API",
         advice: "put nginx on the PATH",
-        find: |target| location(fetched::nginx(target)),
+        find: |target| location(downloads::nginx(target)),
         package: None,
         install: Some((
             "by unpacking Debian's package into the target folder",
-            fetched::install_nginx,
+            downloads::install_nginx,
         )),
         optional: true,
     },
@@ -194,7 +194,10 @@ const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Opt
 
 /// The first line that a program prints.
 fn version(program: &str, arguments: &[&str]) -> Option<String> {
-    command::answer(program, arguments)?.lines().next().map(str::to_owned)
+    command::output_of(program, arguments)?
+        .lines()
+        .next()
+        .map(str::to_owned)
 }
 
 fn location(program: Option<PathBuf>) -> Option<String> {
@@ -210,7 +213,7 @@ fn faketime() -> Option<String> {
 }
 
 fn rustup_add(component: &str) {
-    super::announced(Command::new("rustup").args(["component", "add", component]));
+    super::run_with_retries(Command::new("rustup").args(["component", "add", component]));
 }
 
 #[cfg(test)]

@@ -1,0 +1,51 @@
+//! Measuring tools that the benchmarks share. They use CPU time where they can, because other load on the machine
+//! disturbs it less than elapsed time.
+
+use std::path::Path;
+use std::time::Duration;
+
+use procfs::process::{FDTarget, Process};
+use tempfile::TempDir;
+
+/// The CPU time of this process, without RocksDB's background threads.
+pub(crate) fn foreground_cpu_time() -> Duration {
+    cpu_time(|name| !name.starts_with("rocksdb"))
+}
+
+/// The CPU time of RocksDB's background threads, which flush and compact.
+pub(crate) fn background_cpu_time() -> Duration {
+    cpu_time(|name| name.starts_with("rocksdb"))
+}
+
+fn cpu_time(includes: impl Fn(&str) -> bool) -> Duration {
+    // Linux updates a thread's CPU time when the thread is descheduled.
+    std::thread::yield_now();
+    // `Task::stat` has the name too, but is slower, and this function's own time is part of every measurement.
+    let name = |tid| std::fs::read_to_string(format!("/proc/self/task/{tid}/comm")).unwrap();
+    let tasks = Process::myself().unwrap().tasks().unwrap().map(Result::unwrap);
+    let tasks = tasks.filter(|task| includes(&name(task.tid)));
+    Duration::from_nanos(tasks.map(|task| task.schedstat().unwrap().sum_exec_runtime).sum())
+}
+
+/// The number of bytes that this process has sent to the disk.
+pub(crate) fn bytes_written() -> u64 {
+    Process::myself().unwrap().io().unwrap().write_bytes
+}
+
+/// The number of files under `dir` that this process has open.
+pub(crate) fn open_files(dir: &Path) -> usize {
+    let descriptors = Process::myself().unwrap().fd().unwrap().flatten();
+    descriptors
+        .filter(|descriptor| matches!(&descriptor.target, FDTarget::Path(path) if path.starts_with(dir)))
+        .count()
+}
+
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// Creates a temporary folder in `QUIPU_BENCH_DIR`, or else in the current folder: `TMPDIR` is often not on a disk.
+pub(crate) fn temp_dir() -> TempDir {
+    tempfile::tempdir_in(std::env::var_os("QUIPU_BENCH_DIR").unwrap_or_else(|| ".".into())).unwrap()
+}

@@ -1,0 +1,110 @@
+//! The bash process in which all commands of a page run.
+//!
+//! Each command writes its output to one file and then, atomically, its exit code to another. With a pipe, a program
+//! that the command leaves running would block the reader.
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+
+use crate::setup;
+
+/// How long one command may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct Shell {
+    shell: std::cell::RefCell<(Child, ChildStdin)>,
+    /// Holds the output files. It is outside the working folder, which must look empty.
+    scratch: tempfile::TempDir,
+}
+
+impl Shell {
+    /// Starts a shell in `folder`, with the programs on its `PATH` and a link to the checkout's `tools`.
+    pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<Self> {
+        std::os::unix::fs::symlink(root.join("tools"), folder.join("tools"))?;
+        let scratch = tempfile::tempdir()?;
+        write_browser(root, scratch.path())?;
+        // Some tests run outside a checkout, where no tools have been installed.
+        let target = setup::target_directory(root);
+        let installed = target
+            .map(|target| setup::interpreter_environment(&target))
+            .unwrap_or_default();
+        let own_path = installed.iter().find(|(name, _)| name == "PATH");
+        let path = own_path.map_or_else(|| std::env::var("PATH").unwrap_or_default(), |(_, path)| path.clone());
+        let mut bash = Command::new("bash");
+        bash.args(["--noprofile", "--norc"]).current_dir(folder);
+        bash.envs(installed)
+            .env(
+                "PATH",
+                format!("{}:{}:{path}", scratch.path().display(), programs.display()),
+            )
+            .env("LC_ALL", "C.UTF-8")
+            .env("NO_COLOR", "1");
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUIPU_")) {
+            bash.env_remove(name);
+        }
+        bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut shell = bash.spawn().context("cannot start `bash`")?;
+        let input = shell.stdin.take().context("standard input is not piped")?;
+        Ok(Shell {
+            shell: (shell, input).into(),
+            scratch,
+        })
+    }
+
+    /// Runs a command, and returns its exit code and its combined output.
+    pub(super) fn run(&self, command: &str) -> anyhow::Result<(i32, String)> {
+        let scratch_file = |name: &str| -> PathBuf { self.scratch.path().join(name) };
+        let (output, exit, written) = (scratch_file("output"), scratch_file("exit"), scratch_file("written"));
+        let mut shell = self.shell.borrow_mut();
+        let line = format!(
+            "{{ {command}\n}} </dev/null >'{}' 2>&1; echo $? >'{w}'; mv '{w}' '{}'\n",
+            output.display(),
+            exit.display(),
+            w = written.display(),
+        );
+        shell.1.write_all(line.as_bytes()).context("the shell exited")?;
+        let start = Instant::now();
+        while !exit.exists() {
+            if shell.0.try_wait()?.is_some() {
+                bail!("the shell exited");
+            }
+            if start.elapsed() > COMMAND_TIMEOUT {
+                bail!("`{command}` did not end within {} s", COMMAND_TIMEOUT.as_secs());
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        let code = std::fs::read_to_string(&exit)?
+            .trim()
+            .parse()
+            .context("the exit code is not a number")?;
+        std::fs::remove_file(exit)?;
+        Ok((code, String::from_utf8_lossy(&std::fs::read(output)?).into_owned()))
+    }
+}
+
+/// Writes an `xdg-open` that opens its argument in headless Chromium.
+fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
+    let look = root.join("tools/tests/explorer/look.js");
+    let script = format!(
+        "#!/bin/sh\nexec node '{}' \"$(command -v chromium)\" \"$1\"\n",
+        look.display()
+    );
+    let program = folder.join("xdg-open");
+    std::fs::write(&program, script)?;
+    std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755))?;
+    Ok(())
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let shell = self.shell.get_mut();
+        // Kill the shell, because a hanging command would keep it from seeing the end of its input.
+        let _ = shell.0.kill();
+        let _ = shell.0.wait();
+    }
+}

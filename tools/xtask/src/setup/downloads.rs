@@ -1,0 +1,114 @@
+//! Tools that only some checks need. They are downloaded into cargo's target folder, so no system service is started. A
+//! tool that is already on the `PATH` is preferred.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::command;
+
+/// Earlier versions cannot read our manifests.
+const CARGO_DEB: &str = "cargo-deb@3.8.0";
+const CARGO_DENY: &str = "cargo-deny@0.19.0";
+
+/// `cargo deb`, which makes the package.
+pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
+    find("cargo-deb", &target.join("cargo-deb/bin"))
+}
+
+/// `cargo deny`, which checks the licences, sources and direction of dependencies.
+pub(crate) fn cargo_deny(target: &Path) -> Option<PathBuf> {
+    find("cargo-deny", &target.join("cargo-deny/bin"))
+}
+
+/// The Prometheus server.
+pub(crate) fn prometheus(target: &Path) -> Option<PathBuf> {
+    find("prometheus", &prometheus_folder(target).join("usr/bin"))
+}
+
+/// `promtool`, which checks alert rules and runs queries.
+pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
+    find("promtool", &prometheus_folder(target).join("usr/bin"))
+}
+
+/// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
+pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
+    let places = [
+        "nginx".into(),
+        "/usr/sbin/nginx".into(),
+        target.join("nginx/usr/sbin/nginx"),
+    ];
+    places.into_iter().find(|program: &PathBuf| {
+        let output = Command::new(program).arg("-v").output();
+        output.is_ok_and(|output| output.status.success())
+    })
+}
+
+fn find(name: &str, folder: &Path) -> Option<PathBuf> {
+    let places = [PathBuf::from(name), folder.join(name)];
+    places
+        .into_iter()
+        .find(|program| command::output_of(&program.display().to_string(), ["--version"]).is_some())
+}
+
+pub(super) fn install_cargo_deb(target: &Path) {
+    // It works only on Debian and its derivatives.
+    if command::output_of("dpkg", ["--version"]).is_some() {
+        compile(CARGO_DEB, &target.join("cargo-deb"));
+    }
+}
+
+/// Takes conda-forge's build if micromamba is installed, because compiling takes minutes.
+pub(super) fn install_cargo_deny(target: &Path) {
+    let folder = target.join("cargo-deny");
+    let mut conda = Command::new("micromamba");
+    conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+    conda.arg(&folder).arg(CARGO_DENY.replace('@', "="));
+    if command::output_of("micromamba", ["--version"]).is_none() || !super::run_with_retries(&mut conda) {
+        compile(CARGO_DENY, &folder);
+    }
+}
+
+/// Installs a Rust program into `folder`. It is not optimised, because it runs for less time than that would take.
+fn compile(package: &str, folder: &Path) {
+    let mut cargo = command::cargo(&std::env::temp_dir(), &[]);
+    cargo.args([
+        "install",
+        "--quiet",
+        "--locked",
+        "--no-default-features",
+        package,
+        "--root",
+    ]);
+    cargo.arg(folder).env_remove("CARGO_TARGET_DIR");
+    super::run_with_retries(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
+}
+
+pub(super) fn install_prometheus(target: &Path) {
+    unpack("prometheus", &prometheus_folder(target));
+}
+
+pub(super) fn install_nginx(target: &Path) {
+    unpack("nginx", &target.join("nginx"));
+}
+
+/// Unpacks a Debian package into `folder`. Installing it would start its server.
+fn unpack(package: &str, folder: &Path) {
+    if command::output_of("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(folder).is_err() {
+        return;
+    }
+    if super::can_use_apt() {
+        super::apt(&["update", "-qq"]);
+    }
+    let script =
+        format!("apt-get download -qq {package} && dpkg-deb --extract {package}_*.deb . && rm {package}_*.deb");
+    super::run_with_retries(
+        Command::new("sh")
+            .args(["-c", &script])
+            .current_dir(folder)
+            .stderr(Stdio::null()),
+    );
+}
+
+fn prometheus_folder(target: &Path) -> PathBuf {
+    target.join("prometheus")
+}
