@@ -3,7 +3,7 @@
 /** What the node refused, and what it says about it. */
 export class Refused extends Error {
   constructor(status, problem) {
-    super(problem.detail ?? problem.title ?? `The node answered with status ${status}.`);
+    super(problem.detail ?? problem.title ?? `The node responded with status ${status}.`);
     this.status = status;
     this.code = problem.code;
     this.hint = problem.hint;
@@ -46,7 +46,7 @@ async function ask(path, signal, accept) {
     }
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Refused(0, { detail: "The node does not answer.", hint: "It may have stopped. This page tries again." });
+    throw new Refused(0, { detail: "The node is not responding.", hint: "It may have stopped. This page will retry." });
   } finally {
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
@@ -58,7 +58,7 @@ async function ask(path, signal, accept) {
 
 export async function get(path, signal) {
   return (await ask(path, signal, "application/json")).json().catch(() => {
-    throw new Refused(0, { detail: "The node's answer was cut off.", hint: "This page tries again." });
+    throw new Refused(0, { detail: "The node's response was truncated.", hint: "This page will retry." });
   });
 }
 

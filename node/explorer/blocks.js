@@ -10,8 +10,8 @@ const REASONS = {
   expired: "it had expired",
   duplicate: "it is a duplicate",
   expiry_too_far: "its expiry was too far ahead",
-  unknown_member: "its sender is no member",
-  not_permitted: "its sender may not do that",
+  unknown_member: "its sender is not a member",
+  not_permitted: "its sender lacks permission",
   requirement_failed: "a condition did not hold",
 };
 
@@ -31,7 +31,7 @@ export function blockRow(block, columns = BLOCKS) {
 function holds({ kind, height, count, failed, certificate }) {
   const quiet = (text) => el("span", { class: "quiet" }, text);
   if (kind === "opening") return quiet("an election");
-  if (kind === "membership") return quiet(String(height) === "0" ? "the genesis" : "a change of members");
+  if (kind === "membership") return quiet(String(height) === "0" ? "the genesis" : "a membership change");
   if (String(count) === "0") return quiet(certificate === null ? "nothing" : "a certificate");
   return [
     plural(count, "transaction"),
@@ -115,14 +115,14 @@ export async function showBlock(place, signal, name) {
       [
         "Certificate",
         block.certificate
-          ? [`carries the one of block `, el("a", { href: to.block(block.certificate) }, number(block.certificate))]
-          : "carries none",
+          ? [`included for block `, el("a", { href: to.block(block.certificate) }, number(block.certificate))]
+          : "none included",
       ],
       [
         "Hash",
-        [wholeHash(block.hash), verdict(isRight, "is that of the header, computed here", "is not that of the header")],
+        [wholeHash(block.hash), verdict(isRight, "matches the header (computed here)", "does not match the header")],
       ],
-      ["Block before", wholeHash(block.previous, height > 0 ? to.block(height - 1) : undefined)],
+      ["Previous block", wholeHash(block.previous, height > 0 ? to.block(height - 1) : undefined)],
       ["Body root", wholeHash(block.body_root)],
       [
         "State digest",
@@ -130,7 +130,7 @@ export async function showBlock(place, signal, name) {
       ],
     ),
     block.kind === "transactions" &&
-      section(plural(transactions.length, "transaction"), transactionTable(transactions, "This block carries none.")),
+      section(plural(transactions.length, "transaction"), transactionTable(transactions, "This block is empty.")),
   );
 }
 

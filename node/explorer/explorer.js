@@ -74,8 +74,8 @@ function failure(error) {
   again.addEventListener("click", show);
   const isMissing = error.status === 404;
   return [
-    el("h1", {}, isMissing ? "Not found" : "This cannot be shown"),
-    el("p", {}, error instanceof Refused ? error.message : `The page has a fault: ${error.message}`),
+    el("h1", {}, isMissing ? "Not found" : "This page cannot be shown"),
+    el("p", {}, error instanceof Refused ? error.message : `Internal error in the explorer: ${error.message}`),
     error.hint && el("p", { class: "quiet" }, error.hint),
     !isMissing && again,
   ];
@@ -88,8 +88,8 @@ function login() {
   const form = el(
     "form",
     { class: "login" },
-    el("h1", {}, "This node asks for a token"),
-    el("p", { class: "quiet" }, "Its operator gives them out. It is kept for twelve hours, or until you log out."),
+    el("h1", {}, "This node requires a token"),
+    el("p", { class: "quiet" }, "Ask the node's operator for one. You stay logged in for twelve hours."),
     el("label", { for: "token" }, "Token"),
     token,
     el("button", {}, "Log in"),
@@ -106,7 +106,7 @@ function login() {
       start();
     } else {
       refusal.textContent =
-        answer.status === 401 ? "The node does not know this token." : "The node refused. Try again.";
+        answer.status === 401 ? "The node does not accept this token." : "Login failed. Try again.";
     }
   });
   return form;
@@ -125,7 +125,7 @@ function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   localStorage.setItem("theme", theme);
   const button = document.getElementById("theme");
-  button.title = `Colours: ${{ system: "as the system has them", light: "light", dark: "dark" }[theme]}`;
+  button.title = `Colours: ${{ system: "system default", light: "light", dark: "dark" }[theme]}`;
   button.setAttribute("aria-label", `${button.title}. Change them`);
 }
 
@@ -175,7 +175,7 @@ async function start() {
     document
       .getElementById("source")
       .replaceChildren(
-        `As ${node.name} tells it, which runs Quipu ${node.version}. Network `,
+        `As reported by ${node.name}, running Quipu ${node.version}. Network `,
         el("span", { class: "hash", title: id }, `${id.slice(0, 8)}…${id.slice(-6)}`),
       );
   } catch {

@@ -51,7 +51,7 @@ export async function historySections(path, { entries, next }, { after, from, un
   const [previous, first, second] = await Promise.all(wanted.map((one) => findVersion(path, one, entries, signal)));
   const sequence = previous ? [previous, ...entries] : entries;
   const missing = [!first && from, !second && until].filter(Boolean);
-  const later = el("a", { rel: "next" }, "Later ones");
+  const later = el("a", { rel: "next" }, "Later versions");
   // The chosen version is carried along, so that it can be compared with one on any later page.
   const carry = (/** @type {string} */ version) => {
     later.href = `#/key/${path}/${encodeURIComponent(next ?? "")}${version && `/${version}`}`;

@@ -65,7 +65,7 @@ class Overview {
       el(
         "figure",
         { class: "chart" },
-        el("figcaption", {}, el("span", {}, "Transactions a second"), this.connection),
+        el("figcaption", {}, el("span", {}, "Transactions per second"), this.connection),
         this.plot,
       ),
       el("section", {}, el("h2", {}, "Latest transactions"), this.transactions),
@@ -134,7 +134,7 @@ class Overview {
         this.#blocks.slice(0, LIST).map((block) => blockRow(block, SHORT)),
       ),
     );
-    const empty = "No transaction yet. The first one will show here at once.";
+    const empty = "No transactions yet. New ones appear here automatically.";
     this.transactions.replaceChildren(transactionTable(this.#transactions, empty));
   }
 
@@ -175,12 +175,12 @@ class Overview {
       el("div", {}, el("dt", {}, name), el("dd", {}, value), el("dd", { class: "quiet" }, note));
     this.figures.replaceChildren(
       figure("Height", el("a", { href: to.block(tip.height) }, number(tip.height)), hash(tip.hash)),
-      figure("Transactions a second", rate < 10 ? rate.toFixed(1) : number(Math.round(rate)), "over ten seconds"),
+      figure("Transactions per second", rate < 10 ? rate.toFixed(1) : number(Math.round(rate)), "10-second average"),
       figure("Leader", leader ? data(leader) : el("span", { class: "warn" }, "none"), `term ${number(term)}`),
       figure(
         "Certified",
         certified ? number(certified) : "–",
-        behind === null ? "no certificate yet" : behind === 0 ? "all there is" : `${number(behind)} behind`,
+        behind === null ? "no certificate yet" : behind === 0 ? "up to date" : `${number(behind)} behind`,
       ),
     );
   }
@@ -210,7 +210,7 @@ function chart(strands, width) {
       svg("circle", { class: "knot", cx: x, cy: y(rate), r: 3.5 }),
     ];
   });
-  const label = `At most ${Math.max(...strands).toLocaleString("en")} transactions a second`;
+  const label = `At most ${Math.max(...strands).toLocaleString("en")} transactions per second`;
   return svg(
     "svg",
     { viewBox: `0 0 ${width} ${height + 1}`, height: height + 1, role: "img", "aria-label": label },

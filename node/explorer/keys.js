@@ -50,7 +50,7 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     event.preventDefault();
     location.hash = `#/keys/${choice.value}/${encodeURIComponent(begin.value)}/${past.value}`;
   };
-  const none = prefix ? "No key begins so." : "Nothing has been written here yet.";
+  const none = prefix ? "No key has this prefix." : "Nothing has been written here yet.";
   form.addEventListener("submit", go);
   choice.addEventListener("change", go);
   place(
@@ -106,7 +106,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
     );
     return;
   }
-  const unreachable = ["Browsers cannot ask for it; ", el("code", {}, "quipu history"), " can."];
+  const unreachable = ["A browser cannot request this key's history; ", el("code", {}, "quipu history"), " can."];
   const [written, sections] = isDropped(key)
     ? [undefined, section("History", el("p", { class: "quiet" }, unreachable))]
     : await Promise.all([
@@ -128,7 +128,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
             written?.time && [" at ", wholeTime(written.time), " by ", senderView(written)],
           ),
         ]
-      : el("p", { class: "empty" }, isDropped(key) ? "It holds nothing now." : "It holds nothing now: it was deleted."),
+      : el("p", { class: "empty" }, isDropped(key) ? "No current value." : "No current value: the key was deleted."),
     sections,
   );
 }

@@ -19,7 +19,7 @@ export async function showMembers(place) {
     el(
       "p",
       { class: "quiet" },
-      "By the membership of ",
+      "According to the membership in ",
       el("a", { href: to.block(membership) }, `block ${number(membership)}`),
       ".",
     ),
@@ -70,13 +70,13 @@ export async function showMember(place, signal, key) {
   const rows = sent.querySelector("tbody");
   const say = () => {
     sent.hidden = rows.childElementCount === 0;
-    note.textContent = `${sent.hidden ? "None" : "Those"} since block ${number(begin)}. New ones show here at once.`;
+    note.textContent = `${sent.hidden ? "None" : "Sent"} since block ${number(begin)}. New ones appear automatically.`;
   };
   say();
   place(
     known ? known.name : "Key",
     el("p", { class: "quiet over" }, role),
-    el("h1", {}, known ? data(known.name) : "Not in the membership of now"),
+    el("h1", {}, known ? data(known.name) : "Not in the current membership"),
     facts(
       ["Organisation", known?.organisation && data(known.organisation)],
       ["Roles", member && (member.roles.join(", ") || "none")],
@@ -129,7 +129,7 @@ export async function showNodes(place, signal) {
   const draw = async () => {
     const [{ nodes }, own] = await Promise.all([get("/v1/nodes", signal), get("/v1/status", signal)]);
     live.replaceChildren(...accusation(own), table(NODES, nodeRows(nodes, known)));
-    teller.replaceChildren(el("h2", {}, "The node that tells this: ", data(own.name)), ownFacts(own));
+    teller.replaceChildren(el("h2", {}, "Reporting node: ", data(own.name)), ownFacts(own));
   };
   await draw();
   const places = known.map(({ name, address, key, slot }) => [
@@ -139,14 +139,14 @@ export async function showNodes(place, signal) {
     hash(key, to.member(key)),
   ]);
   const columns = [["Node"], ["Slot", "number"], ["Address", "grow"], ["Key", "wide"]];
-  place("Nodes", el("h1", {}, "Nodes"), live, section("Where they are", table(columns, places)), teller);
+  place("Nodes", el("h1", {}, "Nodes"), live, section("Addresses and keys", table(columns, places)), teller);
   every(2000, draw, signal);
 }
 
 function accusation({ accused }) {
   if (!accused?.length) return [];
   const lies = accused.map(({ slot, lie }) => `slot ${slot} (${lie})`).join(", ");
-  return [el("p", { class: "alarm", role: "alert" }, `Nodes have lied, and there is evidence of it: ${lies}`)];
+  return [el("p", { class: "alarm", role: "alert" }, `There is evidence of misbehaviour by: ${lies}`)];
 }
 
 function ownFacts({ executed, certified, waiting, version, tip }) {

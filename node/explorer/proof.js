@@ -50,7 +50,7 @@ export function climb(signed, { index, size, path }) {
     sides.unshift(at < left ? "right" : "left");
     [at, count] = at < left ? [at, left] : [at - left, count - left];
   }
-  if (sides.length !== path.length) throw new Error("The path has another length than this place in the block needs.");
+  if (sides.length !== path.length) throw new Error("The Merkle path has the wrong length for this position.");
   let hash = H("transaction leaf", signed);
   const leaf = toHex(hash);
   const steps = path.map((beside, step) => {

@@ -117,15 +117,15 @@ export async function showFound(place, signal, query = "") {
     `Search for ${text}`,
     el("p", { class: "quiet over" }, count === 0 ? "Nothing found for" : `${plural(count, "result")} for`),
     el("h1", {}, data(text, { longest: 200 })),
-    lacking && el("p", { class: "alarm" }, `There may be more, on another node. This one says: ${lacking.lacks}`),
+    lacking && el("p", { class: "alarm" }, `Another node may have more results. This node reports: ${lacking.lacks}`),
     count === 0 && advice(),
     found.length > 0 &&
       table(
         [["What"], ["Name", "grow"]],
         found.map(({ what, name, href }) => [what, el("a", { href }, name)]),
       ),
-    entries.length > 0 && section("Keys that begin so", keyTable(entries)),
-    transactions.length > 0 && section("Transactions whose id begins so", transactionTable(transactions)),
+    entries.length > 0 && section("Keys with this prefix", keyTable(entries)),
+    transactions.length > 0 && section("Transactions with this id prefix", transactionTable(transactions)),
     more && el("p", { class: "quiet" }, "More ids begin with these digits. Type further digits to narrow the search."),
   );
 }
@@ -137,7 +137,7 @@ const advice = () =>
     [
       "a block by its height or hash",
       "a transaction by its id, or by at least its first 4 digits",
-      "a key by its name or how it begins",
+      "a key by its name or a prefix",
       "a member, node or organisation by name or key",
     ].map((way) => el("li", {}, `Find ${way}.`)),
   );

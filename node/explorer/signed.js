@@ -14,7 +14,7 @@ class Source {
   }
 
   take(count) {
-    if (count > this.#data.length - this.#at) throw new Error("The bytes end too early.");
+    if (count > this.#data.length - this.#at) throw new Error("The data is truncated.");
     this.#at += count;
     return this.#data.subarray(this.#at - count, this.#at);
   }
@@ -31,7 +31,7 @@ class Source {
       value |= BigInt(byte & 0x7f) << shift;
       if (byte < 0x80) return String(value);
     }
-    throw new Error("A number does not end.");
+    throw new Error("A varint is too long.");
   }
 
   /** Text where it is UTF-8. */
@@ -45,7 +45,7 @@ class Source {
   }
 
   end() {
-    if (this.#at !== this.#data.length) throw new Error("Bytes are left over.");
+    if (this.#at !== this.#data.length) throw new Error("The data has trailing bytes.");
   }
 }
 
@@ -64,7 +64,7 @@ const place = (source) => ({ namespace: source.data(), key: source.data() });
 
 function variant(source, kinds) {
   const read = kinds[source.number()];
-  if (read === undefined) throw new Error("There is an unknown variant.");
+  if (read === undefined) throw new Error("The data has an unknown enum variant.");
   return read(source);
 }
 

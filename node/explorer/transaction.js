@@ -13,7 +13,7 @@ export async function showTransaction(place, signal, address) {
   const transaction = await get(`/v1/transactions/${id}`, signal);
   const { height, position, sender, member, memo, operations, failed_operation: failed } = transaction;
   const items = operations.map((one, index) => operation(one, String(index) === failed));
-  const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "This browser is checking."));
+  const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "Verifying in this browser…"));
   place(
     `Transaction ${id.slice(0, 8)}`,
     el("h1", {}, "Transaction"),
@@ -47,8 +47,8 @@ export async function showTransaction(place, signal, address) {
       [
         "Final",
         transaction.certified
-          ? "yes: a majority of the voters has signed that it stored the block"
-          : "committed; the signatures of a majority follow",
+          ? "yes: a majority of the voters has certified the block"
+          : "committed, but not certified yet",
       ],
     ),
     proof,
@@ -86,27 +86,27 @@ async function check(id, transaction, signal) {
   const inHeader = readHeader(header);
   const checks = [
     [idOf(signed) === id && transaction.id === id, "The id is the hash of the signed bytes."],
-    [isShown(signed, transaction), "Sender, operations, memo and expiry are shown as they stand in the signed bytes."],
+    [isShown(signed, transaction), "Sender, operations, memo and expiry match the signed bytes."],
     [
       isOwn,
-      isOwn ? "The signature is that of the sender." : "This browser cannot tell whether the sender has signed.",
+      isOwn ? "The sender's signature is valid." : "This browser cannot verify the sender's signature.",
     ],
     [
       root === inHeader.bodyRoot && inHeader.height === height && merkle.index === position,
       `The path below leads from position ${number(position)} to the root in the header of block ${number(height)}.`,
     ],
-    [blockHash(header) === named && block.hash === named, "The hash of that header is the hash of the block."],
+    [blockHash(header) === named && block.hash === named, "That header hashes to the block's hash."],
   ];
   const isTrue = checks.every(([holds]) => holds !== false);
-  const reported = ["what came of it", "its time", "the sender's name and organisation", "who has signed the block"];
+  const reported = ["the outcome", "the time", "the sender's name and organisation", "the block's signers"];
   const open = [isOwn === null && "the signature", ...reported];
   return [
     el("h2", {}, "Proof"),
     el(
       "p",
       {},
-      verdict(isTrue, "Checked in this browser", "This does not fit together: what the node says is false"),
-      isTrue && el("span", { class: "quiet" }, `, but not: ${open.filter(Boolean).join(", ")}`),
+      verdict(isTrue, "Checked in this browser", "Verification failed: the node's data is inconsistent"),
+      isTrue && el("span", { class: "quiet" }, `, except for: ${open.filter(Boolean).join(", ")}`),
     ),
     el(
       "ul",
@@ -117,11 +117,11 @@ async function check(id, transaction, signal) {
     el(
       "p",
       { class: "quiet" },
-      "What came of it and who has signed the block is proven by a ",
+      "The outcome and the block's signers are proven by a ",
       el("a", { href: url(`/v1/transactions/${id}/receipt`), download: `${id.slice(0, 8)}.receipt` }, "receipt"),
       ", which ",
       el("code", {}, "quipu receipt verify"),
-      " checks without any node.",
+      " checks offline.",
     ),
   ];
 }
@@ -144,15 +144,15 @@ function path(leaf, steps, root) {
       "summary",
       {},
       steps.length === 0
-        ? "Merkle path: the transaction is alone in its block"
+        ? "Merkle path: this is the only transaction in its block"
         : `Merkle path of ${plural(steps.length, "step")}`,
     ),
     el(
       "ol",
       { class: "path" },
       line("leaf", leaf),
-      steps.map(({ side, beside, above }) => [line(`${side} of it`, beside, "beside"), line("above both", above)]),
-      line("with the count", root),
+      steps.map(({ side, beside, above }) => [line(`${side} sibling`, beside, "beside"), line("parent", above)]),
+      line("body root", root),
     ),
   );
 }

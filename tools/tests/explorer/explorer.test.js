@@ -114,7 +114,7 @@ test("a transaction is proven in the browser, and what is false is found", async
       return asked.fulfill({ response: answer, json });
     });
     await page.reload();
-    await see("what the node says is false");
+    await see("Verification failed");
     await page.unroute(route);
   }
 });
@@ -123,8 +123,8 @@ test("what the browser's own Ed25519 refuses is left open", async () => {
   await visit("/");
   await page.evaluate(() => (crypto.subtle.verify = async () => false));
   await visit(`/transaction/${first.id}`);
-  await see("This browser cannot tell whether the sender has signed");
-  await see("but not: the signature");
+  await see("This browser cannot verify the sender's signature");
+  await see("except for: the signature");
   await page.reload();
 });
 
@@ -185,7 +185,7 @@ test("a key shows all that it has held", async () => {
   const values = await page.locator("tbody td:nth-child(2)").allTextContents();
   assert.deepEqual(values.slice(-2), ["hello", "hello again"]);
   await visit("/key/default/account%2F2");
-  await see("It holds nothing now");
+  await see("No current value");
   await client.submit(put("..", "two dots"));
   await visit("/key/default/..");
   await see("two dots");
@@ -267,7 +267,7 @@ test("a node that wants a token gets one from people", async () => {
   const page = await open({});
   await page.goto(guarded);
   for (const [token, answer] of [
-    ["wrong", "The node does not know this token."],
+    ["wrong", "The node does not accept this token."],
     [QUIPU_TOKEN, "Latest blocks"],
   ]) {
     await page.getByLabel("Token").fill(token);
@@ -276,7 +276,7 @@ test("a node that wants a token gets one from people", async () => {
     await see(answer, page);
   }
   await page.getByRole("button", { name: "Log out" }).click();
-  await see("This node asks for a token", page);
+  await see("This node requires a token", page);
   await page.close();
 });
 

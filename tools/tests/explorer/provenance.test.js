@@ -97,7 +97,7 @@ test("any two versions can be compared, also from different pages", async () => 
   const shorten = (route) => route.continue({ url: route.request().url().replace("limit=100", "limit=3") });
   await page.route("**/v1/history/**", shorten);
   await page.reload();
-  await page.getByRole("link", { name: "Later ones" }).click();
+  await page.getByRole("link", { name: "Later versions" }).click();
   await page.getByRole("link", { name: "Oldest" }).waitFor();
   await page.unroute("**/v1/history/**");
   assert.match((await texts("del"))[0], /^7b 22 61/);
