@@ -5,7 +5,7 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
-# Without what only a debugger reads, which is most of their size.
+# Strip the debug information, which makes up most of the binaries' size.
 RUN cargo build --release --locked --package quipu-node --package quipu-tools \
     && for program in quipu quipu-node; do \
         strip --strip-debug -o "/usr/local/bin/$program" "target/release/$program" || exit 1; \
@@ -21,7 +21,7 @@ COPY --from=build /usr/local/bin/quipu /usr/local/bin/quipu-node /usr/bin/
 COPY node/packaging/docker/found.sh /usr/share/quipu/found.sh
 USER quipu
 VOLUME /var/lib/quipu
-# QUIC for nodes and clients; what operators ask.
+# 7400: QUIC for nodes and clients. 7500: health checks and metrics.
 EXPOSE 7400/udp 7500/tcp
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["quipu-node"]

@@ -3,8 +3,8 @@
 #   docker compose -f node/packaging/docker/compose.yaml up --detach
 #   docker compose -f node/packaging/docker/compose.yaml exec node1 quipu --network /var/lib/quipu tx put greeting hello
 #   curl localhost:7501/readyz
-# They use the machine's own network, and can be reached from this machine only: UDP 7401 to 7403 for nodes and clients,
-# TCP 7501 to 7503 for operators. The explorer and the HTTP API are at http://localhost:7401 to 7403.
+# The nodes use the host's network and are reachable only from the host: UDP 7401 to 7403 for nodes and clients, and TCP
+# 7501 to 7503 for health checks and metrics. The explorer and the HTTP API are at http://localhost:7401 to 7403.
 name: quipu
 
 x-node: &node

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Founds a network of three nodes in the directory $1, unless there is one, for trying things out: one machine holds all
-# keys, and the nodes reach each other at the address $2, 127.0.0.1 if not given. Where each organisation has its own
+# Creates a three-node trial network in the directory $1, unless one already exists there. One machine holds all keys,
+# and the nodes reach each other at the address $2 (default: 127.0.0.1). If each organisation has its own
 # machine, follow docs/founding.md.
 set -eu
 cd "$1"
@@ -8,7 +8,7 @@ host=${2:-127.0.0.1}
 if [ -e genesis.toml ]; then
     exit 0
 fi
-# What a start that was broken off has left: nobody has used these keys.
+# Remove the leftovers of an interrupted run. These keys have never been used.
 rm -rf node1 node2 node3 administrator.key client.key example.toml draft.toml
 quipu key generate administrator.key
 quipu key generate client.key
@@ -28,5 +28,5 @@ quipu genesis sign draft.toml --key administrator.key
 for node in node1 node2 node3; do
     cp draft.toml "$node/genesis.toml"
 done
-# Last: whoever sees it sees a whole network.
+# This comes last, so that genesis.toml exists only if the network is complete.
 mv draft.toml genesis.toml

@@ -13,13 +13,13 @@ tests:
         alertname: QuipuNodeDown
         exp_alerts:
           - exp_labels: {job: quipu, instance: a, severity: critical}
-            exp_annotations: {summary: a does not answer}
+            exp_annotations: {summary: a is unreachable}
       - eval_time: 5m
         alertname: QuipuNotReady
         exp_alerts:
           - exp_labels: {instance: b, failing: lag, severity: critical}
             exp_annotations: {summary: "b is not ready: lag"}
-  # One node stands still with work before it, another one because nobody writes.
+  # One node is stalled with pending transactions; another is idle because no client writes.
   - interval: 1m
     input_series:
       - {series: 'quipu_queue_transactions{instance="a", queue="door"}', values: "0x15"}
@@ -32,13 +32,13 @@ tests:
         alertname: QuipuStandsStill
         exp_alerts:
           - exp_labels: {instance: a, severity: critical}
-            exp_annotations: {summary: transactions wait at a and no block is executed}
+            exp_annotations: {summary: transactions are pending at a but no block is being executed}
       - eval_time: 10m
         alertname: QuipuFallsBehind
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: a is more than 1000 blocks behind}
-  # 1 GiB a day goes, 2 GiB are left above the floor; the other disk has room for years.
+  # One disk fills at 1 GiB a day and has 2 GiB left above the minimum; the other has space for years.
   - interval: 5m
     input_series:
       - {series: 'quipu_disk_free_bytes{instance="a"}', values: "2415919104-3728270x120"}
@@ -52,7 +52,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: the disk of a will be full within three days}
-  # Each of these goes wrong at "a"; "b" is well, or not so bad.
+  # Each of these alerts fires for "a"; "b" is healthy or below the threshold.
   - interval: 1m
     input_series:
       - {series: 'quipu_has_leader{instance="a"}', values: "0x20"}
@@ -101,17 +101,17 @@ tests:
         alertname: QuipuNoLeader
         exp_alerts:
           - exp_labels: {instance: a, severity: critical}
-            exp_annotations: {summary: a knows no leader}
+            exp_annotations: {summary: a has no leader}
       - eval_time: 18m
         alertname: QuipuLeaderChangesOften
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
-            exp_annotations: {summary: a has seen many changes of the leader}
+            exp_annotations: {summary: a has seen frequent leader changes}
       - eval_time: 18m
         alertname: QuipuPeerMissing
         exp_alerts:
           - exp_labels: {instance: a, peer: c, severity: warning}
-            exp_annotations: {summary: a has no session with c}
+            exp_annotations: {summary: a is not connected to c}
       - eval_time: 18m
         alertname: QuipuPacketsLost
         exp_alerts:
@@ -121,22 +121,22 @@ tests:
         alertname: QuipuNotCertified
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
-            exp_annotations: {summary: a gets no certificates for what is committed}
+            exp_annotations: {summary: a is not receiving certificates for committed blocks}
       - eval_time: 18m
         alertname: QuipuDiskFull
         exp_alerts:
           - exp_labels: {instance: a, severity: critical}
-            exp_annotations: {summary: "the disk of a is full: it takes no blocks"}
+            exp_annotations: {summary: "the disk of a is full: the node accepts no blocks"}
       - eval_time: 18m
         alertname: QuipuDiskSlow
         exp_alerts:
           - exp_labels: {instance: a, stage: log, severity: warning}
-            exp_annotations: {summary: a synced write takes a more than 0.1 s}
+            exp_annotations: {summary: synced writes at a take more than 0.1 s on average}
       - eval_time: 18m
         alertname: QuipuStoreStalled
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
-            exp_annotations: {summary: the store of a slows writes down}
+            exp_annotations: {summary: the store of a is stalling writes}
       - eval_time: 18m
         alertname: QuipuStoreFails
         exp_alerts:
@@ -146,7 +146,7 @@ tests:
         alertname: QuipuBlocksDamaged
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
-            exp_annotations: {summary: a has found damaged blocks on its disk}
+            exp_annotations: {summary: a has found corrupt blocks on its disk}
       - eval_time: 18m
         alertname: QuipuClockWrong
         exp_alerts:
@@ -161,9 +161,9 @@ tests:
         alertname: QuipuNodeAccused
         exp_alerts:
           - exp_labels: {instance: a, severity: critical}
-            exp_annotations: {summary: a has evidence that a node has lied}
+            exp_annotations: {summary: a has evidence that a node has misbehaved}
       - eval_time: 18m
         alertname: QuipuFilesRunOut
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
-            exp_annotations: {summary: a has nearly as many files open as it may}
+            exp_annotations: {summary: a is close to its limit of open files}

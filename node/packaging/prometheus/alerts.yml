@@ -1,4 +1,4 @@
-# What an operator of a Quipu node should hear of. docs/operating.md says for each what to do.
+# Prometheus alert rules for Quipu nodes. docs/operating.md describes how to respond to each alert.
 groups:
   - name: quipu
     rules:
@@ -6,7 +6,7 @@ groups:
         expr: up{job="quipu"} == 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }} is unreachable"}
       - alert: QuipuNotReady
         expr: quipu_ready == 0
         for: 2m
@@ -16,12 +16,12 @@ groups:
         expr: quipu_has_leader == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} knows no leader"}
+        annotations: {summary: "{{ $labels.instance }} has no leader"}
       - alert: QuipuStandsStill
         expr: max by (instance) (quipu_queue_transactions) > 0 and on (instance) changes(quipu_executed_height[5m]) == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "transactions wait at {{ $labels.instance }} and no block is executed"}
+        annotations: {summary: "transactions are pending at {{ $labels.instance }} but no block is being executed"}
       - alert: QuipuFallsBehind
         expr: quipu_executed_height < on () group_left () max(quipu_executed_height) - 1000
         for: 5m
@@ -30,12 +30,12 @@ groups:
       - alert: QuipuLeaderChangesOften
         expr: increase(quipu_leader_changes_total[15m]) > 6
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has seen many changes of the leader"}
+        annotations: {summary: "{{ $labels.instance }} has seen frequent leader changes"}
       - alert: QuipuPeerMissing
         expr: quipu_peer_connected == 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has no session with {{ $labels.peer }}"}
+        annotations: {summary: "{{ $labels.instance }} is not connected to {{ $labels.peer }}"}
       - alert: QuipuPacketsLost
         expr: rate(quipu_peer_lost_packets_total[5m]) > 0.05 * rate(quipu_peer_sent_packets_total[5m])
         for: 10m
@@ -45,11 +45,11 @@ groups:
         expr: quipu_committed_height > quipu_certified_height + 1000 and quipu_certified_height > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} gets no certificates for what is committed"}
+        annotations: {summary: "{{ $labels.instance }} is not receiving certificates for committed blocks"}
       - alert: QuipuDiskFull
         expr: quipu_disk_free_bytes < quipu_disk_floor_bytes
         labels: {severity: critical}
-        annotations: {summary: "the disk of {{ $labels.instance }} is full: it takes no blocks"}
+        annotations: {summary: "the disk of {{ $labels.instance }} is full: the node accepts no blocks"}
       - alert: QuipuDiskFillsUp
         expr: predict_linear(quipu_disk_free_bytes[6h], 3 * 86400) < quipu_disk_floor_bytes
         for: 1h
@@ -61,11 +61,11 @@ groups:
           > 0.1 * rate(quipu_stage_batches_total{stage="log"}[5m])
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "a synced write takes {{ $labels.instance }} more than 0.1 s"}
+        annotations: {summary: "synced writes at {{ $labels.instance }} take more than 0.1 s on average"}
       - alert: QuipuStoreStalled
         expr: avg_over_time(quipu_store_stalled[10m]) > 0.1
         labels: {severity: warning}
-        annotations: {summary: "the store of {{ $labels.instance }} slows writes down"}
+        annotations: {summary: "the store of {{ $labels.instance }} is stalling writes"}
       - alert: QuipuStoreFails
         expr: quipu_store_errors > 0
         labels: {severity: critical}
@@ -73,7 +73,7 @@ groups:
       - alert: QuipuBlocksDamaged
         expr: increase(quipu_blocks_damaged_total[1d]) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has found damaged blocks on its disk"}
+        annotations: {summary: "{{ $labels.instance }} has found corrupt blocks on its disk"}
       - alert: QuipuClockWrong
         expr: abs(quipu_clock_ahead_seconds) > 0.5
         for: 2m
@@ -87,9 +87,9 @@ groups:
       - alert: QuipuNodeAccused
         expr: quipu_accused_nodes > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} has evidence that a node has lied"}
+        annotations: {summary: "{{ $labels.instance }} has evidence that a node has misbehaved"}
       - alert: QuipuFilesRunOut
         expr: quipu_process_open_files > 0.8 * quipu_process_max_files
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} has nearly as many files open as it may"}
+        annotations: {summary: "{{ $labels.instance }} is close to its limit of open files"}
