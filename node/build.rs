@@ -12,7 +12,7 @@ fn main() -> io::Result<()> {
     }
     link_cpu_check();
     share_allocator();
-    list_explorer()
+    embed_explorer_files()
 }
 
 fn target_is(what: &str, value: &str) -> bool {
@@ -59,7 +59,7 @@ fn share_allocator() {
 }
 
 /// Generates `explorer.rs`, a list that embeds the name and contents of every file in `explorer/`.
-fn list_explorer() -> io::Result<()> {
+fn embed_explorer_files() -> io::Result<()> {
     println!("cargo::rerun-if-changed=explorer");
     let folder = Path::new(&env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("explorer");
     let mut names = Vec::new();

@@ -247,11 +247,11 @@ impl Hasher {
     pub fn new(context: Context) -> Self {
         match CONTEXT_KEYS.get(context as usize) {
             Some(key) => Self(blake3::Hasher::new_from_context_key(key)),
-            None => Self::of_string(context.string()),
+            None => Self::from_context_string(context.string()),
         }
     }
 
-    fn of_string(context: &str) -> Self {
+    fn from_context_string(context: &str) -> Self {
         Self(blake3::Hasher::new_derive_key(context))
     }
 

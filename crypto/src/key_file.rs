@@ -28,11 +28,11 @@ use crate::random::{self, RandomError};
 const MAX_FILE: usize = 256 * 1024;
 
 /// Mode bits that a secret key file must not have: write and execute for the group, and any for other users.
-const TOO_OPEN: u32 = 0o037;
+const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
 /// The scrypt parameters (N, r, p) for new files: 16 MiB and five passes, one of OWASP's equivalent recommendations.
 /// OpenSSL refuses to use more than 32 MiB, so the cost comes from extra passes instead of more memory.
-const SCRYPT: (u64, u16, u16) = (1 << 14, 8, 5);
+const SCRYPT_PARAMS: (u64, u16, u16) = (1 << 14, 8, 5);
 
 /// The scrypt limits for reading a file: memory in bytes, and work as memory times passes.
 const MAX_SCRYPT_MEMORY: u64 = 256 * 1024 * 1024;
@@ -221,7 +221,7 @@ pub fn read_public(path: &Path) -> Result<Option<PublicKey>, KeyFileError> {
 /// Kubernetes mounts secrets with mode 0440 if a pod has an `fsGroup`.
 #[must_use]
 pub const fn is_private_mode(mode: u32) -> bool {
-    mode & TOO_OPEN == 0
+    mode & FORBIDDEN_MODE_BITS == 0
 }
 
 /// Writes `key` to a new file at `path` and fsyncs it. The key is encrypted if a passphrase is given.
@@ -251,7 +251,7 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
     let written = file
         .write_all(text.as_bytes())
         .and_then(|()| file.sync_all())
-        .and_then(|()| sync_folder(path));
+        .and_then(|()| sync_parent_dir(path));
     written.map_err(|source| {
         // Remove the partial file so that it is not mistaken for a complete key. Report the write error even if the
         // removal fails too.
@@ -265,7 +265,7 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
 }
 
 /// Fsyncs the parent directory so that the new file's directory entry is durable.
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_parent_dir(path: &Path) -> io::Result<()> {
     let folder = path
         .parent()
         .filter(|folder| !folder.as_os_str().is_empty())
@@ -319,7 +319,7 @@ fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, 
     let unsupported = || KeyFileError::UnsupportedEncryption { path: path.to_owned() };
     let document = SecretDocument::try_from(der).map_err(|_| not_a_key_file())?;
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).map_err(|_| unsupported())?;
-    if !is_bearable(&encrypted.encryption_algorithm) {
+    if !is_kdf_within_limits(&encrypted.encryption_algorithm) {
         return Err(unsupported());
     }
     let plain = encrypted
@@ -335,7 +335,7 @@ fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, 
 }
 
 /// Returns whether the file uses a supported key derivation function with a cost within the limits.
-fn is_bearable(scheme: &pkcs5::EncryptionScheme) -> bool {
+fn is_kdf_within_limits(scheme: &pkcs5::EncryptionScheme) -> bool {
     match scheme.pbes2().map(|parameters| &parameters.kdf) {
         Some(pbes2::Kdf::Scrypt(scrypt)) => {
             let memory = scrypt
@@ -387,7 +387,7 @@ fn encode(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<Zero
 fn encryption_parameters() -> Result<Result<pbes2::Parameters, pkcs8::der::Error>, RandomError> {
     let salt = random::bytes::<16>()?;
     let iv = random::bytes::<16>()?;
-    let (cost_parameter, block_size, parallelization) = SCRYPT;
+    let (cost_parameter, block_size, parallelization) = SCRYPT_PARAMS;
     Ok(salt.as_slice().try_into().map(|salt| pbes2::Parameters {
         kdf: pbes2::Kdf::Scrypt(pbes2::ScryptParams {
             salt,

@@ -14,7 +14,7 @@ use crate::hash::{Context, Hash, Hasher};
 const LANES: usize = 1024;
 
 /// Length of an accumulator in bytes.
-pub const LATTICE_LENGTH: usize = 2048;
+pub const LTHASH_LENGTH: usize = 2048;
 
 /// An LtHash accumulator: 1024 lanes of 16 bits, each added modulo 2^16. The empty set is all zeros.
 ///
@@ -63,8 +63,8 @@ impl LtHash {
 
     /// Serialises the lanes in order, each in little-endian byte order.
     #[must_use]
-    pub fn to_bytes(&self) -> [u8; LATTICE_LENGTH] {
-        let mut bytes = [0; LATTICE_LENGTH];
+    pub fn to_bytes(&self) -> [u8; LTHASH_LENGTH] {
+        let mut bytes = [0; LTHASH_LENGTH];
         for (out, lane) in bytes.as_chunks_mut::<2>().0.iter_mut().zip(self.0.iter()) {
             *out = lane.to_le_bytes();
         }
@@ -73,7 +73,7 @@ impl LtHash {
 
     /// Deserialises the output of [`Self::to_bytes`]. Any 2048 bytes are a valid accumulator.
     #[must_use]
-    pub fn from_bytes(bytes: &[u8; LATTICE_LENGTH]) -> Self {
+    pub fn from_bytes(bytes: &[u8; LTHASH_LENGTH]) -> Self {
         let mut lattice = Self::new();
         for (lane, bytes) in lattice.0.iter_mut().zip(bytes.as_chunks::<2>().0) {
             *lane = u16::from_le_bytes(*bytes);
@@ -81,7 +81,7 @@ impl LtHash {
         lattice
     }
 
-    fn apply(&mut self, expansion: &[u8; LATTICE_LENGTH], sum: fn(u16, u16) -> u16) {
+    fn apply(&mut self, expansion: &[u8; LTHASH_LENGTH], sum: fn(u16, u16) -> u16) {
         for (lane, bytes) in self.0.iter_mut().zip(expansion.as_chunks::<2>().0) {
             *lane = sum(*lane, u16::from_le_bytes(*bytes));
         }
@@ -101,8 +101,8 @@ impl fmt::Debug for LtHash {
 }
 
 /// Expands an element to 2048 bytes with BLAKE3's extended output.
-fn expand(element: &[u8]) -> [u8; LATTICE_LENGTH] {
-    let mut expansion = [0; LATTICE_LENGTH];
+fn expand(element: &[u8]) -> [u8; LTHASH_LENGTH] {
+    let mut expansion = [0; LTHASH_LENGTH];
     Hasher::new(Context::StateElement)
         .update(element)
         .finish_into(&mut expansion);

@@ -10,14 +10,13 @@ mod frontier;
 mod proof;
 mod tree;
 
-pub use frontier::{Frontier, InvalidFrontier};
-pub use proof::{ConsistencyProof, InclusionProof, prove_consistency, prove_inclusion};
-pub use tree::Tree;
-
 use std::fmt;
 
+pub use frontier::{Frontier, InvalidFrontier};
+pub use proof::{ConsistencyProof, InclusionProof, prove_consistency, prove_inclusion};
 use serde::Deserializer;
 use serde::de::{Error, SeqAccess, Visitor};
+pub use tree::Tree;
 
 use crate::hash::{Context, Hash};
 
@@ -51,12 +50,12 @@ pub fn bind(context: Context, count: u64, root: Hash) -> Hash {
 }
 
 /// The root of the empty tree.
-fn empty() -> Hash {
+fn empty_root() -> Hash {
     Hash::of(Context::MerkleEmpty, &[])
 }
 
 /// Hashes an inner node from its left and right children.
-fn node(left: &Hash, right: &Hash) -> Hash {
+fn hash_children(left: &Hash, right: &Hash) -> Hash {
     Hash::of(Context::MerkleNode, &[left.as_bytes(), right.as_bytes()])
 }
 

@@ -18,7 +18,7 @@ impl MultisetChecksumKey {
     ///
     /// # Errors
     /// Returns [`RandomError`] if the generator fails.
-    pub fn draw() -> Result<Self, RandomError> {
+    pub fn generate() -> Result<Self, RandomError> {
         random::bytes().map(Self)
     }
 }
@@ -54,13 +54,16 @@ mod tests {
 
     #[test]
     fn order_does_not_matter_and_every_record_does() {
-        let key = MultisetChecksumKey::draw().unwrap();
+        let key = MultisetChecksumKey::generate().unwrap();
         let all = tally(&key, &[b"a", b"b", b"c"]);
         assert_eq!(tally(&key, &[b"c", b"a", b"b"]), all);
         let others: [&[&[u8]]; 3] = [&[b"a", b"b"], &[b"a", b"b", b"d"], &[b"a", b"b", b"c", b"c"]];
         for other in others {
             assert_ne!(tally(&key, other), all);
         }
-        assert_ne!(tally(&MultisetChecksumKey::draw().unwrap(), &[b"a", b"b", b"c"]), all);
+        assert_ne!(
+            tally(&MultisetChecksumKey::generate().unwrap(), &[b"a", b"b", b"c"]),
+            all
+        );
     }
 }

@@ -81,11 +81,11 @@ pub struct SignedHash {
 /// Returns whether `signature` is a valid signature by `key` over the 32 bytes of `message`. Takes about 38 us.
 #[must_use]
 pub fn verify(key: &PublicKey, message: &Hash, signature: &Signature) -> bool {
-    item(key, message.as_bytes(), signature).verify_single().is_ok()
+    batch_item(key, message.as_bytes(), signature).verify_single().is_ok()
 }
 
 /// Builds the verifier input that single and batch verification share.
-fn item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::Item {
+fn batch_item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::Item {
     let key = VerificationKeyBytes::from(*key.as_bytes());
     let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
     batch::Item::from((key, signature, message))
@@ -104,9 +104,9 @@ pub fn verify_batch(claims: &[SignedHash]) -> bool {
         claims => {
             let mut verifier = batch::Verifier::new();
             for claim in claims {
-                verifier.queue(item(&claim.key, claim.hash.as_bytes(), &claim.signature));
+                verifier.queue(batch_item(&claim.key, claim.hash.as_bytes(), &claim.signature));
             }
-            verifier.verify(Coefficients::of(claims)).is_ok()
+            verifier.verify(Coefficients::derive_from(claims)).is_ok()
         }
     }
 }
@@ -120,16 +120,16 @@ pub fn verify_batch(claims: &[SignedHash]) -> bool {
 pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
     let verdicts = Vec::with_capacity(claims.len());
     let mut search = BatchBisection {
-        verdicts,
+        results: verdicts,
         budget: claims.len().saturating_mul(3),
     };
-    search.judge(claims, false);
-    search.verdicts
+    search.verify_slice(claims, false);
+    search.results
 }
 
 /// The state of a bisection search for invalid signatures.
 struct BatchBisection {
-    verdicts: Vec<bool>,
+    results: Vec<bool>,
     /// How many more signatures may be spent on batches that fail. Batches that pass cost no budget. Once it runs out,
     /// many signatures are invalid, and verifying them one by one is cheaper than bisecting.
     budget: usize,
@@ -138,27 +138,27 @@ struct BatchBisection {
 impl BatchBisection {
     /// Appends a result for each of `claims` and returns whether all are valid. `known_bad` means that at least one is
     /// known to be invalid, so the batch check is skipped.
-    fn judge(&mut self, claims: &[SignedHash], known_bad: bool) -> bool {
+    fn verify_slice(&mut self, claims: &[SignedHash], known_bad: bool) -> bool {
         if claims.len() <= 1 || (!known_bad && self.budget < claims.len()) {
-            let before = self.verdicts.len();
-            self.verdicts.extend(
+            let before = self.results.len();
+            self.results.extend(
                 claims
                     .iter()
                     .map(|claim| verify(&claim.key, &claim.hash, &claim.signature)),
             );
-            return self.verdicts.iter().skip(before).all(|good| *good);
+            return self.results.iter().skip(before).all(|good| *good);
         }
         if !known_bad {
             if verify_batch(claims) {
-                self.verdicts
-                    .resize(self.verdicts.len().saturating_add(claims.len()), true);
+                self.results
+                    .resize(self.results.len().saturating_add(claims.len()), true);
                 return true;
             }
             self.budget = self.budget.saturating_sub(claims.len());
         }
         let (first, second) = claims.split_at(claims.len() / 2);
-        let first_good = self.judge(first, false);
-        self.judge(second, first_good) && first_good
+        let first_good = self.verify_slice(first, false);
+        self.verify_slice(second, first_good) && first_good
     }
 }
 
@@ -170,7 +170,7 @@ impl BatchBisection {
 struct Coefficients(blake3::OutputReader);
 
 impl Coefficients {
-    fn of(claims: &[SignedHash]) -> Self {
+    fn derive_from(claims: &[SignedHash]) -> Self {
         let mut hasher = Hasher::new(Context::BatchCoefficients);
         for claim in claims {
             hasher

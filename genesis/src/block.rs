@@ -13,7 +13,7 @@ use quipu_ledger::rules;
 use crate::genesis::Genesis;
 
 /// Builds block 0 of the network that `genesis` defines.
-pub(crate) fn zero(genesis: &Genesis) -> Block {
+pub(crate) fn build_genesis_block(genesis: &Genesis) -> Block {
     let record = MembershipRecord::Genesis(genesis.membership().clone());
     let body = Body {
         items: Items::Membership(Box::new(record)),

@@ -99,7 +99,7 @@ pub fn assemble(
     let mut nodes = Vec::new();
     let mut slot = Slot::ZERO;
     for file in &files {
-        nodes.extend(file.nodes_from(slot.next()));
+        nodes.extend(file.to_nodes(slot.next()));
         slot = slot.plus(u32::try_from(file.nodes.len()).unwrap_or(u32::MAX));
     }
     let membership = Membership {
@@ -181,7 +181,7 @@ pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<
     if ours != theirs {
         return Err(MergeError::OtherNetwork { ours, theirs });
     }
-    let keys = administrators(&document.membership.organisations);
+    let keys = administrator_keys(&document.membership.organisations);
     let verifies = |approval: &Approval| {
         let key = keys.get(approval.organisation.as_str());
         key.is_some_and(|key| check_approval(approval, *key, &ours).is_ok())
@@ -201,7 +201,7 @@ pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<
     Ok(new)
 }
 
-fn administrators(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
+fn administrator_keys(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
     organisations.iter().map(|one| (one.name.as_str(), one.key)).collect()
 }
 
@@ -221,7 +221,7 @@ pub fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
 pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, GenesisDiagnostics> {
     let genesis = document.validate();
     let network = genesis.as_ref().ok().map(Genesis::network_id);
-    let approvals = GenesisDiagnostics::none_or(check_approvals(document, network.as_ref()), ());
+    let approvals = GenesisDiagnostics::ok_if_empty(check_approvals(document, network.as_ref()), ());
     match (genesis, approvals) {
         (Ok(genesis), Ok(())) => Ok(genesis),
         (Err(mut findings), Err(more)) => {
@@ -237,7 +237,7 @@ pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, GenesisDi
 /// # Errors
 /// Returns [`ReadError`] if the file is unreadable, invalid or not fully signed.
 pub fn read_complete(path: &Path) -> Result<Genesis, ReadError> {
-    ReadError::reading(path, |text| require_complete(&GenesisDocument::parse(text)?))
+    ReadError::read_and_parse(path, |text| require_complete(&GenesisDocument::parse(text)?))
 }
 
 /// Reports missing, duplicate and invalid signatures. Signatures are verified only if `network` is known, which
@@ -245,7 +245,7 @@ pub fn read_complete(path: &Path) -> Result<Genesis, ReadError> {
 fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> Vec<GenesisDiagnostic> {
     let mut findings = DiagnosticCollector::default();
     let organisations = &document.membership.organisations;
-    let keys = administrators(organisations);
+    let keys = administrator_keys(organisations);
     let mut signed = BTreeMap::new();
     for (index, approval) in document.approvals.iter().enumerate() {
         let place = TomlLocation::entry("approval", index, &approval.organisation);

@@ -10,10 +10,10 @@ use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::KeyError;
 
 /// The maximum number of characters of a value that a message quotes.
-const SHOWN: usize = 48;
+const MAX_QUOTED_CHARS: usize = 48;
 
 /// The maximum number of diagnostics that one collector retains.
-const MAX_FINDINGS: usize = 1000;
+const MAX_DIAGNOSTICS: usize = 1000;
 
 /// The location of a problem in a TOML file, displayed as, for example, `[[node]] 2 "beta", key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +69,7 @@ impl fmt::Display for TomlLocation {
             (None, table) => write!(f, "[{table}]")?,
         }
         match &self.field {
-            Some(field) => write!(f, ", {}", QuotedValue(field).bare()),
+            Some(field) => write!(f, ", {}", QuotedValue(field).unquoted()),
             None => Ok(()),
         }
     }
@@ -79,9 +79,14 @@ impl fmt::Display for TomlLocation {
 struct QuotedValue<'a>(&'a str);
 
 impl QuotedValue<'_> {
-    fn bare(&self) -> String {
-        let mut text: String = self.0.chars().take(SHOWN).flat_map(char::escape_debug).collect();
-        if self.0.chars().nth(SHOWN).is_some() {
+    fn unquoted(&self) -> String {
+        let mut text: String = self
+            .0
+            .chars()
+            .take(MAX_QUOTED_CHARS)
+            .flat_map(char::escape_debug)
+            .collect();
+        if self.0.chars().nth(MAX_QUOTED_CHARS).is_some() {
             text.push('…');
         }
         text
@@ -90,7 +95,7 @@ impl QuotedValue<'_> {
 
 impl fmt::Display for QuotedValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self.bare())
+        write!(f, "\"{}\"", self.unquoted())
     }
 }
 
@@ -273,14 +278,14 @@ pub(crate) struct DiagnosticCollector(Vec<GenesisDiagnostic>);
 
 impl DiagnosticCollector {
     pub(crate) fn push(&mut self, place: TomlLocation, problem: GenesisProblem) {
-        if self.0.len() < MAX_FINDINGS {
+        if self.0.len() < MAX_DIAGNOSTICS {
             self.0.push(GenesisDiagnostic { place, problem });
         }
     }
 
     /// Adds the diagnostics from validation, except at locations that already have one. Those fields may hold
     /// placeholders, whose validation errors would be misleading.
-    pub(crate) fn add_elsewhere(&mut self, others: Vec<GenesisDiagnostic>) {
+    pub(crate) fn extend_at_new_locations(&mut self, others: Vec<GenesisDiagnostic>) {
         let known: BTreeSet<TomlLocation> = self.0.iter().map(|finding| finding.place.clone()).collect();
         for finding in others {
             if !known.contains(&finding.place) {
@@ -307,7 +312,7 @@ impl GenesisDiagnostics {
     ///
     /// # Errors
     /// Returns the diagnostics if there are any.
-    pub(crate) fn none_or<T>(findings: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
+    pub(crate) fn ok_if_empty<T>(findings: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
         if findings.is_empty() {
             Ok(value)
         } else {

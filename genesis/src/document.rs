@@ -68,7 +68,7 @@ pub enum ReadError {
 
 impl ReadError {
     /// Reads `path` and parses its text with `parse`, adding the path to any error.
-    pub(crate) fn reading<T>(
+    pub(crate) fn read_and_parse<T>(
         path: &Path,
         parse: impl FnOnce(&str) -> Result<T, GenesisDiagnostics>,
     ) -> Result<T, Self> {
@@ -85,7 +85,7 @@ impl GenesisDocument {
     /// # Errors
     /// Returns [`ReadError`] if the file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        ReadError::reading(path, Self::parse)
+        ReadError::read_and_parse(path, Self::parse)
     }
 
     /// Parses a genesis document from TOML.
@@ -99,40 +99,40 @@ impl GenesisDocument {
         let mut document = Self {
             format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
-                .text("name", "name = \"...\", the name of the network", |name| {
+                .string("name", "name = \"...\", the name of the network", |name| {
                     Ok(name.to_owned())
                 })
                 .unwrap_or_default(),
             time: top
-                .text_or_plain("time", "time = \"2026-11-23T12:00:00Z\"", text::read_time)
+                .string_or_scalar("time", "time = \"2026-11-23T12:00:00Z\"", text::read_time)
                 .unwrap_or_default(),
             membership: Membership {
-                parameters: tables::parameters(&mut top),
-                organisations: top.tables("organisation", tables::organisation),
-                members: top.tables("member", tables::member),
+                parameters: tables::parse_parameters(&mut top),
+                organisations: top.tables("organisation", tables::parse_organisation),
+                members: top.tables("member", tables::parse_member),
                 namespaces: top
-                    .tables("namespace", tables::namespace)
+                    .tables("namespace", tables::parse_namespace)
                     .into_iter()
                     .flatten()
                     .collect(),
-                nodes: top.tables("node", tables::node),
+                nodes: top.tables("node", tables::parse_node),
                 next_slot: Slot::ZERO,
                 outgoing: Vec::new(),
             },
-            approvals: top.tables("approval", tables::approval),
+            approvals: top.tables("approval", tables::parse_approval),
         };
         document.membership.next_slot = Membership::slot_after(&document.membership.nodes);
         top.finish();
         if !findings.is_empty() {
-            findings.add_elsewhere(document.findings());
+            findings.extend_at_new_locations(document.findings());
         }
-        GenesisDiagnostics::none_or(findings.into_vec(), document)
+        GenesisDiagnostics::ok_if_empty(findings.into_vec(), document)
     }
 
     /// Formats the document as TOML, with explanatory comments.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        writer::genesis(self)
+        writer::format_genesis(self)
     }
 
     /// Writes the document to a new file.

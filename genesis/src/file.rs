@@ -109,7 +109,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// Returns the `Exists`, `Io` or `Random` variant of [`FileError`].
 pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
     // Creating a hard link fails atomically if the name exists, so there is no race between checking and creating.
-    place(path, text, |temporary| match fs::hard_link(temporary, path) {
+    write_atomically(path, text, |temporary| match fs::hard_link(temporary, path) {
         // FAT, which USB sticks use, and some network file systems have no hard links.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists && path.symlink_metadata().is_err() => {
             fs::rename(temporary, path)
@@ -124,10 +124,10 @@ pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
 /// # Errors
 /// Returns the `Io` or `Random` variant of [`FileError`].
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    place(path, text, |temporary| fs::rename(temporary, path))
+    write_atomically(path, text, |temporary| fs::rename(temporary, path))
 }
 
-fn place(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), FileError> {
+fn write_atomically(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), FileError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },
         _ => FileError::Io {

@@ -38,7 +38,7 @@ impl Genesis {
     /// # Errors
     /// Returns all problems in the definition.
     pub fn new(document: &GenesisDocument) -> Result<Self, GenesisDiagnostics> {
-        GenesisDiagnostics::none_or(document.findings(), ())?;
+        GenesisDiagnostics::ok_if_empty(document.findings(), ())?;
         let mut membership = document.membership.clone();
         membership.nodes.sort_by_key(|node| node.slot);
         membership.organisations.sort_by(|a, b| a.name.cmp(&b.name));
@@ -108,6 +108,6 @@ impl Genesis {
     /// Builds block 0, which is a pure function of the genesis.
     #[must_use]
     pub fn block(&self) -> Block {
-        block::zero(self)
+        block::build_genesis_block(self)
     }
 }

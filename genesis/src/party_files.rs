@@ -53,7 +53,7 @@ impl NodeFile {
     /// # Errors
     /// Returns [`ReadError`] if the file is unreadable or invalid.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        ReadError::reading(path, Self::parse)
+        ReadError::read_and_parse(path, Self::parse)
     }
 
     /// Parses and validates a node file.
@@ -64,32 +64,32 @@ impl NodeFile {
         let mut findings = DiagnosticCollector::default();
         let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
-        let file = Self::identity(&mut top);
+        let file = Self::parse_fields(&mut top);
         top.finish();
-        findings.add_elsewhere(file.check());
-        GenesisDiagnostics::none_or(findings.into_vec(), file)
+        findings.extend_at_new_locations(file.check());
+        GenesisDiagnostics::ok_if_empty(findings.into_vec(), file)
     }
 
-    fn identity(fields: &mut TableReader<'_>) -> Self {
+    fn parse_fields(fields: &mut TableReader<'_>) -> Self {
         Self {
-            name: tables::name(fields),
-            key: tables::key(fields),
-            incarnation: tables::incarnation(fields),
-            address: tables::address(fields),
+            name: tables::parse_name(fields),
+            key: tables::parse_key(fields),
+            incarnation: tables::parse_incarnation(fields),
+            address: tables::parse_address(fields),
         }
     }
 
     /// Validates the node's fields and returns all problems.
     #[must_use]
     pub fn check(&self) -> Vec<GenesisDiagnostic> {
-        let mut rules = GenesisValidator::of("");
-        let node = self.node(Slot::ZERO, "", NodeRole::Voter);
-        rules.node(&TomlLocation::top(), &node);
-        rules.findings.into_vec()
+        let mut rules = GenesisValidator::for_organisation("");
+        let node = self.to_node(Slot::ZERO, "", NodeRole::Voter);
+        rules.check_node(&TomlLocation::top(), &node);
+        rules.diagnostics.into_vec()
     }
 
     /// Converts the file into a membership entry.
-    pub(crate) fn node(&self, slot: Slot, organisation: &str, role: NodeRole) -> Node {
+    pub(crate) fn to_node(&self, slot: Slot, organisation: &str, role: NodeRole) -> Node {
         Node {
             slot,
             name: self.name.clone(),
@@ -104,7 +104,7 @@ impl NodeFile {
     /// Formats the node file as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        writer::node(self)
+        writer::format_node(self)
     }
 
     /// Writes the node file to a new file at `path`.
@@ -153,7 +153,7 @@ impl OrganisationFile {
     /// # Errors
     /// Returns [`ReadError`] if the file is unreadable or invalid.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
-        ReadError::reading(path, Self::parse)
+        ReadError::read_and_parse(path, Self::parse)
     }
 
     /// Parses and validates an organisation file.
@@ -164,46 +164,46 @@ impl OrganisationFile {
         let mut findings = DiagnosticCollector::default();
         let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
-        let name = tables::name(&mut top);
+        let name = tables::parse_name(&mut top);
         let file = Self {
-            key: tables::key(&mut top),
-            members: top.tables("member", |_, fields| tables::member_of(&name, fields)),
+            key: tables::parse_key(&mut top),
+            members: top.tables("member", |_, fields| tables::parse_member_of(&name, fields)),
             nodes: top.tables("node", |_, fields| {
-                (NodeFile::identity(fields), tables::node_role(fields))
+                (NodeFile::parse_fields(fields), tables::parse_node_role(fields))
             }),
             name,
         };
         top.finish();
-        findings.add_elsewhere(file.check());
-        GenesisDiagnostics::none_or(findings.into_vec(), file)
+        findings.extend_at_new_locations(file.check());
+        GenesisDiagnostics::ok_if_empty(findings.into_vec(), file)
     }
 
     /// Validates this file alone and returns all problems. Conflicts with other organisations are detected when the
     /// assembled genesis is checked.
     #[must_use]
     pub fn check(&self) -> Vec<GenesisDiagnostic> {
-        let mut rules = GenesisValidator::of(&self.name);
-        rules.name(&TomlLocation::top(), &self.name);
-        rules.key(&TomlLocation::top(), self.key);
-        rules.members(&self.members);
-        rules.nodes(&self.nodes_from(Slot::ZERO));
-        rules.findings.into_vec()
+        let mut rules = GenesisValidator::for_organisation(&self.name);
+        rules.check_name(&TomlLocation::top(), &self.name);
+        rules.check_key(&TomlLocation::top(), self.key);
+        rules.check_members(&self.members);
+        rules.check_nodes(&self.to_nodes(Slot::ZERO));
+        rules.diagnostics.into_vec()
     }
 
     /// Converts the nodes into membership entries with consecutive slots, starting at `first`.
-    pub(crate) fn nodes_from(&self, first: Slot) -> Vec<Node> {
+    pub(crate) fn to_nodes(&self, first: Slot) -> Vec<Node> {
         let slots = std::iter::successors(Some(first), |slot| Some(slot.next()));
         self.nodes
             .iter()
             .zip(slots)
-            .map(|((node, role), slot)| node.node(slot, &self.name, *role))
+            .map(|((node, role), slot)| node.to_node(slot, &self.name, *role))
             .collect()
     }
 
     /// Formats the organisation file as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        writer::organisation(self)
+        writer::format_organisation(self)
     }
 
     /// Writes the organisation file to a new file at `path`.

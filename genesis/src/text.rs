@@ -25,7 +25,7 @@ const UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-fn unreadable(found: &str, expected: &'static str) -> GenesisProblem {
+fn parse_error(found: &str, expected: &'static str) -> GenesisProblem {
     GenesisProblem::Unreadable {
         found: found.to_owned(),
         expected,
@@ -50,11 +50,11 @@ pub(crate) fn read_time(text: &str) -> Result<TimeMs, GenesisProblem> {
     {
         return Ok(TimeMs(ms));
     }
-    let timestamp: Timestamp = text.parse().map_err(|_| unreadable(text, expected))?;
-    let ms = u64::try_from(timestamp.as_millisecond()).map_err(|_| unreadable(text, expected))?;
+    let timestamp: Timestamp = text.parse().map_err(|_| parse_error(text, expected))?;
+    let ms = u64::try_from(timestamp.as_millisecond()).map_err(|_| parse_error(text, expected))?;
     // Reject sub-millisecond precision instead of silently dropping it.
     if timestamp.subsec_nanosecond() % 1_000_000 != 0 {
-        return Err(unreadable(text, expected));
+        return Err(parse_error(text, expected));
     }
     Ok(TimeMs(ms))
 }
@@ -82,7 +82,7 @@ pub(crate) fn read_lifetime(text: &str) -> Result<u64, GenesisProblem> {
         .ok()
         .zip(ms)
         .and_then(|(number, ms)| number.checked_mul(ms))
-        .ok_or_else(|| unreadable(text, expected))
+        .ok_or_else(|| parse_error(text, expected))
 }
 
 /// Formats a write grant, such as `everyone`, `role:writer`, `organisation:acme` or `member:clerk`.
@@ -106,12 +106,12 @@ pub fn read_grant(text: &str) -> Result<Grant, GenesisProblem> {
     if text == "everyone" {
         return Ok(Grant::Everyone);
     }
-    let (kind, name) = text.split_once(':').ok_or_else(|| unreadable(text, expected))?;
+    let (kind, name) = text.split_once(':').ok_or_else(|| parse_error(text, expected))?;
     let make = match kind {
         "role" => Grant::Role,
         "organisation" => Grant::Organisation,
         "member" => Grant::Member,
-        _ => return Err(unreadable(text, expected)),
+        _ => return Err(parse_error(text, expected)),
     };
     check_name(name)?;
     Ok(make(name.to_owned()))
@@ -131,14 +131,14 @@ pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, GenesisProblem> {
     match text {
         "voter" => Ok(NodeRole::Voter),
         "learner" => Ok(NodeRole::Learner),
-        _ => Err(unreadable(text, "a node role: \"voter\" or \"learner\"")),
+        _ => Err(parse_error(text, "a node role: \"voter\" or \"learner\"")),
     }
 }
 
 /// Parses a public key from hex. Validation later checks that it is a usable curve point.
 pub(crate) fn read_key(text: &str) -> Result<PublicKey, GenesisProblem> {
     text.parse().map_err(|_| {
-        unreadable(
+        parse_error(
             text,
             "a public key: 64 lower-case hex digits, as `quipu key show` prints it",
         )
@@ -149,7 +149,7 @@ pub(crate) fn read_key(text: &str) -> Result<PublicKey, GenesisProblem> {
 pub(crate) fn read_network(text: &str) -> Result<NetworkId, GenesisProblem> {
     let hash: Hash = text
         .parse()
-        .map_err(|_| unreadable(text, "a network id: 64 lower-case hex digits"))?;
+        .map_err(|_| parse_error(text, "a network id: 64 lower-case hex digits"))?;
     Ok(NetworkId(hash))
 }
 
@@ -157,7 +157,7 @@ pub(crate) fn read_network(text: &str) -> Result<NetworkId, GenesisProblem> {
 pub(crate) fn read_incarnation(text: &str) -> Result<Incarnation, GenesisProblem> {
     read_hex(text)
         .map(Incarnation)
-        .ok_or_else(|| unreadable(text, "an incarnation: 32 lower-case hex digits"))
+        .ok_or_else(|| parse_error(text, "an incarnation: 32 lower-case hex digits"))
 }
 
 /// Reads a signature.
@@ -165,7 +165,7 @@ pub(crate) fn read_signature(text: &str) -> Result<Signature, GenesisProblem> {
     let bytes = read_hex::<SIGNATURE_LENGTH>(text);
     bytes
         .map(Signature::from_bytes)
-        .ok_or_else(|| unreadable(text, "a signature: 128 lower-case hex digits"))
+        .ok_or_else(|| parse_error(text, "a signature: 128 lower-case hex digits"))
 }
 
 /// Reads the name of a namespace.
@@ -206,7 +206,7 @@ pub fn check_name(name: &str) -> Result<(), GenesisProblem> {
 pub fn check_address(address: &str) -> Result<(), GenesisProblem> {
     let expected =
         "an address: host and port, like \"ledger.example.org:7400\", \"10.0.0.1:7400\" or \"[2001:db8::1]:7400\"";
-    let unreadable = || unreadable(address, expected);
+    let unreadable = || parse_error(address, expected);
     if address.len() > MAX_ADDRESS_BYTES {
         return Err(unreadable());
     }

@@ -26,9 +26,9 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     if !HEADER_VERSIONS.contains(&document.format) {
         let (found, latest) = (document.format.into(), HEADER_VERSION);
         let problem = GenesisProblem::UnknownFormat { found, latest };
-        rules.findings.push(TomlLocation::top().field("format"), problem);
+        rules.diagnostics.push(TomlLocation::top().field("format"), problem);
     }
-    rules.name(&TomlLocation::top(), &document.name);
+    rules.check_name(&TomlLocation::top(), &document.name);
     let time = document.time.get();
     if !(1..=MAX_TIME_MS).contains(&time) {
         let problem = GenesisProblem::OutOfRange {
@@ -36,25 +36,25 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
             least: 1,
             most: MAX_TIME_MS,
         };
-        rules.findings.push(TomlLocation::top().field("time"), problem);
+        rules.diagnostics.push(TomlLocation::top().field("time"), problem);
     }
     rules.organisations(&membership.organisations);
-    rules.parameters(&membership.parameters, membership.organisations.len());
-    rules.members(&membership.members);
-    rules.namespaces(&membership.namespaces, &membership.members);
-    rules.nodes(&membership.nodes);
+    rules.check_parameters(&membership.parameters, membership.organisations.len());
+    rules.check_members(&membership.members);
+    rules.check_namespaces(&membership.namespaces, &membership.members);
+    rules.check_nodes(&membership.nodes);
     if !membership.nodes.iter().any(|node| node.role == NodeRole::Voter) {
         rules
-            .findings
+            .diagnostics
             .push(TomlLocation::top().field("node"), GenesisProblem::NoVoter);
     }
-    rules.findings.into_vec()
+    rules.diagnostics.into_vec()
 }
 
 /// The state of one validation pass: the keys and organisations seen so far, and the diagnostics.
 #[derive(Default)]
 pub(crate) struct GenesisValidator {
-    pub(crate) findings: DiagnosticCollector,
+    pub(crate) diagnostics: DiagnosticCollector,
     /// Each valid key seen so far, with the location of its first occurrence.
     keys: BTreeMap<PublicKey, TomlLocation>,
     /// The known organisation names, for resolving references. For a node or organisation file, this is only the file's
@@ -64,112 +64,112 @@ pub(crate) struct GenesisValidator {
 
 impl GenesisValidator {
     /// Creates a validator for a file whose entries all belong to `organisation`.
-    pub(crate) fn of(organisation: &str) -> Self {
+    pub(crate) fn for_organisation(organisation: &str) -> Self {
         Self {
             organisations: BTreeSet::from([organisation.to_owned()]),
             ..Self::default()
         }
     }
 
-    pub(crate) fn name(&mut self, place: &TomlLocation, name: &str) {
+    pub(crate) fn check_name(&mut self, place: &TomlLocation, name: &str) {
         if let Err(problem) = text::check_name(name) {
-            self.findings.push(place.field("name"), problem);
+            self.diagnostics.push(place.field("name"), problem);
         }
     }
 
-    pub(crate) fn key(&mut self, place: &TomlLocation, key: PublicKey) {
+    pub(crate) fn check_key(&mut self, place: &TomlLocation, key: PublicKey) {
         match key.check_enrolment() {
-            Ok(()) => once(&mut self.keys, &mut self.findings, key, place.field("key")),
-            Err(error) => self.findings.push(place.field("key"), GenesisProblem::Key(error)),
+            Ok(()) => check_unique(&mut self.keys, &mut self.diagnostics, key, place.field("key")),
+            Err(error) => self.diagnostics.push(place.field("key"), GenesisProblem::Key(error)),
         }
     }
 
-    fn count(&mut self, table: &str, count: usize, cap: usize) {
+    fn check_count(&mut self, table: &str, count: usize, cap: usize) {
         if count > cap {
-            self.findings
+            self.diagnostics
                 .push(TomlLocation::top().field(table), GenesisProblem::TooMany { count, cap });
         }
     }
 
     /// Returns whether `name` refers to an undefined organisation. Returns false if there are no organisations at all,
     /// so that this is reported once instead of at every reference.
-    fn is_unknown(&self, name: &str) -> bool {
+    fn is_unknown_organisation(&self, name: &str) -> bool {
         !self.organisations.is_empty() && !self.organisations.contains(name)
     }
 
-    fn organisation(&mut self, place: &TomlLocation, name: &str) {
-        if self.is_unknown(name) {
+    fn check_organisation_exists(&mut self, place: &TomlLocation, name: &str) {
+        if self.is_unknown_organisation(name) {
             let missing = "there is no [[organisation]] of that name";
             let problem = GenesisProblem::Unresolved {
                 kind: "organisation",
                 name: name.to_owned(),
                 missing,
             };
-            self.findings.push(place.field("organisation"), problem);
+            self.diagnostics.push(place.field("organisation"), problem);
         }
     }
 
     fn organisations(&mut self, organisations: &[Organisation]) {
         if organisations.is_empty() {
-            self.findings.push(
+            self.diagnostics.push(
                 TomlLocation::top().field("organisation"),
                 GenesisProblem::NoOrganisation,
             );
         }
-        self.count("organisation", organisations.len(), MAX_MEMBERS);
+        self.check_count("organisation", organisations.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, organisation) in organisations.iter().enumerate() {
             let place = TomlLocation::entry("organisation", index, &organisation.name);
-            self.name(&place, &organisation.name);
-            once(
+            self.check_name(&place, &organisation.name);
+            check_unique(
                 &mut names,
-                &mut self.findings,
+                &mut self.diagnostics,
                 organisation.name.as_str(),
                 place.field("name"),
             );
-            self.key(&place, organisation.key);
+            self.check_key(&place, organisation.key);
             self.organisations.insert(organisation.name.clone());
         }
     }
 
-    fn parameters(&mut self, parameters: &Parameters, organisations: usize) {
+    fn check_parameters(&mut self, parameters: &Parameters, organisations: usize) {
         let place = TomlLocation::table("parameters");
         let (least, most) = MAX_LIFETIME_RANGE_MS.into_inner();
-        self.range(place.field("max_lifetime"), parameters.max_lifetime_ms, least, most);
+        self.check_range(place.field("max_lifetime"), parameters.max_lifetime_ms, least, most);
         // At least one approval is required, and no more than there are organisations.
         let most = if organisations == 0 { usize::MAX } else { organisations };
         let most = u64::try_from(most).unwrap_or(u64::MAX);
-        self.range(place.field("approvals"), u64::from(parameters.approvals), 1, most);
+        self.check_range(place.field("approvals"), u64::from(parameters.approvals), 1, most);
     }
 
-    fn range(&mut self, place: TomlLocation, found: u64, least: u64, most: u64) {
+    fn check_range(&mut self, place: TomlLocation, found: u64, least: u64, most: u64) {
         if !(least..=most).contains(&found) {
-            self.findings
+            self.diagnostics
                 .push(place, GenesisProblem::OutOfRange { found, least, most });
         }
     }
 
-    pub(crate) fn members(&mut self, members: &[Member]) {
-        self.count("member", members.len(), MAX_MEMBERS);
+    pub(crate) fn check_members(&mut self, members: &[Member]) {
+        self.check_count("member", members.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
             let place = TomlLocation::entry("member", index, &member.name);
-            self.name(&place, &member.name);
-            once(
+            self.check_name(&place, &member.name);
+            check_unique(
                 &mut names,
-                &mut self.findings,
+                &mut self.diagnostics,
                 member.name.as_str(),
                 place.field("name"),
             );
-            self.organisation(&place, &member.organisation);
-            self.key(&place, member.key);
-            self.roles(&place.field("roles"), &member.roles);
+            self.check_organisation_exists(&place, &member.organisation);
+            self.check_key(&place, member.key);
+            self.check_roles(&place.field("roles"), &member.roles);
         }
     }
 
-    fn roles(&mut self, place: &TomlLocation, roles: &[String]) {
+    fn check_roles(&mut self, place: &TomlLocation, roles: &[String]) {
         if roles.len() > MAX_ROLES {
-            self.findings.push(
+            self.diagnostics.push(
                 place.clone(),
                 GenesisProblem::TooMany {
                     count: roles.len(),
@@ -180,25 +180,25 @@ impl GenesisValidator {
         let mut seen = BTreeSet::new();
         for role in roles {
             if let Err(problem) = text::check_name(role) {
-                self.findings.push(place.clone(), problem);
+                self.diagnostics.push(place.clone(), problem);
             }
             if !seen.insert(role) {
-                self.findings
+                self.diagnostics
                     .push(place.clone(), GenesisProblem::NamedTwice(role.clone()));
             }
         }
     }
 
-    fn namespaces(&mut self, namespaces: &[NamespaceRights], members: &[Member]) {
-        self.count("namespace", namespaces.len(), MAX_MEMBERS);
+    fn check_namespaces(&mut self, namespaces: &[NamespaceRights], members: &[Member]) {
+        self.check_count("namespace", namespaces.len(), MAX_MEMBERS);
         let roles: BTreeSet<&String> = members.iter().flat_map(|member| &member.roles).collect();
         let named: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
         let mut names = BTreeMap::new();
         for (index, namespace) in namespaces.iter().enumerate() {
             let place = TomlLocation::entry("namespace", index, namespace.name.as_str());
-            once(
+            check_unique(
                 &mut names,
-                &mut self.findings,
+                &mut self.diagnostics,
                 namespace.name.as_str(),
                 place.field("name"),
             );
@@ -208,17 +208,17 @@ impl GenesisValidator {
                     count: namespace.writers.len(),
                     cap: MAX_GRANTS,
                 };
-                self.findings.push(place.clone(), problem);
+                self.diagnostics.push(place.clone(), problem);
             }
             let mut seen = BTreeSet::new();
             for grant in &namespace.writers {
                 if !seen.insert(grant) {
-                    self.findings
+                    self.diagnostics
                         .push(place.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
                 }
                 let (kind, name, missing) = match grant {
                     Grant::Role(name) if !roles.contains(name) => ("role", name, "no member has that role"),
-                    Grant::Organisation(name) if self.is_unknown(name) => {
+                    Grant::Organisation(name) if self.is_unknown_organisation(name) => {
                         ("organisation", name, "there is no [[organisation]] of that name")
                     }
                     Grant::Member(name) if !named.contains(name) => {
@@ -226,7 +226,7 @@ impl GenesisValidator {
                     }
                     Grant::Everyone | Grant::Role(_) | Grant::Organisation(_) | Grant::Member(_) => continue,
                 };
-                self.findings.push(
+                self.diagnostics.push(
                     place.clone(),
                     GenesisProblem::Unresolved {
                         kind,
@@ -238,24 +238,29 @@ impl GenesisValidator {
         }
     }
 
-    pub(crate) fn nodes(&mut self, nodes: &[Node]) {
-        self.count("node", nodes.len(), MAX_NODES);
+    pub(crate) fn check_nodes(&mut self, nodes: &[Node]) {
+        self.check_count("node", nodes.len(), MAX_NODES);
         let (mut slots, mut names) = (BTreeMap::new(), BTreeMap::new());
         let (mut incarnations, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for (index, node) in nodes.iter().enumerate() {
             let place = TomlLocation::entry("node", index, &node.name);
-            self.node(&place, node);
-            once(&mut slots, &mut self.findings, node.slot, place.field("slot"));
-            once(&mut names, &mut self.findings, node.name.as_str(), place.field("name"));
-            once(
+            self.check_node(&place, node);
+            check_unique(&mut slots, &mut self.diagnostics, node.slot, place.field("slot"));
+            check_unique(
+                &mut names,
+                &mut self.diagnostics,
+                node.name.as_str(),
+                place.field("name"),
+            );
+            check_unique(
                 &mut incarnations,
-                &mut self.findings,
+                &mut self.diagnostics,
                 node.incarnation,
                 place.field("incarnation"),
             );
-            once(
+            check_unique(
                 &mut addresses,
-                &mut self.findings,
+                &mut self.diagnostics,
                 node.address.as_str(),
                 place.field("address"),
             );
@@ -263,22 +268,22 @@ impl GenesisValidator {
     }
 
     /// Checks a node's own fields, and that its key is not used elsewhere.
-    pub(crate) fn node(&mut self, place: &TomlLocation, node: &Node) {
-        self.name(place, &node.name);
-        self.organisation(place, &node.organisation);
-        self.key(place, node.key);
+    pub(crate) fn check_node(&mut self, place: &TomlLocation, node: &Node) {
+        self.check_name(place, &node.name);
+        self.check_organisation_exists(place, &node.organisation);
+        self.check_key(place, node.key);
         if node.incarnation.0 == [0; 16] {
-            self.findings
+            self.diagnostics
                 .push(place.field("incarnation"), GenesisProblem::ZeroIncarnation);
         }
         if let Err(problem) = text::check_address(&node.address) {
-            self.findings.push(place.field("address"), problem);
+            self.diagnostics.push(place.field("address"), problem);
         }
     }
 }
 
 /// Records `value` in `seen`, or reports a duplicate if it is already there.
-fn once<T: Ord>(
+fn check_unique<T: Ord>(
     seen: &mut BTreeMap<T, TomlLocation>,
     findings: &mut DiagnosticCollector,
     value: T,

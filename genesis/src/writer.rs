@@ -12,19 +12,19 @@ use crate::document::GenesisDocument;
 use crate::party_files::{NodeFile, OrganisationFile, PARTY_FORMAT};
 use crate::text;
 
-const GENESIS: &str = "\
+const GENESIS_HEADER: &str = "\
 # The genesis of a Quipu ledger network: who takes part, under which rules. Public: it holds no secrets.
 # The id of the network is a hash of what this file says; comments, spacing and the order of tables do not count.
 # Each organisation reads it and signs it with `quipu genesis sign`; any other edit after that voids all signatures.
 # `quipu genesis check` tells what is missing or wrong.
 ";
 
-const ORGANISATION: &str = "\
+const ORGANISATION_HEADER: &str = "\
 # One organisation's contribution to a Quipu genesis: its administrator's public key, its members and its nodes.
 # This file contains no secrets. Send it to the party that assembles the genesis (`quipu genesis new`).
 ";
 
-const NODE: &str = "\
+const NODE_HEADER: &str = "\
 # The public details of a Quipu node, written by `quipu-node init`. This file contains no secrets.
 # Send it to your organisation's administrator. The incarnation is the random id of the node's data directory.
 ";
@@ -35,48 +35,48 @@ struct TomlWriter(String);
 impl TomlWriter {
     fn new(comment: &str, format: u8) -> Self {
         let mut writer = Self(comment.to_owned());
-        writer.plain("format", format);
+        writer.unquoted("format", format);
         writer
     }
 
-    fn plain(&mut self, field: &str, value: impl Display) {
+    fn unquoted(&mut self, field: &str, value: impl Display) {
         let _ = writeln!(self.0, "{field} = {value}");
     }
 
-    fn text(&mut self, field: &str, value: impl Display) {
-        self.plain(field, Value::String(value.to_string()));
+    fn string(&mut self, field: &str, value: impl Display) {
+        self.unquoted(field, Value::String(value.to_string()));
     }
 
-    fn texts<T: Display>(&mut self, field: &str, values: impl IntoIterator<Item = T>) {
+    fn strings<T: Display>(&mut self, field: &str, values: impl IntoIterator<Item = T>) {
         let values = values
             .into_iter()
             .map(|value| Value::String(value.to_string()))
             .collect();
-        self.plain(field, Value::Array(values));
+        self.unquoted(field, Value::Array(values));
     }
 
     fn table(&mut self, table: &str) {
         let _ = writeln!(self.0, "\n[{table}]");
     }
 
-    fn entry(&mut self, table: &str) {
+    fn array_table(&mut self, table: &str) {
         let _ = writeln!(self.0, "\n[[{table}]]");
     }
 
-    fn comment(&mut self, comment: &str) {
+    fn section_comment(&mut self, comment: &str) {
         let _ = write!(self.0, "\n# {comment}");
     }
 
     fn parameters(&mut self, parameters: &Parameters) {
         self.table("parameters");
         self.comment_line("longest time from a block to the expiry of a transaction in it");
-        self.text("max_lifetime", text::write_lifetime(parameters.max_lifetime_ms));
+        self.string("max_lifetime", text::write_lifetime(parameters.max_lifetime_ms));
         self.comment_line("whether voters sign commit certificates; without them the membership cannot change");
-        self.plain("certificates", parameters.certificates);
+        self.unquoted("certificates", parameters.certificates);
         self.comment_line("how many organisations must sign a change of the membership");
-        self.plain("approvals", parameters.approvals);
+        self.unquoted("approvals", parameters.approvals);
         self.comment_line("whether single values can be proven to outsiders; this can never change");
-        self.plain("state_proofs", parameters.state_proofs);
+        self.unquoted("state_proofs", parameters.state_proofs);
     }
 
     fn comment_line(&mut self, comment: &str) {
@@ -84,70 +84,72 @@ impl TomlWriter {
     }
 
     fn member(&mut self, member: &Member, organisation: Option<&str>) {
-        self.entry("member");
-        self.text("name", &member.name);
+        self.array_table("member");
+        self.string("name", &member.name);
         if let Some(organisation) = organisation {
-            self.text("organisation", organisation);
+            self.string("organisation", organisation);
         }
-        self.text("key", member.key);
-        self.texts("roles", &member.roles);
+        self.string("key", member.key);
+        self.strings("roles", &member.roles);
     }
 
     fn node_identity(&mut self, node: &NodeFile) {
-        self.text("name", &node.name);
-        self.text("key", node.key);
-        self.text("incarnation", node.incarnation);
-        self.text("address", &node.address);
+        self.string("name", &node.name);
+        self.string("key", node.key);
+        self.string("incarnation", node.incarnation);
+        self.string("address", &node.address);
     }
 
     fn role(&mut self, role: NodeRole) {
-        self.text("role", text::write_node_role(role));
+        self.string("role", text::write_node_role(role));
     }
 
     fn node(&mut self, node: &Node) {
-        self.entry("node");
-        self.plain("slot", node.slot);
-        self.text("name", &node.name);
-        self.text("organisation", &node.organisation);
-        self.text("key", node.key);
-        self.text("incarnation", node.incarnation);
-        self.text("address", &node.address);
+        self.array_table("node");
+        self.unquoted("slot", node.slot);
+        self.string("name", &node.name);
+        self.string("organisation", &node.organisation);
+        self.string("key", node.key);
+        self.string("incarnation", node.incarnation);
+        self.string("address", &node.address);
         self.role(node.role);
     }
 }
 
 /// Formats a genesis file. A golden test pins the output, including its comments.
-pub(crate) fn genesis(document: &GenesisDocument) -> String {
-    let mut writer = TomlWriter::new(GENESIS, document.format);
-    writer.text("name", &document.name);
-    writer.text("time", text::write_time(document.time));
+pub(crate) fn format_genesis(document: &GenesisDocument) -> String {
+    let mut writer = TomlWriter::new(GENESIS_HEADER, document.format);
+    writer.string("name", &document.name);
+    writer.string("time", text::write_time(document.time));
     writer.parameters(&document.membership.parameters);
-    writer.comment("Organisations, each with the key of its administrator.");
+    writer.section_comment("Organisations, each with the key of its administrator.");
     for organisation in &document.membership.organisations {
-        writer.entry("organisation");
-        writer.text("name", &organisation.name);
-        writer.text("key", organisation.key);
+        writer.array_table("organisation");
+        writer.string("name", &organisation.name);
+        writer.string("key", organisation.key);
     }
-    writer.comment("Members may send transactions. Rights to write are given to roles, organisations or members.");
+    writer.section_comment(
+        "Members may send transactions. Rights to write are given to roles, organisations or members.",
+    );
     for member in &document.membership.members {
         writer.member(member, Some(&member.organisation));
     }
-    writer.comment("Namespaces, each with those who may write in it. Everyone in the network may read.");
+    writer.section_comment("Namespaces, each with those who may write in it. Everyone in the network may read.");
     for namespace in &document.membership.namespaces {
-        writer.entry("namespace");
-        writer.text("name", &namespace.name);
-        writer.texts("writers", namespace.writers.iter().map(text::write_grant));
+        writer.array_table("namespace");
+        writer.string("name", &namespace.name);
+        writer.strings("writers", namespace.writers.iter().map(text::write_grant));
     }
-    writer.comment("Nodes. A slot is a node's number for ever; voters order and certify, learners follow.");
+    writer.section_comment("Nodes. A slot is a node's number for ever; voters order and certify, learners follow.");
     for node in &document.membership.nodes {
         writer.node(node);
     }
-    writer.comment("Signatures of the organisations; `network` is the id that was signed.");
+    writer.section_comment("Signatures of the organisations; `network` is the id that was signed.");
     for approval in &document.approvals {
-        writer.entry("approval");
-        writer.text("organisation", &approval.organisation);
-        writer.text("network", approval.network);
-        writer.text("signature", approval.signature);
+        writer.array_table("approval");
+        writer.string("organisation", &approval.organisation);
+        writer.string("network", approval.network);
+        writer.string("signature", approval.signature);
     }
     if document.approvals.is_empty() {
         writer.0.push('\n');
@@ -156,15 +158,15 @@ pub(crate) fn genesis(document: &GenesisDocument) -> String {
 }
 
 /// Formats an organisation file.
-pub(crate) fn organisation(file: &OrganisationFile) -> String {
-    let mut writer = TomlWriter::new(ORGANISATION, PARTY_FORMAT);
-    writer.text("name", &file.name);
-    writer.text("key", file.key);
+pub(crate) fn format_organisation(file: &OrganisationFile) -> String {
+    let mut writer = TomlWriter::new(ORGANISATION_HEADER, PARTY_FORMAT);
+    writer.string("name", &file.name);
+    writer.string("key", file.key);
     for member in &file.members {
         writer.member(member, None);
     }
     for (node, role) in &file.nodes {
-        writer.entry("node");
+        writer.array_table("node");
         writer.node_identity(node);
         writer.role(*role);
     }
@@ -172,8 +174,8 @@ pub(crate) fn organisation(file: &OrganisationFile) -> String {
 }
 
 /// Formats a node file.
-pub(crate) fn node(file: &NodeFile) -> String {
-    let mut writer = TomlWriter::new(NODE, PARTY_FORMAT);
+pub(crate) fn format_node(file: &NodeFile) -> String {
+    let mut writer = TomlWriter::new(NODE_HEADER, PARTY_FORMAT);
     writer.node_identity(file);
     writer.0
 }

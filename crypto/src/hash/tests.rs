@@ -16,7 +16,7 @@ fn derive_key_mode_gives_the_official_vectors() {
         let expected = hex::decode(case["derive_key"].as_str().unwrap()).unwrap();
         assert_eq!(expected.len(), 131);
         for piece in [1, 64, 1000, length.max(1)] {
-            let mut hasher = Hasher::of_string(context);
+            let mut hasher = Hasher::from_context_string(context);
             for bytes in input.chunks(piece) {
                 hasher.update(bytes);
             }

@@ -34,22 +34,22 @@ pub(super) enum KeyFileContent {
 pub(super) fn parse(bytes: &[u8]) -> KeyFileContent {
     let lines: Vec<&[u8]> = lines(bytes).collect();
     let mut public = None;
-    for (label, body) in blocks(&lines) {
+    for (label, body) in pem_blocks(&lines) {
         match label {
             b"PRIVATE KEY" | b"ENCRYPTED PRIVATE KEY" => {
                 let encrypted = label.starts_with(b"ENCRYPTED");
-                return base64(body).map_or(KeyFileContent::Unknown, |der| KeyFileContent::Private {
+                return decode_base64(body).map_or(KeyFileContent::Unknown, |der| KeyFileContent::Private {
                     der,
                     encrypted,
                 });
             }
             b"OPENSSH PRIVATE KEY" => return KeyFileContent::OpenSshPrivate,
-            b"PUBLIC KEY" => public = public.or_else(|| base64(body).map(|der| public_key(&der))),
+            b"PUBLIC KEY" => public = public.or_else(|| decode_base64(body).map(|der| parse_public_key(&der))),
             _ if label.ends_with(b" PRIVATE KEY") => return KeyFileContent::OtherAlgorithm,
             _ => {}
         }
     }
-    public.unwrap_or_else(|| without_pem(bytes, &lines))
+    public.unwrap_or_else(|| parse_non_pem(bytes, &lines))
 }
 
 /// The lines that are not blank, trimmed. Files that were concatenated can have a byte order mark on any line.
@@ -61,7 +61,7 @@ fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The label and the body lines of each complete PEM block.
-fn blocks<'a>(lines: &'a [&'a [u8]]) -> impl Iterator<Item = (&'a [u8], &'a [&'a [u8]])> {
+fn pem_blocks<'a>(lines: &'a [&'a [u8]]) -> impl Iterator<Item = (&'a [u8], &'a [&'a [u8]])> {
     let label = |line: &'a [u8], prefix: &[u8]| line.strip_prefix(prefix)?.strip_suffix(b"-----");
     let sections = lines.chunk_by(|_, next| !next.starts_with(b"-----BEGIN "));
     sections.filter_map(move |section| {
@@ -72,7 +72,7 @@ fn blocks<'a>(lines: &'a [&'a [u8]]) -> impl Iterator<Item = (&'a [u8], &'a [&'a
     })
 }
 
-fn base64(body: &[&[u8]]) -> Option<Zeroizing<Vec<u8>>> {
+fn decode_base64(body: &[&[u8]]) -> Option<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(body.concat());
     bytes.retain(|byte| !byte.is_ascii_whitespace());
     let length = Base64::decode_in_place(&mut bytes).ok()?.len();
@@ -80,12 +80,12 @@ fn base64(body: &[&[u8]]) -> Option<Zeroizing<Vec<u8>>> {
     Some(bytes)
 }
 
-fn public_key(der: &[u8]) -> KeyFileContent {
+fn parse_public_key(der: &[u8]) -> KeyFileContent {
     PublicKey::from_spki_der(der).map_or(KeyFileContent::OtherAlgorithm, KeyFileContent::Public)
 }
 
 /// Recognises DER, a public key in hex, and an SSH public key.
-fn without_pem(bytes: &[u8], lines: &[&[u8]]) -> KeyFileContent {
+fn parse_non_pem(bytes: &[u8], lines: &[&[u8]]) -> KeyFileContent {
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(bytes).is_ok();
     if encrypted || PrivateKeyInfoRef::try_from(bytes).is_ok() {
         let der = Zeroizing::new(bytes.to_vec());

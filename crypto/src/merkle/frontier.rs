@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{capped_path, empty, node};
+use super::{capped_path, empty_root, hash_children};
 use crate::hash::Hash;
 
 /// An append-only Merkle tree that stores only its peaks, the roots of its maximal complete subtrees.
@@ -81,7 +81,7 @@ impl Frontier {
         let mut subtree = leaf;
         for _ in 0..self.count.trailing_ones() {
             if let Some(left) = self.peaks.pop() {
-                subtree = node(&left, &subtree);
+                subtree = hash_children(&left, &subtree);
             }
         }
         self.peaks.push(subtree);
@@ -95,8 +95,8 @@ impl Frontier {
             .iter()
             .rev()
             .copied()
-            .reduce(|right, left| node(&left, &right))
-            .unwrap_or_else(empty)
+            .reduce(|right, left| hash_children(&left, &right))
+            .unwrap_or_else(empty_root)
     }
 
     /// Number of leaves so far.

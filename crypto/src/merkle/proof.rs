@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{capped_path, empty, node, root};
+use super::{capped_path, empty_root, hash_children, root};
 use crate::hash::Hash;
 
 /// Proof that a leaf is the one at `index` in a tree of `count` leaves.
@@ -38,13 +38,13 @@ impl InclusionProof {
             if last == 0 {
                 return None;
             }
-            if is_right(position, last) {
-                subtree = node(sibling, &subtree);
+            if is_right_child(position, last) {
+                subtree = hash_children(sibling, &subtree);
                 (position, last) = skip_promoted(position, last);
             } else {
-                subtree = node(&subtree, sibling);
+                subtree = hash_children(&subtree, sibling);
             }
-            (position, last) = shift(position, last, 1);
+            (position, last) = ascend(position, last, 1);
         }
         (last == 0).then_some(subtree)
     }
@@ -77,10 +77,10 @@ impl ConsistencyProof {
     #[must_use]
     pub fn verify(&self, old_root: Hash, new_root: Hash) -> bool {
         if self.old_count == self.new_count {
-            return self.path.is_empty() && old_root == new_root && (self.new_count > 0 || new_root == empty());
+            return self.path.is_empty() && old_root == new_root && (self.new_count > 0 || new_root == empty_root());
         }
         if self.old_count == 0 {
-            return self.path.is_empty() && old_root == empty();
+            return self.path.is_empty() && old_root == empty_root();
         }
         self.roots(old_root) == Some((old_root, new_root))
     }
@@ -92,7 +92,7 @@ impl ConsistencyProof {
         if position >= last {
             return None;
         }
-        (position, last) = shift(position, last, position.trailing_ones());
+        (position, last) = ascend(position, last, position.trailing_ones());
         let mut path = self.path.iter();
         // If the older tree's size is a power of two, it is a subtree of the newer tree. The verifier knows its root,
         // so the path omits it.
@@ -106,14 +106,14 @@ impl ConsistencyProof {
             if last == 0 {
                 return None;
             }
-            if is_right(position, last) {
-                old = node(subtree, &old);
-                new = node(subtree, &new);
+            if is_right_child(position, last) {
+                old = hash_children(subtree, &old);
+                new = hash_children(subtree, &new);
                 (position, last) = skip_promoted(position, last);
             } else {
-                new = node(&new, subtree);
+                new = hash_children(&new, subtree);
             }
-            (position, last) = shift(position, last, 1);
+            (position, last) = ascend(position, last, 1);
         }
         (last == 0).then_some((old, new))
     }
@@ -121,18 +121,18 @@ impl ConsistencyProof {
 
 /// Returns whether the node at `position` is a right child, given the `last` position on its level. A last node without
 /// a sibling counts as one, because it is promoted until it has a left sibling.
-const fn is_right(position: u64, last: u64) -> bool {
+const fn is_right_child(position: u64, last: u64) -> bool {
     position & 1 == 1 || position == last
 }
 
 /// Skips the levels through which a last node without a sibling is promoted. `position` is never 0 here, because that
 /// node would be the root.
 const fn skip_promoted(position: u64, last: u64) -> (u64, u64) {
-    shift(position, last, position.trailing_zeros())
+    ascend(position, last, position.trailing_zeros())
 }
 
 /// Moves both positions up the tree by `levels` levels.
-const fn shift(position: u64, last: u64, levels: u32) -> (u64, u64) {
+const fn ascend(position: u64, last: u64, levels: u32) -> (u64, u64) {
     match (position.checked_shr(levels), last.checked_shr(levels)) {
         (Some(position), Some(last)) => (position, last),
         _ => (0, 0),
@@ -147,7 +147,7 @@ pub fn prove_inclusion(leaves: &[Hash], index: u64) -> Option<InclusionProof> {
         .ok()
         .filter(|position| *position < leaves.len())?;
     let mut path = Vec::new();
-    climb(leaves, position, &mut path);
+    build_inclusion_path(leaves, position, &mut path);
     Some(InclusionProof {
         index,
         count: u64::try_from(leaves.len()).ok()?,
@@ -156,16 +156,16 @@ pub fn prove_inclusion(leaves: &[Hash], index: u64) -> Option<InclusionProof> {
 }
 
 /// PATH(m, D[n]) of RFC 6962, section 2.1.1.
-fn climb(leaves: &[Hash], index: usize, path: &mut Vec<Hash>) {
+fn build_inclusion_path(leaves: &[Hash], index: usize, path: &mut Vec<Hash>) {
     if leaves.len() < 2 {
         return;
     }
     let (left, right) = split(leaves);
     if let Some(index) = index.checked_sub(left.len()) {
-        climb(right, index, path);
+        build_inclusion_path(right, index, path);
         path.push(root(left));
     } else {
-        climb(left, index, path);
+        build_inclusion_path(left, index, path);
         path.push(root(right));
     }
 }
@@ -177,7 +177,7 @@ pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyP
     let old = usize::try_from(old_count).ok().filter(|old| *old <= leaves.len())?;
     let mut path = Vec::new();
     if old > 0 {
-        compare(leaves, old, true, &mut path);
+        build_consistency_path(leaves, old, true, &mut path);
     }
     Some(ConsistencyProof {
         old_count,
@@ -188,7 +188,7 @@ pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyP
 
 /// SUBPROOF(m, D[n], b) of RFC 6962, section 2.1.2. `known` is b: true while the older tree starts at this subtree's
 /// first leaf, so the verifier already has its root.
-fn compare(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
+fn build_consistency_path(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
     if old >= leaves.len() {
         if !known {
             path.push(root(leaves));
@@ -198,11 +198,11 @@ fn compare(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
     let (left, right) = split(leaves);
     match old.checked_sub(left.len()) {
         Some(old) if old > 0 => {
-            compare(right, old, false, path);
+            build_consistency_path(right, old, false, path);
             path.push(root(left));
         }
         _ => {
-            compare(left, old, known, path);
+            build_consistency_path(left, old, known, path);
             path.push(root(right));
         }
     }

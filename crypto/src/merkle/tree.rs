@@ -2,7 +2,7 @@
 //!
 //! `root()` always equals [`super::root`] over the current leaves.
 
-use super::{InclusionProof, empty, node};
+use super::{InclusionProof, empty_root, hash_children};
 use crate::hash::Hash;
 
 /// A Merkle tree that stores all its inner nodes, so leaves can be updated and proved cheaply.
@@ -41,9 +41,9 @@ impl Tree {
     /// length appends a leaf; a larger index is ignored.
     pub fn set(&mut self, leaves: impl IntoIterator<Item = (usize, Hash)>) {
         let mut changed = Vec::new();
-        let level = at(&mut self.levels, 0);
+        let level = level_mut(&mut self.levels, 0);
         for (index, leaf) in leaves {
-            if put(level, index, leaf) {
+            if set_node(level, index, leaf) {
                 changed.push(index);
             }
         }
@@ -53,29 +53,29 @@ impl Tree {
             changed.dedup();
             let nodes: Vec<(usize, Hash)> = changed
                 .iter()
-                .map(|index| (*index, self.above(height, *index)))
+                .map(|index| (*index, self.compute_parent(height, *index)))
                 .collect();
             height = height.saturating_add(1);
-            let level = at(&mut self.levels, height);
+            let level = level_mut(&mut self.levels, height);
             for (index, hash) in nodes {
-                put(level, index, hash);
+                set_node(level, index, hash);
             }
         }
     }
 
     /// Computes the node at `index` on level `height + 1` from its children.
-    fn above(&self, height: usize, index: usize) -> Hash {
+    fn compute_parent(&self, height: usize, index: usize) -> Hash {
         let level = self.levels.get(height).map_or(&[] as &[Hash], Vec::as_slice);
         let from = index.saturating_mul(2);
         let to = from.saturating_add(2).min(level.len());
-        level.get(from..to).map_or_else(empty, parent)
+        level.get(from..to).map_or_else(empty_root, parent)
     }
 
     /// The root over all leaves.
     #[must_use]
     pub fn root(&self) -> Hash {
         let top = self.levels.last().and_then(|level| level.first());
-        top.copied().unwrap_or_else(empty)
+        top.copied().unwrap_or_else(empty_root)
     }
 
     /// Builds the inclusion proof for the leaf at `index`, or returns `None` if `index` is out of range.
@@ -103,13 +103,13 @@ impl Tree {
 /// Returns the parent of two nodes. A single node is promoted unchanged.
 fn parent(children: &[Hash]) -> Hash {
     match children {
-        [left, right, ..] => node(left, right),
+        [left, right, ..] => hash_children(left, right),
         [alone] => *alone,
-        [] => empty(),
+        [] => empty_root(),
     }
 }
 
-fn at(levels: &mut Vec<Vec<Hash>>, height: usize) -> &mut Vec<Hash> {
+fn level_mut(levels: &mut Vec<Vec<Hash>>, height: usize) -> &mut Vec<Hash> {
     if levels.len() <= height {
         levels.resize_with(height.saturating_add(1), Vec::new);
     }
@@ -119,7 +119,7 @@ fn at(levels: &mut Vec<Vec<Hash>>, height: usize) -> &mut Vec<Hash> {
 }
 
 /// Replaces or appends the node at `index`. Returns false, changing nothing, if `index` is greater than the length.
-fn put(level: &mut Vec<Hash>, index: usize, hash: Hash) -> bool {
+fn set_node(level: &mut Vec<Hash>, index: usize, hash: Hash) -> bool {
     if index == level.len() {
         level.push(hash);
         return true;

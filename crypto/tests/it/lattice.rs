@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
-use quipu_crypto::lthash::{LATTICE_LENGTH, LtHash};
+use quipu_crypto::lthash::{LTHASH_LENGTH, LtHash};
 
 fn of(elements: &[Vec<u8>]) -> LtHash {
     let mut lattice = LtHash::new();
@@ -18,7 +18,7 @@ fn the_sum_is_the_one_of_the_definition() {
     let elements: Vec<Vec<u8>> = (0..200_u32).map(|number| number.to_le_bytes().repeat(7)).collect();
     let mut lanes = [0_u16; 1024];
     for element in &elements {
-        let mut expansion = [0; LATTICE_LENGTH];
+        let mut expansion = [0; LTHASH_LENGTH];
         let mut hasher = blake3::Hasher::new_derive_key("quipu v1 state element");
         hasher.update(element).finalize_xof().fill(&mut expansion);
         for (place, lane) in lanes.iter_mut().enumerate() {
@@ -37,10 +37,10 @@ fn the_sum_is_the_one_of_the_definition() {
 
 #[test]
 fn the_empty_set_is_all_zero() {
-    assert_eq!(LtHash::new().to_bytes(), [0; LATTICE_LENGTH]);
+    assert_eq!(LtHash::new().to_bytes(), [0; LTHASH_LENGTH]);
     assert_eq!(
         LtHash::new().digest(),
-        Hash::of(Context::StateDigest, &[&[0; LATTICE_LENGTH]])
+        Hash::of(Context::StateDigest, &[&[0; LTHASH_LENGTH]])
     );
     assert_ne!(of(&[vec![]]), LtHash::new());
 }

@@ -38,80 +38,80 @@ pub(crate) fn parse(text: &str) -> Result<Table, GenesisDiagnostics> {
 
 /// Reads the fields of one TOML table. Each field is removed when it is read, so the remaining ones are unknown.
 pub(crate) struct TableReader<'a> {
-    place: TomlLocation,
+    location: TomlLocation,
     table: Table,
-    known: Vec<&'static str>,
-    findings: &'a mut DiagnosticCollector,
+    known_fields: Vec<&'static str>,
+    diagnostics: &'a mut DiagnosticCollector,
 }
 
 impl<'a> TableReader<'a> {
     pub(crate) fn new(place: TomlLocation, table: Table, findings: &'a mut DiagnosticCollector) -> Self {
         Self {
-            place,
+            location: place,
             table,
-            known: Vec::new(),
-            findings,
+            known_fields: Vec::new(),
+            diagnostics: findings,
         }
     }
 
-    fn find(&mut self, field: &str, problem: GenesisProblem) {
-        self.findings.push(self.place.field(field), problem);
+    fn report(&mut self, field: &str, problem: GenesisProblem) {
+        self.diagnostics.push(self.location.field(field), problem);
     }
 
     /// Removes and returns the field. If it is missing, records a diagnostic that shows `what` as an example.
     fn take(&mut self, field: &'static str, what: &'static str) -> Option<Value> {
-        self.known.push(field);
+        self.known_fields.push(field);
         let value = self.table.remove(field);
         if value.is_none() {
-            self.find(field, GenesisProblem::Missing(what));
+            self.report(field, GenesisProblem::Missing(what));
         }
         value
     }
 
-    fn wrong_type(&mut self, field: &str, found: &Value, expected: &'static str) {
+    fn report_wrong_type(&mut self, field: &str, found: &Value, expected: &'static str) {
         let problem = GenesisProblem::WrongType {
-            found: kind(found),
+            found: describe_type(found),
             expected,
         };
-        self.find(field, problem);
+        self.report(field, problem);
     }
 
     /// Reads a string field and parses it with `read`. `what` is the example to show if the field is missing.
-    pub(crate) fn text<T>(
+    pub(crate) fn string<T>(
         &mut self,
         field: &'static str,
         what: &'static str,
         read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
         match self.take(field, what)? {
-            Value::String(text) => self.or_find(field, read(&text)),
+            Value::String(text) => self.ok_or_report(field, read(&text)),
             other => {
-                self.wrong_type(field, &other, "a quoted string");
+                self.report_wrong_type(field, &other, "a quoted string");
                 None
             }
         }
     }
 
     /// Reads a string, integer or date field and parses its text form with `read`.
-    pub(crate) fn text_or_plain<T>(
+    pub(crate) fn string_or_scalar<T>(
         &mut self,
         field: &'static str,
         what: &'static str,
         read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
         match self.take(field, what)? {
-            Value::String(text) => self.or_find(field, read(&text)),
-            Value::Integer(number) => self.or_find(field, read(&number.to_string())),
-            Value::Datetime(time) => self.or_find(field, read(&time.to_string())),
+            Value::String(text) => self.ok_or_report(field, read(&text)),
+            Value::Integer(number) => self.ok_or_report(field, read(&number.to_string())),
+            Value::Datetime(time) => self.ok_or_report(field, read(&time.to_string())),
             other => {
-                self.wrong_type(field, &other, "a string or a number");
+                self.report_wrong_type(field, &other, "a string or a number");
                 None
             }
         }
     }
 
-    fn or_find<T>(&mut self, field: &str, result: Result<T, GenesisProblem>) -> Option<T> {
-        result.map_err(|problem| self.find(field, problem)).ok()
+    fn ok_or_report<T>(&mut self, field: &str, result: Result<T, GenesisProblem>) -> Option<T> {
+        result.map_err(|problem| self.report(field, problem)).ok()
     }
 
     /// Reads an integer field that must fit in a `u32`.
@@ -119,7 +119,7 @@ impl<'a> TableReader<'a> {
         let value = self.take(field, what)?;
         let number = value.as_integer().and_then(|number| u32::try_from(number).ok());
         if number.is_none() {
-            self.wrong_type(field, &value, "an integer from 0 to 4294967295");
+            self.report_wrong_type(field, &value, "an integer from 0 to 4294967295");
         }
         number
     }
@@ -128,13 +128,13 @@ impl<'a> TableReader<'a> {
     pub(crate) fn boolean(&mut self, field: &'static str, what: &'static str) -> Option<bool> {
         let value = self.take(field, what)?;
         if value.as_bool().is_none() {
-            self.wrong_type(field, &value, "true or false");
+            self.report_wrong_type(field, &value, "true or false");
         }
         value.as_bool()
     }
 
     /// Reads an array of strings and parses each with `read`. Elements that fail to parse are reported and omitted.
-    pub(crate) fn texts<T>(
+    pub(crate) fn strings<T>(
         &mut self,
         field: &'static str,
         what: &'static str,
@@ -143,7 +143,7 @@ impl<'a> TableReader<'a> {
         let values = match self.take(field, what) {
             Some(Value::Array(values)) => values,
             Some(other) => {
-                self.wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
+                self.report_wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
                 return Vec::new();
             }
             None => return Vec::new(),
@@ -151,9 +151,9 @@ impl<'a> TableReader<'a> {
         let mut texts = Vec::new();
         for value in values {
             match value {
-                Value::String(text) => texts.extend(self.or_find(field, read(&text))),
+                Value::String(text) => texts.extend(self.ok_or_report(field, read(&text))),
                 other => {
-                    self.wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
+                    self.report_wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
                     break;
                 }
             }
@@ -169,12 +169,12 @@ impl<'a> TableReader<'a> {
             Some(Value::Integer(found)) => {
                 let known = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
                 let (place, problem) = (
-                    self.place.field("format"),
+                    self.location.field("format"),
                     GenesisProblem::UnknownFormat { found, latest },
                 );
                 return known.ok_or_else(|| GenesisDiagnostic { place, problem }.into());
             }
-            Some(other) => self.wrong_type("format", &other, "an integer"),
+            Some(other) => self.report_wrong_type("format", &other, "an integer"),
             None => {}
         }
         Ok(latest)
@@ -185,7 +185,7 @@ impl<'a> TableReader<'a> {
         match self.take(field, what)? {
             Value::Table(table) => Some(table),
             other => {
-                self.wrong_type(field, &other, "a table in [brackets]");
+                self.report_wrong_type(field, &other, "a table in [brackets]");
                 None
             }
         }
@@ -197,19 +197,19 @@ impl<'a> TableReader<'a> {
         field: &'static str,
         mut read: impl FnMut(usize, &mut TableReader<'_>) -> T,
     ) -> Vec<T> {
-        self.known.push(field);
+        self.known_fields.push(field);
         let values = match self.table.remove(field) {
             None => return Vec::new(),
             Some(Value::Array(values)) => values,
             Some(other) => {
-                self.wrong_type(field, &other, "tables in [[double brackets]]");
+                self.report_wrong_type(field, &other, "tables in [[double brackets]]");
                 return Vec::new();
             }
         };
         let mut entries = Vec::new();
         for (index, value) in values.into_iter().enumerate() {
             let Value::Table(table) = value else {
-                self.wrong_type(field, &value, "tables in [[double brackets]]");
+                self.report_wrong_type(field, &value, "tables in [[double brackets]]");
                 continue;
             };
             // An approval has no name, so diagnostics identify it by its organisation.
@@ -218,19 +218,19 @@ impl<'a> TableReader<'a> {
                 .or_else(|| table.get("organisation"))
                 .and_then(Value::as_str);
             let place = TomlLocation::entry(field, index, name.unwrap_or_default());
-            entries.push(self.inner(place, table, |fields| read(index, fields)));
+            entries.push(self.read_nested(place, table, |fields| read(index, fields)));
         }
         entries
     }
 
     /// Reads the nested `table` at `place` with `read`, then reports its unknown fields.
-    pub(crate) fn inner<T>(
+    pub(crate) fn read_nested<T>(
         &mut self,
         place: TomlLocation,
         table: Table,
         read: impl FnOnce(&mut TableReader<'_>) -> T,
     ) -> T {
-        let mut fields = TableReader::new(place, table, self.findings);
+        let mut fields = TableReader::new(place, table, self.diagnostics);
         let value = read(&mut fields);
         fields.finish();
         value
@@ -239,13 +239,13 @@ impl<'a> TableReader<'a> {
     /// Reports every field that was not read as unknown.
     pub(crate) fn finish(self) {
         for field in self.table.keys() {
-            let problem = GenesisProblem::UnknownField(self.known.join(", "));
-            self.findings.push(self.place.field(field.as_str()), problem);
+            let problem = GenesisProblem::UnknownField(self.known_fields.join(", "));
+            self.diagnostics.push(self.location.field(field.as_str()), problem);
         }
     }
 }
 
-fn kind(value: &Value) -> &'static str {
+fn describe_type(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "a string",
         Value::Integer(_) => "an integer",

@@ -16,21 +16,21 @@ use crate::limits::DEFAULT_MAX_LIFETIME_MS;
 use crate::parse::reader::TableReader;
 use crate::text;
 
-pub(crate) fn name(fields: &mut TableReader<'_>) -> String {
+pub(crate) fn parse_name(fields: &mut TableReader<'_>) -> String {
     fields
-        .text("name", "name = \"...\"", |name| Ok(name.to_owned()))
+        .string("name", "name = \"...\"", |name| Ok(name.to_owned()))
         .unwrap_or_default()
 }
 
-fn organisation_name(fields: &mut TableReader<'_>) -> String {
+fn parse_organisation_name(fields: &mut TableReader<'_>) -> String {
     let what = "organisation = \"...\", the name of an organisation in this file";
     fields
-        .text("organisation", what, |name| Ok(name.to_owned()))
+        .string("organisation", what, |name| Ok(name.to_owned()))
         .unwrap_or_default()
 }
 
-pub(crate) fn key(fields: &mut TableReader<'_>) -> PublicKey {
-    let key = fields.text(
+pub(crate) fn parse_key(fields: &mut TableReader<'_>) -> PublicKey {
+    let key = fields.string(
         "key",
         "key = \"...\", the public key that `quipu key show` prints",
         text::read_key,
@@ -39,33 +39,33 @@ pub(crate) fn key(fields: &mut TableReader<'_>) -> PublicKey {
     key.unwrap_or(PublicKey::from_bytes([0; 32]))
 }
 
-fn roles(fields: &mut TableReader<'_>) -> Vec<String> {
-    fields.texts("roles", "roles = [\"writer\"], or [] for none", |role| {
+fn parse_roles(fields: &mut TableReader<'_>) -> Vec<String> {
+    fields.strings("roles", "roles = [\"writer\"], or [] for none", |role| {
         Ok(role.to_owned())
     })
 }
 
-pub(crate) fn node_role(fields: &mut TableReader<'_>) -> NodeRole {
+pub(crate) fn parse_node_role(fields: &mut TableReader<'_>) -> NodeRole {
     fields
-        .text("role", "role = \"voter\" or \"learner\"", text::read_node_role)
+        .string("role", "role = \"voter\" or \"learner\"", text::read_node_role)
         .unwrap_or(NodeRole::Voter)
 }
 
-pub(crate) fn incarnation(fields: &mut TableReader<'_>) -> Incarnation {
+pub(crate) fn parse_incarnation(fields: &mut TableReader<'_>) -> Incarnation {
     let what = "incarnation = \"...\" from the file that `quipu-node init` wrote";
     fields
-        .text("incarnation", what, text::read_incarnation)
+        .string("incarnation", what, text::read_incarnation)
         .unwrap_or_default()
 }
 
-pub(crate) fn address(fields: &mut TableReader<'_>) -> String {
+pub(crate) fn parse_address(fields: &mut TableReader<'_>) -> String {
     let what = "address = \"host:port\", where other nodes can reach this node";
     fields
-        .text("address", what, |address| Ok(address.to_owned()))
+        .string("address", what, |address| Ok(address.to_owned()))
         .unwrap_or_default()
 }
 
-pub(crate) fn parameters(top: &mut TableReader<'_>) -> Parameters {
+pub(crate) fn parse_parameters(top: &mut TableReader<'_>) -> Parameters {
     let standing_in = Parameters {
         max_lifetime_ms: DEFAULT_MAX_LIFETIME_MS,
         certificates: false,
@@ -78,8 +78,8 @@ pub(crate) fn parameters(top: &mut TableReader<'_>) -> Parameters {
     ) else {
         return standing_in;
     };
-    top.inner(TomlLocation::table("parameters"), table, |fields| {
-        let lifetime = fields.text_or_plain("max_lifetime", "max_lifetime = \"10min\"", text::read_lifetime);
+    top.read_nested(TomlLocation::table("parameters"), table, |fields| {
+        let lifetime = fields.string_or_scalar("max_lifetime", "max_lifetime = \"10min\"", text::read_lifetime);
         Parameters {
             max_lifetime_ms: lifetime.unwrap_or(standing_in.max_lifetime_ms),
             certificates: fields
@@ -95,30 +95,30 @@ pub(crate) fn parameters(top: &mut TableReader<'_>) -> Parameters {
     })
 }
 
-pub(crate) fn organisation(_: usize, fields: &mut TableReader<'_>) -> Organisation {
+pub(crate) fn parse_organisation(_: usize, fields: &mut TableReader<'_>) -> Organisation {
     Organisation {
-        name: name(fields),
-        key: key(fields),
+        name: parse_name(fields),
+        key: parse_key(fields),
     }
 }
 
-pub(crate) fn member(_: usize, fields: &mut TableReader<'_>) -> Member {
-    let organisation = organisation_name(fields);
-    member_of(&organisation, fields)
+pub(crate) fn parse_member(_: usize, fields: &mut TableReader<'_>) -> Member {
+    let organisation = parse_organisation_name(fields);
+    parse_member_of(&organisation, fields)
 }
 
-pub(crate) fn member_of(organisation: &str, fields: &mut TableReader<'_>) -> Member {
+pub(crate) fn parse_member_of(organisation: &str, fields: &mut TableReader<'_>) -> Member {
     Member {
-        name: name(fields),
+        name: parse_name(fields),
         organisation: organisation.to_owned(),
-        key: key(fields),
-        roles: roles(fields),
+        key: parse_key(fields),
+        roles: parse_roles(fields),
     }
 }
 
-pub(crate) fn namespace(index: usize, fields: &mut TableReader<'_>) -> Option<NamespaceRights> {
-    let name = fields.text("name", "name = \"...\"", text::read_namespace);
-    let writers = fields.texts(
+pub(crate) fn parse_namespace(index: usize, fields: &mut TableReader<'_>) -> Option<NamespaceRights> {
+    let name = fields.string("name", "name = \"...\"", text::read_namespace);
+    let writers = fields.strings(
         "writers",
         "writers = [\"role:writer\"], or [\"everyone\"]",
         text::read_grant,
@@ -131,29 +131,29 @@ pub(crate) fn namespace(index: usize, fields: &mut TableReader<'_>) -> Option<Na
     })
 }
 
-pub(crate) fn node(index: usize, fields: &mut TableReader<'_>) -> Node {
+pub(crate) fn parse_node(index: usize, fields: &mut TableReader<'_>) -> Node {
     let slot = fields.number("slot", "slot = 1, a number that no other node has or had");
     // Placeholder slots count down from `u32::MAX`, so they are unlikely to clash with real ones.
     let standing_in = || u32::MAX.saturating_sub(u32::try_from(index).unwrap_or(u32::MAX));
     Node {
         slot: Slot(slot.unwrap_or_else(standing_in)),
-        name: name(fields),
-        organisation: organisation_name(fields),
-        key: key(fields),
-        incarnation: incarnation(fields),
-        address: address(fields),
-        role: node_role(fields),
+        name: parse_name(fields),
+        organisation: parse_organisation_name(fields),
+        key: parse_key(fields),
+        incarnation: parse_incarnation(fields),
+        address: parse_address(fields),
+        role: parse_node_role(fields),
     }
 }
 
-pub(crate) fn approval(_: usize, fields: &mut TableReader<'_>) -> Approval {
-    let organisation = organisation_name(fields);
-    let network = fields.text(
+pub(crate) fn parse_approval(_: usize, fields: &mut TableReader<'_>) -> Approval {
+    let organisation = parse_organisation_name(fields);
+    let network = fields.string(
         "network",
         "network = \"...\", the id that was signed",
         text::read_network,
     );
-    let signature = fields.text(
+    let signature = fields.string(
         "signature",
         "signature = \"...\", as written by `quipu genesis sign`",
         text::read_signature,

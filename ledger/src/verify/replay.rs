@@ -45,7 +45,7 @@ impl Replay {
         remove(&dir)?;
         let unread = match last {
             Some(_) => {
-                let key = MultisetChecksumKey::draw().map_err(|error| VerifyError::Scratch(error.to_string()))?;
+                let key = MultisetChecksumKey::generate().map_err(|error| VerifyError::Scratch(error.to_string()))?;
                 WriteOnlyPolicy::Checksummed(RecordChecksums::new(key))
             }
             None => WriteOnlyPolicy::Dropped,

@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use keys::{KeySpace, Keys};
-use load::Load;
-use presign::{MEMORY_MIB, Plan, Supply};
+use keys::{KeyDistribution, KeySpace};
+use load::LoadGenerator;
+use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::protocol::{Consistency, RequestBody};
 use quipu_crypto::id::Slot;
 use quipu_ledger::membership::Membership;
@@ -41,11 +41,11 @@ use crate::rpc::signer::TransactionSigner;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
 /// An upper estimate of one client's operations per second, which sizes the plan of a timed run.
-const PER_CLIENT: u64 = 4_000;
+const MAX_RATE_PER_CLIENT: u64 = 4_000;
 /// The same estimate for all clients together.
-const ALL_CLIENTS: u64 = 40_000;
+const MAX_TOTAL_RATE: u64 = 40_000;
 /// The maximum number of operations in one run.
-const MOST: u64 = 1_000_000_000;
+const MAX_OPERATIONS: u64 = 1_000_000_000;
 
 /// What the transactions do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -72,7 +72,7 @@ impl Workload {
     }
 }
 
-const MEASURED: &str = "\
+const LONG_HELP: &str = "\
 Latency: the time from sending a transaction (with --rate: from its scheduled time) until the node has executed it \
 and the response has arrived. For a transfer, this includes reading both accounts. Committed transactions were \
 executed and took effect; `failed` ones are in the chain but had no effect; `rejected` ones are in no block.
@@ -105,7 +105,7 @@ always signed during the run.";
 /// Sends a generated workload to a running network, and reports the commit rate, latency percentiles and the resource
 /// use of each node. The transactions are real, and stay in the chain; their keys start with `bench/`.
 #[derive(Args, Debug)]
-#[command(after_long_help = MEASURED)]
+#[command(after_long_help = LONG_HELP)]
 pub(crate) struct Bench {
     /// Number of concurrent clients, each waiting for a response before its next request (closed loop). With --rate:
     /// the maximum number of requests in flight.
@@ -122,7 +122,7 @@ pub(crate) struct Bench {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     seconds: u32,
     /// Run this many operations instead of running for a fixed time.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MOST))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_OPERATIONS))]
     transactions: Option<u64>,
     /// Open loop: schedule this many operations per second, whether or not earlier ones have completed.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -133,7 +133,7 @@ pub(crate) struct Bench {
     value_bytes: u32,
     /// Memory for transactions signed before the measurement starts. Those that do not fit are signed during the run,
     /// which takes CPU time from nodes on the same machine.
-    #[arg(long, value_name = "MIB", default_value_t = MEMORY_MIB)]
+    #[arg(long, value_name = "MIB", default_value_t = DEFAULT_MEMORY_MIB)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=65_536))]
     memory: u64,
     /// What the transactions do.
@@ -141,7 +141,7 @@ pub(crate) struct Bench {
     workload: Workload,
     /// Key distribution for writes and reads (default: fresh for put, uniform for the other workloads).
     #[arg(long, value_enum)]
-    keys: Option<Keys>,
+    keys: Option<KeyDistribution>,
     /// Number of keys, or accounts, to choose from.
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
@@ -151,7 +151,7 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "NAME")]
     key_space: Option<String>,
     /// Skew of the Zipf distribution: 0 is uniform, 0.99 is typical.
-    #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = read_exponent)]
+    #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = parse_exponent)]
     zipf_exponent: f64,
     /// Random seed for choosing keys, values and reads; the same seed gives the same sequence.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
@@ -176,7 +176,7 @@ pub(crate) struct Bench {
     identity: IdentityArgs,
 }
 
-fn read_exponent(text: &str) -> Result<f64, String> {
+fn parse_exponent(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
         _ => Err("expected a number from 0 to 10".to_owned()),
@@ -186,7 +186,7 @@ fn read_exponent(text: &str) -> Result<f64, String> {
 impl Bench {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if let Some(saved) = &self.render {
-            return self.write_page(&read_saved(saved)?, output);
+            return self.write_html(&read_saved_report(saved)?, output);
         }
         let session = Session::open(global, &self.identity)?;
         self.check_options()?;
@@ -198,13 +198,13 @@ impl Bench {
             output.note(format_args!("preloading {} keys", plan.space.count));
             let client = session.new_client(None)?;
             block_on(async {
-                let prepared = accounts::prepare(&client, &plan, wait).await;
+                let prepared = accounts::preload(&client, &plan, wait).await;
                 client.close().await;
                 prepared
             })?;
         }
         output.note(format_args!("preparing {} operations", plan.count));
-        let supply = Supply::prepare(&plan)?;
+        let supply = StepQueue::prepare(&plan)?;
         output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
         let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
         let directory = directory.unwrap_or_else(std::env::temp_dir);
@@ -217,44 +217,50 @@ impl Bench {
             session.call(RequestBody::Status, READ_TIMEOUT).await?;
             output.note(format_args!(
                 "sending for {} with {} clients",
-                self.length(&plan),
+                self.describe_length(&plan),
                 self.clients
             ));
-            let before = resources::read(&session.client, &nodes).await;
+            let before = resources::sample(&session.client, &nodes).await;
             let measured = load.run(output).await?;
-            let after = resources::read(&session.client, &nodes).await;
+            let after = resources::sample(&session.client, &nodes).await;
             if self.workload == Workload::Transfer {
-                accounts::audit(&session.client, &plan, wait).await?;
+                accounts::check_total_balance(&session.client, &plan, wait).await?;
             }
             Ok((measured, before, after))
         })?;
-        if measured.ran_dry {
+        if measured.ran_out_of_steps {
             output.note("the run ended early because all prepared operations were sent");
         }
-        let executed = measured.tally.executed();
+        let executed = measured.stats.executed();
         let processes = resources::report(&before, &after, executed, measured.elapsed);
         let report = self.report(&measured, &limits, nodes.len())?;
         let report = with_fields(report, [("processes", processes)]);
         output.data(&report, report::text(&report))?;
-        self.write_page(&report, output)?;
-        measured.tally.verdict()
+        self.write_html(&report, output)?;
+        measured.stats.check_valid()
     }
 
-    fn write_page(&self, report: &Value, output: Output) -> Result<(), CliError> {
+    fn write_html(&self, report: &Value, output: Output) -> Result<(), CliError> {
         let Some(path) = &self.html else { return Ok(()) };
-        std::fs::write(path, html::page(report)).map_err(|error| CliError::file(path, "write", &error))?;
+        std::fs::write(path, html::render_page(report)).map_err(|error| CliError::file(path, "write", &error))?;
         output.note(format_args!("wrote the HTML report to {}", path.display()));
         Ok(())
     }
 
-    fn load(&self, session: &Session, plan: &Arc<Plan>, supply: Supply, wait: Duration) -> Result<Load, CliError> {
+    fn load(
+        &self,
+        session: &Session,
+        plan: &Arc<BenchPlan>,
+        supply: StepQueue,
+        wait: Duration,
+    ) -> Result<LoadGenerator, CliError> {
         let by_time = self.transactions.is_none();
         let own = |_| session.new_client(self.through.as_deref());
         let connections = match (self.connections, &self.through) {
             (1, None) => vec![session.client.clone()],
             (count, _) => (0..count).map(own).collect::<Result<_, _>>()?,
         };
-        Ok(Load {
+        Ok(LoadGenerator {
             connections,
             plan: Arc::clone(plan),
             supply,
@@ -270,15 +276,15 @@ impl Bench {
         })
     }
 
-    fn keys(&self) -> Keys {
+    fn keys(&self) -> KeyDistribution {
         self.keys.unwrap_or(match self.workload {
-            Workload::Put => Keys::Fresh,
-            Workload::Transfer | Workload::Mixed => Keys::Uniform,
+            Workload::Put => KeyDistribution::Fresh,
+            Workload::Transfer | Workload::Mixed => KeyDistribution::Uniform,
         })
     }
 
     fn check_options(&self) -> Result<(), CliError> {
-        if self.keys() == Keys::Fresh && self.workload != Workload::Put {
+        if self.keys() == KeyDistribution::Fresh && self.workload != Workload::Put {
             let text = format!(
                 "--workload {} needs existing keys, so it cannot use --keys fresh",
                 self.workload.name()
@@ -293,7 +299,7 @@ impl Bench {
         Ok(())
     }
 
-    fn plan(&self, session: &Session, membership: &Membership) -> Result<Plan, CliError> {
+    fn plan(&self, session: &Session, membership: &Membership) -> Result<BenchPlan, CliError> {
         let keys = self.keys();
         let most = membership.parameters.max_lifetime_ms;
         let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
@@ -301,21 +307,21 @@ impl Bench {
             Some(name) => name.clone(),
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
         };
-        Ok(Plan {
+        Ok(BenchPlan {
             workload: self.workload,
             space: KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?,
-            fresh: keys == Keys::Fresh,
+            fresh: keys == KeyDistribution::Fresh,
             namespace: self.namespace.clone(),
             value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),
             reads: self.reads,
             seed: self.seed,
             signer: TransactionSigner::new(session, Some(lifetime)),
-            count: self.wanted(),
+            count: self.operation_count(),
             memory: self.memory.saturating_mul(1024 * 1024),
         })
     }
 
-    fn length(&self, plan: &Plan) -> String {
+    fn describe_length(&self, plan: &BenchPlan) -> String {
         match self.transactions {
             Some(_) => format!("{} transactions", plan.count),
             None => format!("{} s", self.seconds),
@@ -323,28 +329,34 @@ impl Bench {
     }
 
     /// Returns the number of operations to prepare: an upper bound for what the run can send.
-    fn wanted(&self) -> u64 {
+    fn operation_count(&self) -> u64 {
         let seconds = u64::from(self.seconds);
         let by_rate = |rate: u32| seconds.saturating_mul(u64::from(rate));
-        let by_clients = || seconds.saturating_mul(u64::from(self.clients).saturating_mul(PER_CLIENT).min(ALL_CLIENTS));
+        let by_clients = || {
+            seconds.saturating_mul(
+                u64::from(self.clients)
+                    .saturating_mul(MAX_RATE_PER_CLIENT)
+                    .min(MAX_TOTAL_RATE),
+            )
+        };
         self.transactions
             .unwrap_or_else(|| self.rate.map_or_else(by_clients, by_rate))
-            .min(MOST)
+            .min(MAX_OPERATIONS)
     }
 
     /// Signs sample transactions like those of the run, for measuring signature verification. They are never sent.
-    fn sample(&self, plan: &Plan) -> Result<Vec<SignedTransaction>, CliError> {
+    fn sample(&self, plan: &BenchPlan) -> Result<Vec<SignedTransaction>, CliError> {
         let put = |number: u64| Operation::Put {
             namespace: self.namespace.clone(),
-            key: plan.space.fresh(number),
+            key: plan.space.fresh_key(number),
             value: vec![0x51; plan.value_bytes],
         };
         let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
-        (0..calibration::SAMPLE).map(sign).collect()
+        (0..calibration::SAMPLE_TRANSACTIONS).map(sign).collect()
     }
 }
 
-fn read_saved(path: &Path) -> Result<Value, CliError> {
+fn read_saved_report(path: &Path) -> Result<Value, CliError> {
     let bytes = std::fs::read(path).map_err(|error| CliError::file(path, "read", &error))?;
     serde_json::from_slice(&bytes)
         .map_err(|error| CliError::usage(format!("{}: not a saved report: {error}", path.display())))
@@ -368,10 +380,10 @@ fn nodes(membership: &Membership) -> Vec<(Slot, String)> {
 
 /// Converts a count to `f64`, which is exact below 2^52.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-const fn float(count: u64) -> f64 {
+const fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
 fn per_second(count: u64, elapsed: Duration) -> f64 {
-    float(count) / elapsed.as_secs_f64().max(1e-9)
+    to_f64(count) / elapsed.as_secs_f64().max(1e-9)
 }

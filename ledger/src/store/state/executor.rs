@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs};
-use quipu_crypto::lthash::{LATTICE_LENGTH, LtHash};
+use quipu_crypto::lthash::{LTHASH_LENGTH, LtHash};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
@@ -333,6 +333,6 @@ fn read_required<T>(
 }
 
 fn decode_lattice(bytes: &[u8]) -> Result<LtHash, codec::DecodeError> {
-    let bytes: &[u8; LATTICE_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
+    let bytes: &[u8; LTHASH_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
     Ok(LtHash::from_bytes(bytes))
 }

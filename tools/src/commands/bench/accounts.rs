@@ -14,44 +14,44 @@ use rand::SeedableRng;
 use tokio::task::JoinSet;
 
 use super::Workload;
-use super::keys::Chance;
-use super::presign::Plan;
+use super::keys::BenchRng;
+use super::presign::BenchPlan;
 use crate::error::{CliError, ExitKind};
 use crate::rpc::submit::{FinalStatus, submit_until_final};
 
 /// The initial balance of each account.
-const BALANCE: u64 = 1_000_000;
+const INITIAL_BALANCE: u64 = 1_000_000;
 /// The amount that one transfer moves.
 const AMOUNT: u64 = 1;
 /// The number of decimal digits of the balance at the start of an account's value.
 const DIGITS: usize = 20;
 /// The approximate size of one preloading transaction, in bytes.
-const PREPARED_BYTES: usize = 64 * 1024;
+const PRELOAD_BATCH_BYTES: usize = 64 * 1024;
 /// The number of preloading transactions in flight.
-const PREPARING: usize = 16;
+const PRELOAD_CONCURRENCY: usize = 16;
 /// The seed of the preloaded values, so that they differ from those that the run writes.
-const PREPARED_SEED: u64 = 0x5eed;
+const PRELOAD_SEED: u64 = 0x5eed;
 
 /// Writes every key of the plan once. Keys go in ascending order, because a node then needs only one seek for a whole
 /// range of new keys.
-pub(super) async fn prepare(client: &Client, plan: &Arc<Plan>, wait: Duration) -> Result<(), CliError> {
+pub(super) async fn preload(client: &Client, plan: &Arc<BenchPlan>, wait: Duration) -> Result<(), CliError> {
     let each = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
-    let together = PREPARED_BYTES.checked_div(each).unwrap_or(1).clamp(1, 256);
+    let together = PRELOAD_BATCH_BYTES.checked_div(each).unwrap_or(1).clamp(1, 256);
     let mut waiting = JoinSet::new();
-    for some in plan.space.by_key().chunks(together) {
-        if waiting.len() >= PREPARING {
-            join(&mut waiting).await?;
+    for some in plan.space.ranks_in_key_order().chunks(together) {
+        if waiting.len() >= PRELOAD_CONCURRENCY {
+            join_next(&mut waiting).await?;
         }
         let (client, plan, some) = (client.clone(), Arc::clone(plan), some.to_vec());
-        waiting.spawn(async move { write(&client, &plan, &some, wait).await });
+        waiting.spawn(async move { write_keys(&client, &plan, &some, wait).await });
     }
     while !waiting.is_empty() {
-        join(&mut waiting).await?;
+        join_next(&mut waiting).await?;
     }
     Ok(())
 }
 
-async fn join(waiting: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
+async fn join_next(waiting: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
     match waiting.join_next().await {
         Some(Ok(result)) => result,
         Some(Err(error)) => Err(CliError::general("internal", error)),
@@ -59,16 +59,16 @@ async fn join(waiting: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliErro
     }
 }
 
-async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> Result<(), CliError> {
+async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], wait: Duration) -> Result<(), CliError> {
     let first = ranks.first().copied().unwrap_or_default();
-    let mut chance = Chance::seed_from_u64(PREPARED_SEED.wrapping_add(first));
+    let mut chance = BenchRng::seed_from_u64(PRELOAD_SEED.wrapping_add(first));
     let put = |rank: &u64| {
-        let filler = plan.value(&mut chance);
+        let filler = plan.random_value(&mut chance);
         Operation::Put {
             namespace: plan.namespace.clone(),
             key: plan.space.key(*rank),
             value: match plan.workload {
-                Workload::Transfer => value(BALANCE, &filler),
+                Workload::Transfer => value(INITIAL_BALANCE, &filler),
                 Workload::Put | Workload::Mixed => filler,
             },
         }
@@ -99,7 +99,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub(super) fn of(entry: Entry) -> Result<Self, CliError> {
+    pub(super) fn from_entry(entry: Entry) -> Result<Self, CliError> {
         let balance = balance(&entry.value)?;
         let filler = entry.value.get(DIGITS..).unwrap_or_default().to_vec();
         Ok(Self {
@@ -112,7 +112,7 @@ impl Account {
 }
 
 /// Returns the operations that move [`AMOUNT`] from `from` to `to`, or the other way if `from` is empty.
-pub(super) fn transfer(plan: &Plan, from: Account, to: Account) -> Vec<Operation> {
+pub(super) fn transfer(plan: &BenchPlan, from: Account, to: Account) -> Vec<Operation> {
     let (from, to) = if from.balance < AMOUNT { (to, from) } else { (from, to) };
     let require = |account: &Account| Operation::Require {
         namespace: plan.namespace.clone(),
@@ -133,12 +133,12 @@ pub(super) fn transfer(plan: &Plan, from: Account, to: Account) -> Vec<Operation
 }
 
 /// Signs a transfer between two accounts as they were read.
-pub(super) fn sign(plan: &Plan, from: Account, to: Account) -> Result<SignedTransaction, CliError> {
+pub(super) fn sign(plan: &BenchPlan, from: Account, to: Account) -> Result<SignedTransaction, CliError> {
     plan.signer.sign(transfer(plan, from, to), Vec::new())
 }
 
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
-pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Result<(), CliError> {
+pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, wait: Duration) -> Result<(), CliError> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
     let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, wait).await?;
     let (mut sum, mut found) = (0_u64, 0_u64);
@@ -146,7 +146,7 @@ pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Resul
         sum = sum.saturating_add(balance(&entry.value)?);
         found = found.saturating_add(1);
     }
-    let expected = plan.space.count.saturating_mul(BALANCE);
+    let expected = plan.space.count.saturating_mul(INITIAL_BALANCE);
     if (found, sum) == (plan.space.count, expected) {
         return Ok(());
     }

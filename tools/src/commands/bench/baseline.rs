@@ -19,21 +19,21 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::{SignedHash, verify_batch};
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::calibration::{LENGTH, WRITE};
+use super::calibration::{CALIBRATION_TIME, WRITE_PAYLOAD};
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The put number that tells a node to exit.
-const LAST: u64 = u64::MAX;
+const STOP_MESSAGE: u64 = u64::MAX;
 /// The size of a message: about that of a put with a 200-byte value.
-const MESSAGE: usize = 400;
+const MESSAGE_BYTES: usize = 400;
 
 /// Returns a message that is filled with the number of a put.
 fn message(number: u64) -> Vec<u8> {
-    number.to_le_bytes().repeat(MESSAGE / 8)
+    number.to_le_bytes().repeat(MESSAGE_BYTES / 8)
 }
 
 fn receive(socket: &UdpSocket) -> io::Result<(u64, SocketAddr)> {
-    let mut message = [0; MESSAGE];
+    let mut message = [0; MESSAGE_BYTES];
     let (_, from) = socket.recv_from(&mut message)?;
     let number = message.first_chunk().copied().unwrap_or_default();
     Ok((u64::from_le_bytes(number), from))
@@ -41,22 +41,22 @@ fn receive(socket: &UdpSocket) -> io::Result<(u64, SocketAddr)> {
 
 fn socket() -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
     Ok(socket)
 }
 
 /// The signatures of a put: the sender's, and the leader's for the block.
-type Signed = (SignedHash, SignedHash);
+type PutSignatures = (SignedHash, SignedHash);
 
 /// A simulated voter.
-struct Node<'a> {
+struct BaselineNode<'a> {
     socket: UdpSocket,
     file: File,
-    puts: &'a [Signed],
+    puts: &'a [PutSignatures],
 }
 
-impl<'a> Node<'a> {
-    fn new(dir: &Path, puts: &'a [Signed]) -> io::Result<Self> {
+impl<'a> BaselineNode<'a> {
+    fn new(dir: &Path, puts: &'a [PutSignatures]) -> io::Result<Self> {
         Ok(Self {
             socket: socket()?,
             file: tempfile::tempfile_in(dir)?,
@@ -64,7 +64,7 @@ impl<'a> Node<'a> {
         })
     }
 
-    fn signed(&self, number: u64) -> io::Result<&Signed> {
+    fn signed(&self, number: u64) -> io::Result<&PutSignatures> {
         let place = usize::try_from(number).ok();
         let place = place.and_then(|place| place.checked_rem(self.puts.len()));
         let put = place.and_then(|place| self.puts.get(place));
@@ -72,18 +72,18 @@ impl<'a> Node<'a> {
     }
 
     fn store(&mut self) -> io::Result<()> {
-        self.file.write_all(&WRITE)?;
+        self.file.write_all(&WRITE_PAYLOAD)?;
         self.file.sync_data()
     }
 
     fn follow(mut self) -> io::Result<()> {
         loop {
             let (number, leader) = receive(&self.socket)?;
-            if number == LAST {
+            if number == STOP_MESSAGE {
                 return Ok(());
             }
             let (sender, block) = self.signed(number)?;
-            check(&[*sender, *block])?;
+            verify_signatures(&[*sender, *block])?;
             self.store()?;
             self.socket.send_to(&message(number), leader)?;
         }
@@ -97,15 +97,15 @@ impl<'a> Node<'a> {
             if from != client {
                 continue; // a late acknowledgement from a follower
             }
-            if number != LAST {
+            if number != STOP_MESSAGE {
                 let (sender, block) = self.signed(number)?;
-                check(&[*sender])?;
+                verify_signatures(&[*sender])?;
                 let _as_often_as_it_is_checked = key.sign(&block.hash);
             }
             for follower in followers {
                 self.socket.send_to(&message(number), follower)?;
             }
-            if number == LAST {
+            if number == STOP_MESSAGE {
                 return Ok(());
             }
             self.store()?;
@@ -117,7 +117,7 @@ impl<'a> Node<'a> {
     }
 }
 
-fn check(signed: &[SignedHash]) -> io::Result<()> {
+fn verify_signatures(signed: &[SignedHash]) -> io::Result<()> {
     let wrong = || io::Error::other("a signature that was just made does not verify");
     verify_batch(signed).then_some(()).ok_or_else(wrong)
 }
@@ -130,7 +130,7 @@ pub(super) struct BarePut {
 }
 
 /// Measures sequential puts on `nodes` voters, which write their files in `dir`.
-pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) -> io::Result<BarePut> {
+pub(super) fn measure_bare_put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) -> io::Result<BarePut> {
     let key = SecretKey::generate().map_err(io::Error::other)?;
     let with_block = |transaction: &SignedTransaction| {
         let sender = transaction.signed_hash();
@@ -142,11 +142,11 @@ pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) 
         };
         (sender, block)
     };
-    let puts: Vec<Signed> = transactions.iter().map(with_block).collect();
-    let leader = Node::new(dir, &puts)?;
+    let puts: Vec<PutSignatures> = transactions.iter().map(with_block).collect();
+    let leader = BaselineNode::new(dir, &puts)?;
     let leads_at = leader.socket.local_addr()?;
-    let followers = (1..nodes).map(|_| Node::new(dir, &puts));
-    let followers = followers.collect::<io::Result<Vec<Node<'_>>>>()?;
+    let followers = (1..nodes).map(|_| BaselineNode::new(dir, &puts));
+    let followers = followers.collect::<io::Result<Vec<BaselineNode<'_>>>>()?;
     let follow_at = followers.iter().map(|follower| follower.socket.local_addr());
     let follow_at = follow_at.collect::<io::Result<Vec<SocketAddr>>>()?;
     let client = socket()?;
@@ -159,7 +159,7 @@ pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) 
         let key = &key;
         scope.spawn(move || leader.lead(key, client_at, &follow_at));
         let took = send(&client, leads_at);
-        client.send_to(&message(LAST), leads_at)?;
+        client.send_to(&message(STOP_MESSAGE), leads_at)?;
         took
     })
 }
@@ -167,9 +167,9 @@ pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) 
 fn send(client: &UdpSocket, leader: SocketAddr) -> io::Result<BarePut> {
     let begun = Instant::now();
     let mut took = Vec::new();
-    for number in 0..LAST {
+    for number in 0..STOP_MESSAGE {
         let sent = Instant::now();
-        if sent.duration_since(begun) >= LENGTH {
+        if sent.duration_since(begun) >= CALIBRATION_TIME {
             break;
         }
         client.send_to(&message(number), leader)?;

@@ -21,16 +21,16 @@ use crate::error::CliError;
 /// The number of signatures in one batch: about those of a full block.
 const BATCH: usize = 512;
 /// The number of distinct transactions that are verified repeatedly.
-pub(super) const SAMPLE: u64 = 512;
+pub(super) const SAMPLE_TRANSACTIONS: u64 = 512;
 /// The number of signatures that are verified between two looks at the clock.
 const ROUND: usize = 8 * BATCH;
 /// The payload of a synced write.
-pub(super) const WRITE: [u8; 256] = [0x51; 256];
+pub(super) const WRITE_PAYLOAD: [u8; 256] = [0x51; 256];
 /// How long each limit is measured.
-pub(super) const LENGTH: Duration = Duration::from_millis(700);
+pub(super) const CALIBRATION_TIME: Duration = Duration::from_millis(700);
 
 /// The measured limits of this machine.
-pub(super) struct Limits {
+pub(super) struct MachineLimits {
     /// Batch signature verifications per second, on all cores together.
     pub(super) verify_per_s: f64,
     /// The number of cores that verified.
@@ -42,16 +42,20 @@ pub(super) struct Limits {
 }
 
 /// Measures all limits, for a network with `voters` voters.
-pub(super) fn measure(dir: &Path, voters: usize, transactions: &[SignedTransaction]) -> Result<Limits, CliError> {
-    Ok(Limits {
-        verify_per_s: verify(transactions)?,
+pub(super) fn measure(
+    dir: &Path,
+    voters: usize,
+    transactions: &[SignedTransaction],
+) -> Result<MachineLimits, CliError> {
+    Ok(MachineLimits {
+        verify_per_s: measure_verify_rate(transactions)?,
         cores: rayon::current_num_threads(),
-        synced_writes_per_s: write(dir)?,
-        bare_put: baseline::put(dir, voters, transactions).ok(),
+        synced_writes_per_s: measure_fsync_rate(dir)?,
+        bare_put: baseline::measure_bare_put(dir, voters, transactions).ok(),
     })
 }
 
-fn verify(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
+fn measure_verify_rate(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
     let claims: Vec<SignedHash> = transactions
         .iter()
         .cycle()
@@ -60,7 +64,7 @@ fn verify(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
         .collect();
     let begun = Instant::now();
     let mut checked = 0_u64;
-    while begun.elapsed() < LENGTH {
+    while begun.elapsed() < CALIBRATION_TIME {
         if !claims.par_chunks(BATCH).all(verify_batch) {
             return Err(CliError::general(
                 "internal",
@@ -72,13 +76,15 @@ fn verify(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
     Ok(super::per_second(checked, begun.elapsed()))
 }
 
-fn write(dir: &Path) -> Result<f64, CliError> {
+fn measure_fsync_rate(dir: &Path) -> Result<f64, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let mut file: File = tempfile::tempfile_in(dir).map_err(failed)?;
     let begun = Instant::now();
     let mut written = 0_u64;
-    while begun.elapsed() < LENGTH {
-        file.write_all(&WRITE).and_then(|()| file.sync_data()).map_err(failed)?;
+    while begun.elapsed() < CALIBRATION_TIME {
+        file.write_all(&WRITE_PAYLOAD)
+            .and_then(|()| file.sync_data())
+            .map_err(failed)?;
         written = written.saturating_add(1);
     }
     Ok(super::per_second(written, begun.elapsed()))

@@ -6,27 +6,27 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::plot::{Axis, Bar, Mark, Series, bars, escaped, lines, short, time};
+use super::plot::{Axis, AxisTick, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
 use super::resources::leader;
 
 const STYLE: &str = include_str!("page.css");
 
 /// Renders a report, or a set of the form `{"machine": {...}, "comparison": [...], "runs": [{"name", "report"}]}`.
-pub(super) fn page(document: &Value) -> String {
+pub(super) fn render_page(document: &Value) -> String {
     let mut out = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
          <title>quipu bench</title><style>{STYLE}</style></head><body>\n<h1>quipu bench</h1>\n"
     );
     match document.get("runs").and_then(Value::as_array) {
-        None => out.push_str(&run("", document)),
+        None => out.push_str(&render_run("", document)),
         Some(runs) => {
-            out.push_str(&facts(document.get("machine")));
-            out.push_str(&overview(runs));
-            out.push_str(&comparison(document.get("comparison")));
+            out.push_str(&render_machine(document.get("machine")));
+            out.push_str(&render_overview(runs));
+            out.push_str(&render_comparison(document.get("comparison")));
             for found in runs {
                 let name = found.get("name").and_then(Value::as_str).unwrap_or_default();
-                out.push_str(&run(name, found.get("report").unwrap_or(&Value::Null)));
+                out.push_str(&render_run(name, found.get("report").unwrap_or(&Value::Null)));
             }
         }
     }
@@ -42,21 +42,24 @@ fn number(value: &Value, pointer: &str) -> Option<f64> {
     }
 }
 
-fn shown(value: &Value, pointer: &str, show: impl Fn(f64) -> String) -> String {
+fn format_number(value: &Value, pointer: &str, show: impl Fn(f64) -> String) -> String {
     number(value, pointer).map_or_else(|| "-".to_owned(), show)
 }
 
 /// Returns the string or number at a JSON pointer as escaped text, or `-` if there is none.
-fn word(value: &Value, pointer: &str) -> String {
+fn text_at(value: &Value, pointer: &str) -> String {
     match value.pointer(pointer) {
         None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => escaped(text),
-        Some(other) => escaped(&other.to_string()),
+        Some(Value::String(text)) => escape_html(text),
+        Some(other) => escape_html(&other.to_string()),
     }
 }
 
 fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let heads: String = heads.iter().map(|head| format!("<th>{}</th>", escaped(head))).collect();
+    let heads: String = heads
+        .iter()
+        .map(|head| format!("<th>{}</th>", escape_html(head)))
+        .collect();
     let mut out = format!("<div class=\"scroll\"><table><tr>{heads}</tr>");
     for row in rows {
         let cells: String = row.iter().map(|cell| format!("<td>{cell}</td>")).collect();
@@ -67,32 +70,32 @@ fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
 }
 
 /// Renders the commit, date and machine of a set.
-fn facts(machine: Option<&Value>) -> String {
+fn render_machine(machine: Option<&Value>) -> String {
     let facts = machine.and_then(Value::as_object).into_iter().flatten();
     let facts: Vec<String> = facts
         .map(|(name, value)| {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            format!("{} {}", escaped(name), escaped(&value))
+            format!("{} {}", escape_html(name), escape_html(&value))
         })
         .collect();
     format!("<p>{}</p>\n", facts.join(" · "))
 }
 
 /// All runs in one table.
-fn overview(runs: &[Value]) -> String {
+fn render_overview(runs: &[Value]) -> String {
     let row = |run: &Value| {
         let report = run.get("report").unwrap_or(&Value::Null);
         let processes = report.get("processes").and_then(Value::as_array);
         let led = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
         vec![
-            word(run, "/name"),
-            shown(report, "/rate", short),
-            shown(report, "/latency_us/p50", time),
-            shown(report, "/latency_us/p99", time),
-            shown(report, "/failed", short),
-            shown(report, "/rejected", short),
-            shown(&led, "/written_per_transaction", short),
-            shown(&led, "/cpu_us_per_transaction", short),
+            text_at(run, "/name"),
+            format_number(report, "/rate", format_short),
+            format_number(report, "/latency_us/p50", format_micros),
+            format_number(report, "/latency_us/p99", format_micros),
+            format_number(report, "/failed", format_short),
+            format_number(report, "/rejected", format_short),
+            format_number(&led, "/written_per_transaction", format_short),
+            format_number(&led, "/cpu_us_per_transaction", format_short),
         ]
     };
     let heads = [
@@ -109,17 +112,17 @@ fn overview(runs: &[Value]) -> String {
 }
 
 /// Renders the comparison with an earlier set, if there is one.
-fn comparison(rows: Option<&Value>) -> String {
+fn render_comparison(rows: Option<&Value>) -> String {
     let Some(rows) = rows.and_then(Value::as_array).filter(|rows| !rows.is_empty()) else {
         return String::new();
     };
     let row = |row: &Value| {
         vec![
-            word(row, "/run"),
-            word(row, "/figure"),
-            shown(row, "/before", short),
-            shown(row, "/now", short),
-            shown(row, "/ratio", |ratio| format!("{ratio:.2}")),
+            text_at(row, "/run"),
+            text_at(row, "/figure"),
+            format_number(row, "/before", format_short),
+            format_number(row, "/now", format_short),
+            format_number(row, "/ratio", |ratio| format!("{ratio:.2}")),
         ]
     };
     let heads = ["run", "figure", "before", "now", "ratio"];
@@ -129,52 +132,61 @@ fn comparison(rows: Option<&Value>) -> String {
     )
 }
 
-fn run(name: &str, report: &Value) -> String {
+fn render_run(name: &str, report: &Value) -> String {
     let title = if name.is_empty() {
-        word(report, "/workload")
+        text_at(report, "/workload")
     } else {
-        escaped(name)
+        escape_html(name)
     };
     let mut out = format!(
         "<h2>{title}</h2><p>{} ({} loop), {} nodes, {} clients, values of {} bytes, {} keys</p>",
-        word(report, "/workload"),
-        word(report, "/loop"),
-        word(report, "/nodes"),
-        word(report, "/clients"),
-        word(report, "/value_bytes"),
-        word(report, "/keys/choice"),
+        text_at(report, "/workload"),
+        text_at(report, "/loop"),
+        text_at(report, "/nodes"),
+        text_at(report, "/clients"),
+        text_at(report, "/value_bytes"),
+        text_at(report, "/keys/choice"),
     );
     out.push_str("<div class=\"tiles\">");
     let mut tile = |name: &str, value: String| {
-        let _ = write!(out, "<div>{}<b>{value}</b></div>", escaped(name));
+        let _ = write!(out, "<div>{}<b>{value}</b></div>", escape_html(name));
     };
-    tile("committed a second", shown(report, "/rate", short));
-    tile("p50", shown(report, "/latency_us/p50", time));
-    tile("p99", shown(report, "/latency_us/p99", time));
-    tile("failed", shown(report, "/failed", short));
-    tile("rejected", shown(report, "/rejected", short));
+    tile("committed a second", format_number(report, "/rate", format_short));
+    tile("p50", format_number(report, "/latency_us/p50", format_micros));
+    tile("p99", format_number(report, "/latency_us/p99", format_micros));
+    tile("failed", format_number(report, "/failed", format_short));
+    tile("rejected", format_number(report, "/rejected", format_short));
     if report.get("reads").is_some_and(Value::is_object) {
-        tile("reads a second", shown(report, "/reads/rate", short));
-        tile("read p50", shown(report, "/reads/latency_us/p50", time));
+        tile("reads a second", format_number(report, "/reads/rate", format_short));
+        tile(
+            "read p50",
+            format_number(report, "/reads/latency_us/p50", format_micros),
+        );
     }
     tile(
         "of the signature limit",
-        shown(report, "/ratio_to_verify_limit", |ratio| {
+        format_number(report, "/ratio_to_verify_limit", |ratio| {
             format!("{:.1} %", ratio * 100.0)
         }),
     );
-    tile("per synced write", shown(report, "/ratio_to_synced_writes", short));
-    tile("a bare put", shown(report, "/limits/bare_put_us", time));
+    tile(
+        "per synced write",
+        format_number(report, "/ratio_to_synced_writes", format_short),
+    );
+    tile(
+        "a bare put",
+        format_number(report, "/limits/bare_put_us", format_micros),
+    );
     out.push_str("</div>\n");
-    out.push_str(&course(report));
-    out.push_str(&latencies(report));
-    out.push_str(&limits(report));
-    out.push_str(&processes(report));
+    out.push_str(&render_timeline(report));
+    out.push_str(&render_latencies(report));
+    out.push_str(&render_limits(report));
+    out.push_str(&render_processes(report));
     out
 }
 
 /// Plots the counts in each second of the run.
-fn course(report: &Value) -> String {
+fn render_timeline(report: &Value) -> String {
     let Some(seconds) = report.get("course").and_then(Value::as_array) else {
         return String::new();
     };
@@ -201,12 +213,12 @@ fn course(report: &Value) -> String {
     let x = Axis::linear(last.max(1.0), " s");
     format!(
         "<h3>Throughput over time</h3>{}\n",
-        lines("Throughput over time", &x, &Axis::linear(most, "/s"), &used)
+        line_chart("Throughput over time", &x, &Axis::linear(most, "/s"), &used)
     )
 }
 
 /// Plots latency by percentile, with logarithmic axes.
-fn latencies(report: &Value) -> String {
+fn render_latencies(report: &Value) -> String {
     let curve = |pointer: &str| -> Vec<(f64, f64)> {
         let points = report.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
         points
@@ -247,27 +259,31 @@ fn latencies(report: &Value) -> String {
     let x = Axis {
         low: 0.0,
         high: 5.0,
-        marks: marks
-            .map(|(at, text)| Mark {
+        ticks: marks
+            .map(|(at, text)| AxisTick {
                 at,
                 text: text.to_owned(),
             })
             .into(),
     };
-    let y = Axis::logarithmic(values().fold(f64::MAX, f64::min), values().fold(0.0, f64::max), time);
+    let y = Axis::logarithmic(
+        values().fold(f64::MAX, f64::min),
+        values().fold(0.0, f64::max),
+        format_micros,
+    );
     format!(
         "<h3>Latency by percentile</h3>{}\n",
-        lines("Latency by percentile", &x, &y, &all)
+        line_chart("Latency by percentile", &x, &y, &all)
     )
 }
 
 /// Plots the commit rate next to the limits of the machine.
-fn limits(report: &Value) -> String {
+fn render_limits(report: &Value) -> String {
     let of = |pointer| number(report, pointer).unwrap_or(0.0);
     let bar = |name: &str, value: f64| Bar {
         name: name.to_owned(),
         parts: [0.0, value],
-        text: format!("{}/s", short(value)),
+        text: format!("{}/s", format_short(value)),
     };
     let all = [
         bar("signature checks", of("/limits/verify_per_s")),
@@ -277,12 +293,12 @@ fn limits(report: &Value) -> String {
     ];
     format!(
         "<h3>Compared with the limits of the machine</h3>{}\n",
-        bars("Limits", &all)
+        bar_chart("Limits", &all)
     )
 }
 
 /// Renders the resource use of each process, and the time in each pipeline stage of the leader.
-fn processes(report: &Value) -> String {
+fn render_processes(report: &Value) -> String {
     let Some(all) = report.get("processes").and_then(Value::as_array) else {
         return String::new();
     };
@@ -295,26 +311,30 @@ fn processes(report: &Value) -> String {
             Some(Bar {
                 name: stage.get("name")?.as_str()?.to_owned(),
                 parts: [queue.unwrap_or(0.0), service.unwrap_or(0.0)],
-                text: format!("{} + {}", time(queue.unwrap_or(0.0)), time(service.unwrap_or(0.0))),
+                text: format!(
+                    "{} + {}",
+                    format_micros(queue.unwrap_or(0.0)),
+                    format_micros(service.unwrap_or(0.0))
+                ),
             })
         });
         let found: Vec<Bar> = bars_of.collect();
         let _ = writeln!(
             out,
             "<h3>Stages of {}: mean waiting time + mean processing time per transaction</h3>{}",
-            word(led, "/name"),
-            bars("Stages", &found)
+            text_at(led, "/name"),
+            bar_chart("Stages", &found)
         );
     }
     let row = |process: &Value| {
         vec![
-            word(process, "/name"),
-            shown(process, "/cpu_us_per_transaction", short),
-            shown(process, "/cpu_user_s", short),
-            shown(process, "/cpu_system_s", short),
-            shown(process, "/written_per_transaction", short),
-            shown(process, "/resident_mib", short),
-            shown(process, "/resident_peak_mib", short),
+            text_at(process, "/name"),
+            format_number(process, "/cpu_us_per_transaction", format_short),
+            format_number(process, "/cpu_user_s", format_short),
+            format_number(process, "/cpu_system_s", format_short),
+            format_number(process, "/written_per_transaction", format_short),
+            format_number(process, "/resident_mib", format_short),
+            format_number(process, "/resident_peak_mib", format_short),
         ]
     };
     let heads = [
@@ -329,27 +349,31 @@ fn processes(report: &Value) -> String {
     out.push_str("<h3>Processes</h3>");
     out.push_str(&table(&heads, all.iter().map(row)));
     for process in all {
-        let _ = write!(out, "<details><summary>{} in detail</summary>", word(process, "/name"));
-        out.push_str(&stages(process));
-        out.push_str(&threads(process));
+        let _ = write!(
+            out,
+            "<details><summary>{} in detail</summary>",
+            text_at(process, "/name")
+        );
+        out.push_str(&render_stages(process));
+        out.push_str(&render_threads(process));
         out.push_str("</details>\n");
     }
     out
 }
 
-fn stages(process: &Value) -> String {
+fn render_stages(process: &Value) -> String {
     let Some(stages) = process.get("stages").and_then(Value::as_array) else {
         return String::new();
     };
     let row = |stage: &Value| {
-        let at = |pointer: &str| shown(stage, pointer, time);
-        let mut cells = vec![word(stage, "/name")];
+        let at = |pointer: &str| format_number(stage, pointer, format_micros);
+        let mut cells = vec![text_at(stage, "/name")];
         for kind in ["queue_us", "service_us"] {
             cells.extend(["mean", "p50", "p99", "max"].map(|name| at(&format!("/{kind}/{name}"))));
         }
         cells.extend([
-            word(stage, "/mean_batch"),
-            shown(stage, "/busy_share", |share| format!("{:.1} %", share * 100.0)),
+            text_at(stage, "/mean_batch"),
+            format_number(stage, "/busy_share", |share| format!("{:.1} %", share * 100.0)),
         ]);
         cells
     };
@@ -369,14 +393,14 @@ fn stages(process: &Value) -> String {
     table(&heads, stages.iter().map(row))
 }
 
-fn threads(process: &Value) -> String {
+fn render_threads(process: &Value) -> String {
     let threads = process.get("threads").and_then(Value::as_array).into_iter().flatten();
     let row = |thread: &Value| {
         vec![
-            word(thread, "/name"),
-            word(thread, "/count"),
-            word(thread, "/cpu_s"),
-            word(thread, "/ready_s"),
+            text_at(thread, "/name"),
+            text_at(thread, "/count"),
+            text_at(thread, "/cpu_s"),
+            text_at(thread, "/ready_s"),
         ]
     };
     table(&["threads", "count", "cpu s", "waiting for a cpu s"], threads.map(row))
@@ -407,10 +431,10 @@ mod tests {
             "runs": [{"name": nasty, "report": report}],
         });
         for page in [
-            page(&document),
-            page(&report),
-            page(&json!(null)),
-            page(&json!({"runs": [1, {}]})),
+            render_page(&document),
+            render_page(&report),
+            render_page(&json!(null)),
+            render_page(&json!({"runs": [1, {}]})),
         ] {
             assert!(!page.contains("<img") && !page.contains("onerror=\""), "{page}");
             for elsewhere in ["http:", "https:", "//", "<script", "<link", "@import", "url("] {
@@ -419,7 +443,7 @@ mod tests {
             assert!(page.contains("width=device-width") && page.contains("prefers-color-scheme: dark"));
             assert!(page.ends_with("</html>\n"));
         }
-        let page = page(&document);
+        let page = render_page(&document);
         assert!(page.matches("&lt;img").count() > 8);
         assert_eq!(page.matches("<svg").count(), 2, "the course and the latencies");
         assert_eq!(

@@ -14,7 +14,7 @@ const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Keys {
+pub(crate) enum KeyDistribution {
     /// A new key for each transaction, so the state keeps growing.
     Fresh,
     /// Each of --key-count keys is equally likely.
@@ -23,7 +23,7 @@ pub(crate) enum Keys {
     Zipf,
 }
 
-impl Keys {
+impl KeyDistribution {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Fresh => "fresh",
@@ -34,7 +34,7 @@ impl Keys {
 }
 
 /// A fast random number generator that gives the same sequence for the same seed.
-pub(super) type Chance = Xoshiro256PlusPlus;
+pub(super) type BenchRng = Xoshiro256PlusPlus;
 
 /// The keys of one run.
 #[derive(Clone, Debug)]
@@ -48,8 +48,8 @@ pub(super) struct KeySpace {
 impl KeySpace {
     /// Creates a set of `count` keys that start with `prefix`. Sampling is uniform unless `keys` is
     /// [`KeyDistribution::Zipf`].
-    pub(super) fn new(prefix: String, keys: Keys, count: u32, exponent: f64) -> Result<Self, CliError> {
-        let zipf = (keys == Keys::Zipf)
+    pub(super) fn new(prefix: String, keys: KeyDistribution, count: u32, exponent: f64) -> Result<Self, CliError> {
+        let zipf = (keys == KeyDistribution::Zipf)
             .then(|| Zipf::new(f64::from(count), exponent))
             .transpose()
             .map_err(|error| CliError::usage(format!("--zipf-exponent {exponent}: {error}")))?;
@@ -61,7 +61,7 @@ impl KeySpace {
     }
 
     /// Samples a rank below `count`. With Zipf, rank 0 is the most frequent.
-    pub(super) fn draw(&self, chance: &mut Chance) -> u64 {
+    pub(super) fn sample_rank(&self, chance: &mut BenchRng) -> u64 {
         match &self.zipf {
             None => chance.random_range(0..self.count.max(1)),
             Some(zipf) => {
@@ -84,14 +84,14 @@ impl KeySpace {
     }
 
     /// Every rank, in the order of their keys.
-    pub(super) fn by_key(&self) -> Vec<u64> {
+    pub(super) fn ranks_in_key_order(&self) -> Vec<u64> {
         let mut ranks: Vec<u64> = (0..self.count).collect();
         ranks.sort_unstable_by_key(|rank| rank.wrapping_mul(SCATTER));
         ranks
     }
 
     /// Returns the new key of the transaction with this number. These keys ascend, as in a typical import.
-    pub(super) fn fresh(&self, number: u64) -> Vec<u8> {
+    pub(super) fn fresh_key(&self, number: u64) -> Vec<u8> {
         format!("{}{number:08}", self.prefix).into_bytes()
     }
 
@@ -107,12 +107,12 @@ mod tests {
 
     use super::*;
 
-    fn drawn(keys: Keys, count: u32, exponent: f64, seed: u64) -> Vec<u64> {
+    fn drawn(keys: KeyDistribution, count: u32, exponent: f64, seed: u64) -> Vec<u64> {
         let space = KeySpace::new("bench/".to_owned(), keys, count, exponent).unwrap();
-        let mut chance = Chance::seed_from_u64(seed);
+        let mut chance = BenchRng::seed_from_u64(seed);
         let mut times = vec![0_u64; usize::try_from(count).unwrap()];
         for _ in 0..200_000 {
-            let rank = usize::try_from(space.draw(&mut chance)).unwrap();
+            let rank = usize::try_from(space.sample_rank(&mut chance)).unwrap();
             *times.get_mut(rank).expect("a rank is below the count") += 1;
         }
         times
@@ -122,7 +122,7 @@ mod tests {
     #[allow(clippy::cast_precision_loss, clippy::indexing_slicing, reason = "small numbers")]
     fn zipf_draws_rank_one_so_much_more_often_than_rank_ten() {
         for exponent in [0.8, 0.99, 1.2] {
-            let times = drawn(Keys::Zipf, 1_000, exponent, 7);
+            let times = drawn(KeyDistribution::Zipf, 1_000, exponent, 7);
             let found = times[0] as f64 / times[9] as f64;
             let expected = 10_f64.powf(exponent);
             assert!(
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn uniform_draws_every_rank_about_as_often() {
-        let times = drawn(Keys::Uniform, 100, 0.99, 7);
+        let times = drawn(KeyDistribution::Uniform, 100, 0.99, 7);
         assert!(
             times.iter().all(|times| (1_700..2_300).contains(times)),
             "2000 each is what is even: {times:?}"
@@ -150,9 +150,15 @@ mod tests {
 
     #[test]
     fn the_same_seed_draws_the_same_and_no_two_ranks_share_a_key() {
-        assert_eq!(drawn(Keys::Zipf, 50, 0.99, 1), drawn(Keys::Zipf, 50, 0.99, 1));
-        assert_ne!(drawn(Keys::Zipf, 50, 0.99, 1), drawn(Keys::Zipf, 50, 0.99, 2));
-        let space = KeySpace::new("bench/".to_owned(), Keys::Uniform, 10_000, 1.0).unwrap();
+        assert_eq!(
+            drawn(KeyDistribution::Zipf, 50, 0.99, 1),
+            drawn(KeyDistribution::Zipf, 50, 0.99, 1)
+        );
+        assert_ne!(
+            drawn(KeyDistribution::Zipf, 50, 0.99, 1),
+            drawn(KeyDistribution::Zipf, 50, 0.99, 2)
+        );
+        let space = KeySpace::new("bench/".to_owned(), KeyDistribution::Uniform, 10_000, 1.0).unwrap();
         let keys: std::collections::HashSet<_> = (0..10_000).map(|rank| space.key(rank)).collect();
         assert_eq!(keys.len(), 10_000);
     }

@@ -21,9 +21,9 @@ use tokio::task::JoinSet;
 
 use super::Workload;
 use super::accounts::{self, Account};
-use super::presign::{Plan, Step, Supply, Taken};
+use super::presign::{BenchPlan, BenchStep, NextStep, StepQueue};
 use super::schedule::Schedule;
-use super::stats::{End, Tally, micros};
+use super::stats::{BenchStats, StepOutcome, micros};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
@@ -31,21 +31,21 @@ use crate::rpc::submit::{FinalStatus, submit_until_final};
 use crate::session::{READ_TIMEOUT, unexpected_response};
 
 /// How long a sender waits if no signed transaction is ready.
-const NOTHING_READY: Duration = Duration::from_millis(1);
+const UNDERRUN_SLEEP: Duration = Duration::from_millis(1);
 /// The shortest sleep of the scheduler thread. At a high rate, waking up for each step would cost more than sending it.
-const DOZE: Duration = Duration::from_micros(300);
+const MIN_SLEEP: Duration = Duration::from_micros(300);
 /// The longest sleep of the scheduler thread.
-const LOOK: Duration = Duration::from_millis(5);
+const MAX_SLEEP: Duration = Duration::from_millis(5);
 /// For this long after the client has throttled a step, the scheduler always sleeps for `MAX_SLEEP`. A busy node has
 /// enough queued, and on a shared machine each wake-up takes CPU time from it. Latencies still count from the due time.
-const OVERLOADED: Duration = Duration::from_secs(1);
+const OVERLOAD_PERIOD: Duration = Duration::from_secs(1);
 
 /// The configuration of a run: what to send, and how.
-pub(super) struct Load {
+pub(super) struct LoadGenerator {
     /// The connections, which are used in rotation. Never empty.
     pub(super) connections: Vec<Client>,
-    pub(super) plan: Arc<Plan>,
-    pub(super) supply: Supply,
+    pub(super) plan: Arc<BenchPlan>,
+    pub(super) supply: StepQueue,
     pub(super) clients: u32,
     /// Steps per second of an open loop, or `None` for a closed loop.
     pub(super) rate: Option<u32>,
@@ -58,105 +58,107 @@ pub(super) struct Load {
 }
 
 /// The measurements of a finished run.
-pub(super) struct Measured {
-    pub(super) tally: Tally,
-    pub(super) supply: Supply,
+pub(super) struct RunResult {
+    pub(super) stats: BenchStats,
+    pub(super) supply: StepQueue,
     /// The start of the run, in milliseconds since the Unix epoch.
-    pub(super) began: u64,
+    pub(super) started_ms: u64,
     pub(super) elapsed: Duration,
     /// The CPU time that the hypervisor stole from the client's machine during the run.
     pub(super) stolen: Duration,
     /// Whether a timed run ended early because all prepared steps had been sent.
-    pub(super) ran_dry: bool,
+    pub(super) ran_out_of_steps: bool,
 }
 
 /// The state that all senders share.
-struct Shared {
-    load: Load,
+struct RunState {
+    load: LoadGenerator,
     /// The number of steps started, which selects the next connection.
     steps: AtomicUsize,
     /// Whether the client has throttled a step since the scheduler thread last woke up.
-    held_back: Arc<AtomicBool>,
-    begun: Instant,
-    tally: Mutex<Tally>,
+    throttled: Arc<AtomicBool>,
+    started: Instant,
+    stats: Mutex<BenchStats>,
     progress: Progress,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Sends the whole load, and waits for the last response.
-    pub(super) async fn run(self, output: Output) -> Result<Measured, CliError> {
+    pub(super) async fn run(self, output: Output) -> Result<RunResult, CliError> {
         let (rate, clients, until) = (self.rate, self.clients, self.until);
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
-        let tally = Mutex::new(Tally::new()?);
+        let tally = Mutex::new(BenchStats::new()?);
         for client in &self.connections {
             // The first response names the leader, and the second request connects to it.
             client.call(RequestBody::Status, READ_TIMEOUT).await?;
             client.call(RequestBody::Status, READ_TIMEOUT).await?;
         }
         let (began, stolen_before) = (clock::wall().get(), process::steal_time());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RunState {
             load: self,
             steps: AtomicUsize::new(0),
-            held_back: Arc::default(),
-            begun: Instant::now(),
-            tally,
+            throttled: Arc::default(),
+            started: Instant::now(),
+            stats: tally,
             progress: Progress::spinner(output, "sending"),
         });
         match schedule {
             None => {
-                let senders: JoinSet<()> = (0..clients).map(|_| Arc::clone(&shared).in_turn()).collect();
+                let senders: JoinSet<()> = (0..clients)
+                    .map(|_| Arc::clone(&shared).run_closed_loop_client())
+                    .collect();
                 senders.join_all().await;
             }
-            Some(schedule) => Arc::clone(&shared).as_due(schedule, clients).await,
+            Some(schedule) => Arc::clone(&shared).run_open_loop(schedule, clients).await,
         }
-        let elapsed = shared.begun.elapsed();
+        let elapsed = shared.started.elapsed();
         let shared =
             Arc::into_inner(shared).ok_or_else(|| CliError::general("internal", "a sender task is still running"))?;
-        Ok(Measured {
-            tally: shared.tally.into_inner().unwrap_or_else(PoisonError::into_inner),
-            ran_dry: rate.is_none() && until.is_some_and(|until| elapsed < until),
+        Ok(RunResult {
+            stats: shared.stats.into_inner().unwrap_or_else(PoisonError::into_inner),
+            ran_out_of_steps: rate.is_none() && until.is_some_and(|until| elapsed < until),
             supply: shared.load.supply,
-            began,
+            started_ms: began,
             elapsed,
             stolen: process::steal_time().saturating_sub(stolen_before),
         })
     }
 }
 
-impl Shared {
+impl RunState {
     /// Runs one client of a closed loop.
-    async fn in_turn(self: Arc<Self>) {
-        while self.load.until.is_none_or(|until| self.begun.elapsed() < until) {
-            let (Some(step), Some(client)) = (self.next().await, self.client()) else {
+    async fn run_closed_loop_client(self: Arc<Self>) {
+        while self.load.until.is_none_or(|until| self.started.elapsed() < until) {
+            let (Some(step), Some(client)) = (self.next_step().await, self.next_connection()) else {
                 return;
             };
             let begun = Instant::now();
             let end = self.perform(client, step, true).await;
-            self.count(end, begun.elapsed());
+            self.record(end, begun.elapsed());
         }
     }
 
     /// Waits for the next step. Returns `None` after the last one.
-    async fn next(&self) -> Option<Step> {
+    async fn next_step(&self) -> Option<BenchStep> {
         loop {
             match self.load.supply.take() {
-                Taken::Step(step) => return Some(step),
-                Taken::NotYet => tokio::time::sleep(NOTHING_READY).await,
-                Taken::End => return None,
+                NextStep::Step(step) => return Some(step),
+                NextStep::NotYet => tokio::time::sleep(UNDERRUN_SLEEP).await,
+                NextStep::End => return None,
             }
         }
     }
 
     /// Runs an open loop. Each step is sent when it is due, or as soon afterwards as fewer than `most` are in flight.
-    async fn as_due(self: Arc<Self>, schedule: Schedule, most: u32) {
+    async fn run_open_loop(self: Arc<Self>, schedule: Schedule, most: u32) {
         let places = Arc::new(Semaphore::new(usize::try_from(most).unwrap_or(usize::MAX)));
         let (due, mut dues) = mpsc::unbounded_channel();
-        let (begun, held_back) = (self.begun, Arc::clone(&self.held_back));
-        thread::spawn(move || tell_when_due(schedule, begun, &held_back, &due));
+        let (begun, held_back) = (self.started, Arc::clone(&self.throttled));
+        thread::spawn(move || run_scheduler(schedule, begun, &held_back, &due));
         let mut number = 0_u64;
         'all: while let Some(upto) = dues.recv().await {
             while number < upto {
-                if self.begin(schedule, number, &places).await.is_none() {
+                if self.start_step(schedule, number, &places).await.is_none() {
                     break 'all;
                 }
                 number = number.saturating_add(1);
@@ -166,25 +168,25 @@ impl Shared {
     }
 
     /// Starts the step with this number, which is due. Returns `None` if there are no more steps.
-    async fn begin(self: &Arc<Self>, schedule: Schedule, number: u64, places: &Arc<Semaphore>) -> Option<()> {
-        let client = self.client()?;
-        let latency = move |shared: &Self| schedule.latency(number, shared.begun.elapsed());
+    async fn start_step(self: &Arc<Self>, schedule: Schedule, number: u64, places: &Arc<Semaphore>) -> Option<()> {
+        let client = self.next_connection()?;
+        let latency = move |shared: &Self| schedule.latency(number, shared.started.elapsed());
         // If the client would throttle the put anyway, count it as busy, and keep the signed transaction for the next
         // step.
         if let Some(busy) = client.busy().filter(|_| self.load.plan.workload == Workload::Put) {
-            self.held_back.store(true, Ordering::Relaxed);
+            self.throttled.store(true, Ordering::Relaxed);
             let late = latency(self);
-            self.lagged(late);
-            self.count(End::Busy(busy), late);
+            self.record_lag(late);
+            self.record(StepOutcome::Busy(busy), late);
             return Some(());
         }
         let place = Arc::clone(places).acquire_owned().await.ok()?;
-        let step = self.next().await?;
-        self.lagged(latency(self));
+        let step = self.next_step().await?;
+        self.record_lag(latency(self));
         let (shared, client) = (Arc::clone(self), client.clone());
         let mut sending = Box::pin(async move {
             let end = shared.perform(&client, step, false).await;
-            shared.count(end, latency(&shared));
+            shared.record(end, latency(&shared));
             // Release the permit last: once the loop holds all permits, it must be the only owner of the shared state.
             drop(shared);
             drop(place);
@@ -199,7 +201,7 @@ impl Shared {
     }
 
     /// Returns the next connection in rotation. There is always one.
-    fn client(&self) -> Option<&Client> {
+    fn next_connection(&self) -> Option<&Client> {
         let clients = &self.load.connections;
         let step = self.steps.fetch_add(1, Ordering::Relaxed);
         clients.get(step.checked_rem(clients.len())?)
@@ -207,46 +209,46 @@ impl Shared {
 
     /// Performs one step. The rare cases are boxed to keep this future small, because an open loop moves it tens of
     /// thousands of times per second.
-    async fn perform(&self, client: &Client, step: Step, patient: bool) -> End {
+    async fn perform(&self, client: &Client, step: BenchStep, patient: bool) -> StepOutcome {
         match step {
-            Step::Put(transaction) => self.send(client, &transaction, patient).await,
-            Step::Read(key) => match Box::pin(self.read(client, key)).await {
-                Ok(_) => End::Read,
-                Err(failure) => End::Unread(failure),
+            BenchStep::Put(transaction) => self.send(client, &transaction, patient).await,
+            BenchStep::Read(key) => match Box::pin(self.read(client, key)).await {
+                Ok(_) => StepOutcome::Read,
+                Err(failure) => StepOutcome::ReadFailed(failure),
             },
-            Step::Transfer { from, to } => Box::pin(self.transfer(client, from, to, patient)).await,
+            BenchStep::Transfer { from, to } => Box::pin(self.transfer(client, from, to, patient)).await,
         }
     }
 
     /// Reads both accounts, then sends a transfer that applies only if neither has changed.
-    async fn transfer(&self, client: &Client, from: u64, to: u64, patient: bool) -> End {
+    async fn transfer(&self, client: &Client, from: u64, to: u64, patient: bool) -> StepOutcome {
         let plan = &self.load.plan;
         let (from, to) = tokio::join!(
-            self.account(client, plan.space.key(from)),
-            self.account(client, plan.space.key(to))
+            self.read_account(client, plan.space.key(from)),
+            self.read_account(client, plan.space.key(to))
         );
         let signed = from.and_then(|from| to.and_then(|to| accounts::sign(plan, from, to)));
         match signed {
             Ok(signed) => self.send(client, &signed, patient).await,
             // Nothing was sent. A failed read has already been counted as such.
-            Err(failure) => End::Refused(failure),
+            Err(failure) => StepOutcome::Rejected(failure),
         }
     }
 
-    async fn account(&self, client: &Client, key: Vec<u8>) -> Result<Account, CliError> {
+    async fn read_account(&self, client: &Client, key: Vec<u8>) -> Result<Account, CliError> {
         let begun = Instant::now();
         let entry = self.read(client, key).await;
         let account = entry.and_then(|entry| {
             entry.map_or_else(
                 || Err(CliError::general("internal", "a benchmark account no longer exists")),
-                Account::of,
+                Account::from_entry,
             )
         });
         let end = match &account {
-            Ok(_) => End::Read,
-            Err(failure) => End::Unread(failure.clone()),
+            Ok(_) => StepOutcome::Read,
+            Err(failure) => StepOutcome::ReadFailed(failure.clone()),
         };
-        self.count(end, begun.elapsed());
+        self.record(end, begun.elapsed());
         account
     }
 
@@ -265,24 +267,24 @@ impl Shared {
     }
 
     /// Sends a transaction until its outcome is known. After a busy response, it retries only if `patient` is set.
-    async fn send(&self, client: &Client, transaction: &SignedTransaction, patient: bool) -> End {
+    async fn send(&self, client: &Client, transaction: &SignedTransaction, patient: bool) -> StepOutcome {
         let begun = Instant::now();
         loop {
             let left = self.load.wait.saturating_sub(begun.elapsed());
             let busy = match client.offer(transaction, left).await {
-                Ok(ResponseBody::Executed(receipt)) => return executed(&receipt),
+                Ok(ResponseBody::Executed(receipt)) => return outcome_of_executed(&receipt),
                 Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,
                 Ok(ResponseBody::Rejected(rejection)) if !matches!(rejection, Rejection::Expired { .. }) => {
-                    return End::Refused(rejection.into());
+                    return StepOutcome::Rejected(rejection.into());
                 }
-                _ => return Box::pin(self.settled(client, transaction, left)).await,
+                _ => return Box::pin(self.resend_until_final(client, transaction, left)).await,
             };
             let pause = Duration::from_millis(busy);
             if !patient || left <= pause {
-                return End::Busy(busy);
+                return StepOutcome::Busy(busy);
             }
-            self.note(|tally| {
-                tally.hint(busy);
+            self.update_stats(|tally| {
+                tally.record_retry_hint(busy);
                 tally.busy = tally.busy.saturating_add(1);
             });
             tokio::time::sleep(pause).await;
@@ -290,48 +292,53 @@ impl Shared {
     }
 
     /// Resends a transaction whose outcome is unknown, until the outcome is final or `wait` has passed.
-    async fn settled(&self, client: &Client, transaction: &SignedTransaction, wait: Duration) -> End {
-        self.note(|tally| tally.resent = tally.resent.saturating_add(1));
+    async fn resend_until_final(
+        &self,
+        client: &Client,
+        transaction: &SignedTransaction,
+        wait: Duration,
+    ) -> StepOutcome {
+        self.update_stats(|tally| tally.resent = tally.resent.saturating_add(1));
         match submit_until_final(client, transaction, wait).await {
-            Ok(FinalStatus::Executed(receipt)) => executed(&receipt),
-            Ok(FinalStatus::Rejected(rejection)) => End::Refused(rejection.into()),
+            Ok(FinalStatus::Executed(receipt)) => outcome_of_executed(&receipt),
+            Ok(FinalStatus::Rejected(rejection)) => StepOutcome::Rejected(rejection.into()),
             Ok(FinalStatus::Expired) => {
                 let text = format!("transaction {} expired before it was executed", transaction.id());
-                End::Refused(CliError::new(ExitKind::Rejected, "expired", text))
+                StepOutcome::Rejected(CliError::new(ExitKind::Rejected, "expired", text))
             }
-            Err(failure) => End::Unresolved(failure),
+            Err(failure) => StepOutcome::Unresolved(failure),
         }
     }
 
-    fn note(&self, change: impl FnOnce(&mut Tally)) {
-        change(&mut self.tally.lock().unwrap_or_else(PoisonError::into_inner));
+    fn update_stats(&self, change: impl FnOnce(&mut BenchStats)) {
+        change(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn lagged(&self, lag: Duration) {
+    fn record_lag(&self, lag: Duration) {
         let lag = micros(lag);
-        self.note(|tally| tally.lag.saturating_record(lag));
+        self.update_stats(|tally| tally.lag.saturating_record(lag));
     }
 
-    fn count(&self, end: End, latency: Duration) {
-        let elapsed = self.begun.elapsed();
-        self.note(|tally| tally.count(end, elapsed, latency));
+    fn record(&self, end: StepOutcome, latency: Duration) {
+        let elapsed = self.started.elapsed();
+        self.update_stats(|tally| tally.record(end, elapsed, latency));
         self.progress.advance(1);
     }
 }
 
-fn executed(receipt: &TransactionStatus) -> End {
+fn outcome_of_executed(receipt: &TransactionStatus) -> StepOutcome {
     match receipt.outcome {
-        Outcome::Applied => End::Applied,
+        Outcome::Applied => StepOutcome::Applied,
         Outcome::Failed(reason) => {
             let text = format!("transaction {} had no effect: {reason}", receipt.id);
-            End::Failed(CliError::new(ExitKind::Rejected, reason.code(), text))
+            StepOutcome::Failed(CliError::new(ExitKind::Rejected, reason.code(), text))
         }
     }
 }
 
 /// The scheduler thread: sends the number of due steps whenever it changes. It is a thread because its sleep is more
 /// precise than tokio's timer.
-fn tell_when_due(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due: &mpsc::UnboundedSender<u64>) {
+fn run_scheduler(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due: &mpsc::UnboundedSender<u64>) {
     let (mut told, mut calm_from) = (0_u64, Duration::ZERO);
     while told < schedule.total() {
         let elapsed = begun.elapsed();
@@ -343,10 +350,10 @@ fn tell_when_due(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due
             }
         }
         if held_back.swap(false, Ordering::Relaxed) {
-            calm_from = elapsed.saturating_add(OVERLOADED);
+            calm_from = elapsed.saturating_add(OVERLOAD_PERIOD);
         }
-        let shortest = if elapsed < calm_from { LOOK } else { DOZE };
-        let left = schedule.due(told).saturating_sub(begun.elapsed());
-        thread::sleep(left.clamp(shortest, LOOK));
+        let shortest = if elapsed < calm_from { MAX_SLEEP } else { MIN_SLEEP };
+        let left = schedule.due_time(told).saturating_sub(begun.elapsed());
+        thread::sleep(left.clamp(shortest, MAX_SLEEP));
     }
 }

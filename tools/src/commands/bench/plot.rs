@@ -16,7 +16,7 @@ const RIGHT: f64 = 12.0;
 const COLOURS: usize = 4;
 
 /// Escapes text for HTML.
-pub(super) fn escaped(text: &str) -> String {
+pub(super) fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {
@@ -39,7 +39,7 @@ pub(super) struct Series<'a> {
 }
 
 /// A labelled tick on an axis.
-pub(super) struct Mark {
+pub(super) struct AxisTick {
     pub(super) at: f64,
     pub(super) text: String,
 }
@@ -48,7 +48,7 @@ pub(super) struct Mark {
 pub(super) struct Axis {
     pub(super) low: f64,
     pub(super) high: f64,
-    pub(super) marks: Vec<Mark>,
+    pub(super) ticks: Vec<AxisTick>,
 }
 
 impl Axis {
@@ -69,10 +69,10 @@ impl Axis {
         Self {
             low: 0.0,
             high: high * 1.05,
-            marks: marks
-                .map(|at| Mark {
+            ticks: marks
+                .map(|at| AxisTick {
                     at,
-                    text: format!("{}{unit}", short(at)),
+                    text: format!("{}{unit}", format_short(at)),
                 })
                 .collect(),
         }
@@ -86,8 +86,8 @@ impl Axis {
         Self {
             low,
             high,
-            marks: decades
-                .map(|at| Mark {
+            ticks: decades
+                .map(|at| AxisTick {
                     at,
                     text: text(10_f64.powf(at)),
                 })
@@ -96,21 +96,21 @@ impl Axis {
     }
 
     /// Returns the position of a value on the axis, from 0 to 1.
-    fn share(&self, value: f64) -> f64 {
+    fn position(&self, value: f64) -> f64 {
         ((value - self.low) / (self.high - self.low).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0)
     }
 }
 
 /// Renders a line chart.
-pub(super) fn lines(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> String {
-    let across = |value: f64| LEFT + x.share(value) * (WIDTH - LEFT - RIGHT);
-    let up = |value: f64| HEIGHT - BOTTOM - y.share(value) * (HEIGHT - BOTTOM - TOP);
+pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> String {
+    let across = |value: f64| LEFT + x.position(value) * (WIDTH - LEFT - RIGHT);
+    let up = |value: f64| HEIGHT - BOTTOM - y.position(value) * (HEIGHT - BOTTOM - TOP);
     let mut out = format!(
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{0}\"><title>{0}</title>",
-        escaped(title)
+        escape_html(title)
     );
-    for mark in &y.marks {
-        let (at, end, text) = (up(mark.at), WIDTH - RIGHT, escaped(&mark.text));
+    for mark in &y.ticks {
+        let (at, end, text) = (up(mark.at), WIDTH - RIGHT, escape_html(&mark.text));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{end}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -119,8 +119,8 @@ pub(super) fn lines(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> S
             at + 4.0
         );
     }
-    for mark in &x.marks {
-        let (at, low, text) = (across(mark.at), HEIGHT - BOTTOM, escaped(&mark.text));
+    for mark in &x.ticks {
+        let (at, low, text) = (across(mark.at), HEIGHT - BOTTOM, escape_html(&mark.text));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{low}\"/>\
@@ -141,7 +141,7 @@ pub(super) fn lines(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> S
             "<polyline class=\"line c{colour}\" points=\"{}\"/>\
              <text class=\"c{colour}\" x=\"{legend:.1}\" y=\"15\">{}</text>",
             points.join(" "),
-            escaped(line.name)
+            escape_html(line.name)
         );
         let letters = u32::try_from(line.name.chars().count()).unwrap_or(100);
         legend += 18.0 + 7.5 * f64::from(letters);
@@ -158,19 +158,22 @@ pub(super) struct Bar {
 }
 
 /// Renders horizontal bars, scaled so that the longest fills the width.
-pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
+pub(super) fn bar_chart(title: &str, bars: &[Bar]) -> String {
     let longest = bars.iter().map(|bar| bar.parts.iter().sum::<f64>()).fold(0.0, f64::max);
-    let mut out = format!("<div class=\"bars\" role=\"img\" aria-label=\"{}\">", escaped(title));
+    let mut out = format!(
+        "<div class=\"bars\" role=\"img\" aria-label=\"{}\">",
+        escape_html(title)
+    );
     for bar in bars {
         let [first, second] = bar.parts.map(|part| 100.0 * part / longest.max(f64::MIN_POSITIVE));
         let _ = write!(
             out,
             "<span>{}</span><div class=\"track\"><i class=\"b0\" style=\"width:{:.2}%\"></i>\
              <i class=\"b1\" style=\"width:{:.2}%\"></i></div><span>{}</span>",
-            escaped(&bar.name),
+            escape_html(&bar.name),
             first.clamp(0.0, 100.0),
             second.clamp(0.0, 100.0),
-            escaped(&bar.text)
+            escape_html(&bar.text)
         );
     }
     out.push_str("</div>");
@@ -178,7 +181,7 @@ pub(super) fn bars(title: &str, bars: &[Bar]) -> String {
 }
 
 /// Formats a number briefly, such as `1.5k`.
-pub(super) fn short(value: f64) -> String {
+pub(super) fn format_short(value: f64) -> String {
     let size = value.abs();
     match size {
         _ if !value.is_finite() => "-".to_owned(),
@@ -192,12 +195,12 @@ pub(super) fn short(value: f64) -> String {
 }
 
 /// Formats microseconds in a suitable unit.
-pub(super) fn time(micros: f64) -> String {
+pub(super) fn format_micros(micros: f64) -> String {
     match micros {
         _ if !micros.is_finite() => "-".to_owned(),
-        _ if micros >= 1e6 => format!("{} s", short(micros / 1e6)),
-        _ if micros >= 1e3 => format!("{} ms", short(micros / 1e3)),
-        _ => format!("{} µs", short(micros)),
+        _ if micros >= 1e6 => format!("{} s", format_short(micros / 1e6)),
+        _ if micros >= 1e3 => format!("{} ms", format_short(micros / 1e3)),
+        _ => format!("{} µs", format_short(micros)),
     }
 }
 
@@ -209,11 +212,11 @@ mod tests {
     fn nothing_that_is_text_becomes_markup() {
         let nasty = "<script>alert('x' & \"y\")</script>";
         let safe = "&lt;script&gt;alert(&#39;x&#39; &amp; &quot;y&quot;)&lt;/script&gt;";
-        assert_eq!(escaped(nasty), safe);
+        assert_eq!(escape_html(nasty), safe);
         let axis = || Axis {
             low: 0.0,
             high: 1.0,
-            marks: vec![Mark {
+            ticks: vec![AxisTick {
                 at: 0.5,
                 text: nasty.to_owned(),
             }],
@@ -227,7 +230,7 @@ mod tests {
             parts: [f64::NAN, 1.0],
             text: nasty.to_owned(),
         };
-        let drawn = lines(nasty, &axis(), &axis(), &series) + &bars(nasty, &[bar]);
+        let drawn = line_chart(nasty, &axis(), &axis(), &series) + &bar_chart(nasty, &[bar]);
         assert!(!drawn.contains("<script") && !drawn.contains("alert('"), "{drawn}");
         assert_eq!(drawn.matches(safe).count(), 8);
         assert!(
@@ -238,15 +241,15 @@ mod tests {
 
     #[test]
     fn numbers_are_short() {
-        let all = [0.0, 0.25, 3.0, 3.25, 150.5, 1_500.0, 25_000.0, 3e7].map(short);
+        let all = [0.0, 0.25, 3.0, 3.25, 150.5, 1_500.0, 25_000.0, 3e7].map(format_short);
         assert_eq!(all.join(" "), "0 0.250 3 3.2 150 1.5k 25k 30M");
-        assert_eq!([90.0, 1_500.0, 2e6].map(time).join(" "), "90 µs 1.5 ms 2 s");
+        assert_eq!([90.0, 1_500.0, 2e6].map(format_micros).join(" "), "90 µs 1.5 ms 2 s");
     }
 
     #[test]
     fn marks_are_round_and_within_the_axis() {
         let texts = |axis: &Axis| {
-            axis.marks
+            axis.ticks
                 .iter()
                 .map(|mark| mark.text.clone())
                 .collect::<Vec<_>>()
@@ -255,7 +258,7 @@ mod tests {
         assert_eq!(texts(&Axis::linear(18_000.0, "/s")), "0/s 5.0k/s 10k/s 15k/s");
         assert_eq!(texts(&Axis::linear(0.0, "")), "0 0.250 0.500 0.750 1");
         assert_eq!(
-            texts(&Axis::logarithmic(80.0, 20_000.0, time)),
+            texts(&Axis::logarithmic(80.0, 20_000.0, format_micros)),
             "10 µs 100 µs 1 ms 10 ms 100 ms"
         );
     }

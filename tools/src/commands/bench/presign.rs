@@ -16,20 +16,20 @@ use rand::{Rng, RngExt, SeedableRng};
 use rayon::iter::{IntoParallelIterator, ParallelIterator};
 
 use super::Workload;
-use super::keys::{Chance, KeySpace};
+use super::keys::{BenchRng, KeySpace};
 use crate::error::CliError;
 use crate::rpc::signer::TransactionSigner;
 
 /// The number of steps that are generated and signed together.
-const CHUNK: u64 = 1024;
+const CHUNK_STEPS: u64 = 1024;
 /// The default memory limit for signed transactions, in MiB.
-pub(super) const MEMORY_MIB: u64 = 512;
+pub(super) const DEFAULT_MEMORY_MIB: u64 = 512;
 /// The memory of a signed transaction apart from its value, in bytes. It holds the value twice: decoded and encoded.
-const BESIDE_VALUE: u64 = 600;
+const TRANSACTION_OVERHEAD_BYTES: u64 = 600;
 
 /// One operation of a client.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum BenchStep {
     /// Submit this transaction.
     Put(Box<SignedTransaction>),
     /// Read this key.
@@ -39,14 +39,14 @@ pub(super) enum Step {
 }
 
 /// A generated step that may still need signing.
-enum Wish {
+enum UnsignedStep {
     Put { key: Vec<u8>, value: Vec<u8> },
-    Ready(Step),
+    Ready(BenchStep),
 }
 
 /// The parameters that determine all steps of a run.
 #[derive(Clone)]
-pub(super) struct Plan {
+pub(super) struct BenchPlan {
     pub(super) workload: Workload,
     pub(super) space: KeySpace,
     /// Whether each transaction writes a new key.
@@ -62,78 +62,80 @@ pub(super) struct Plan {
     pub(super) memory: u64,
 }
 
-impl Plan {
+impl BenchPlan {
     /// Returns how many steps to prepare before the run, and how many chunks to buffer during it.
-    fn ahead(&self) -> (u64, usize) {
+    fn presign_limits(&self) -> (u64, usize) {
         let value = u64::try_from(self.value_bytes).unwrap_or(u64::MAX);
-        let each = value.saturating_mul(2).saturating_add(BESIDE_VALUE);
-        let fit = self.memory.checked_div(each).unwrap_or(CHUNK);
+        let each = value.saturating_mul(2).saturating_add(TRANSACTION_OVERHEAD_BYTES);
+        let fit = self.memory.checked_div(each).unwrap_or(CHUNK_STEPS);
         if self.count <= fit {
             return (self.count, 1);
         }
         // Use half of the memory for steps that are signed in advance, and half for the buffer that fills as they are
         // sent.
-        let chunks = (fit / 2).div_ceil(CHUNK).max(1);
+        let chunks = (fit / 2).div_ceil(CHUNK_STEPS).max(1);
         let waiting = usize::try_from(chunks).unwrap_or(1);
-        (chunks.saturating_mul(CHUNK).min(self.count), waiting)
+        (chunks.saturating_mul(CHUNK_STEPS).min(self.count), waiting)
     }
 
     /// Generates the steps of a chunk.
-    fn draw(&self, chunk: u64) -> Vec<Wish> {
+    fn generate_chunk(&self, chunk: u64) -> Vec<UnsignedStep> {
         // Do not add seed and chunk: the next seed would then give the same steps, one chunk earlier.
-        let mut chance = Chance::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
-        let first = chunk.saturating_mul(CHUNK);
-        let last = first.saturating_add(CHUNK).min(self.count);
-        (first..last).map(|number| self.wish(number, &mut chance)).collect()
+        let mut chance = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
+        let first = chunk.saturating_mul(CHUNK_STEPS);
+        let last = first.saturating_add(CHUNK_STEPS).min(self.count);
+        (first..last)
+            .map(|number| self.generate_step(number, &mut chance))
+            .collect()
     }
 
-    fn wish(&self, number: u64, chance: &mut Chance) -> Wish {
+    fn generate_step(&self, number: u64, chance: &mut BenchRng) -> UnsignedStep {
         if self.workload == Workload::Transfer {
-            let from = self.space.draw(chance);
-            let drawn = self.space.draw(chance);
+            let from = self.space.sample_rank(chance);
+            let drawn = self.space.sample_rank(chance);
             let next = from.saturating_add(1).checked_rem(self.space.count).unwrap_or_default();
             let to = if drawn == from { next } else { drawn };
-            return Wish::Ready(Step::Transfer { from, to });
+            return UnsignedStep::Ready(BenchStep::Transfer { from, to });
         }
         let key = if self.fresh {
-            self.space.fresh(number)
+            self.space.fresh_key(number)
         } else {
-            self.space.key(self.space.draw(chance))
+            self.space.key(self.space.sample_rank(chance))
         };
         if self.workload == Workload::Mixed && chance.random_range(0..100) < self.reads {
-            return Wish::Ready(Step::Read(key));
+            return UnsignedStep::Ready(BenchStep::Read(key));
         }
-        let value = self.value(chance);
-        Wish::Put { key, value }
+        let value = self.random_value(chance);
+        UnsignedStep::Put { key, value }
     }
 
     /// Generates a random value, which does not compress.
-    pub(super) fn value(&self, chance: &mut Chance) -> Vec<u8> {
+    pub(super) fn random_value(&self, chance: &mut BenchRng) -> Vec<u8> {
         let mut value = vec![0; self.value_bytes];
         chance.fill_bytes(&mut value);
         value
     }
 
-    fn sign(&self, wish: Wish) -> Result<Step, CliError> {
+    fn sign(&self, wish: UnsignedStep) -> Result<BenchStep, CliError> {
         match wish {
-            Wish::Ready(step) => Ok(step),
-            Wish::Put { key, value } => {
+            UnsignedStep::Ready(step) => Ok(step),
+            UnsignedStep::Put { key, value } => {
                 let namespace = self.namespace.clone();
                 let put = Operation::Put { namespace, key, value };
                 let signed = self.signer.sign(vec![put], Vec::new())?;
-                Ok(Step::Put(Box::new(signed)))
+                Ok(BenchStep::Put(Box::new(signed)))
             }
         }
     }
 
     fn chunks(&self) -> u64 {
-        self.count.div_ceil(CHUNK)
+        self.count.div_ceil(CHUNK_STEPS)
     }
 }
 
 /// Statistics about signing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Signing {
+pub(super) struct SigningStats {
     /// The number of transactions that were signed before the run.
     pub(super) ahead: u64,
     /// How long that took, using all cores.
@@ -143,53 +145,58 @@ pub(super) struct Signing {
 }
 
 /// The result of taking a step from the queue.
-pub(super) enum Taken {
-    Step(Step),
+pub(super) enum NextStep {
+    Step(BenchStep),
     /// The next step is still being signed.
     NotYet,
     /// There are no more steps.
     End,
 }
 
-struct Stock {
-    current: std::vec::IntoIter<Step>,
-    ahead: VecDeque<Vec<Step>>,
+struct StepQueueState {
+    current: std::vec::IntoIter<BenchStep>,
+    ahead: VecDeque<Vec<BenchStep>>,
     /// Half the number of chunks that were signed in advance. Background signing starts when this many are left.
     half: usize,
-    rest: Option<Receiver<Result<Vec<Step>, CliError>>>,
+    rest: Option<Receiver<Result<Vec<BenchStep>, CliError>>>,
     /// Whether the last attempt found nothing ready, so that one underrun is counted only once.
-    dry: bool,
+    in_underrun: bool,
     underruns: u64,
     failed: Option<CliError>,
 }
 
 /// The queue of a run's steps, shared by all senders.
-pub(super) struct Supply {
-    plan: Arc<Plan>,
-    stock: Mutex<Stock>,
+pub(super) struct StepQueue {
+    plan: Arc<BenchPlan>,
+    lock_state: Mutex<StepQueueState>,
     ahead: u64,
     took: Duration,
 }
 
-impl Supply {
+impl StepQueue {
     /// Signs as many steps in advance as memory allows, on all cores.
-    pub(super) fn prepare(plan: &Arc<Plan>) -> Result<Self, CliError> {
+    pub(super) fn prepare(plan: &Arc<BenchPlan>) -> Result<Self, CliError> {
         let begun = Instant::now();
-        let (ahead, _) = plan.ahead();
-        let chunks = (0..ahead.div_ceil(CHUNK)).into_par_iter();
-        let signed = chunks.map(|chunk| plan.draw(chunk).into_iter().map(|wish| plan.sign(wish)).collect());
-        let signed = signed.collect::<Result<VecDeque<Vec<Step>>, CliError>>()?;
+        let (ahead, _) = plan.presign_limits();
+        let chunks = (0..ahead.div_ceil(CHUNK_STEPS)).into_par_iter();
+        let signed = chunks.map(|chunk| {
+            plan.generate_chunk(chunk)
+                .into_iter()
+                .map(|wish| plan.sign(wish))
+                .collect()
+        });
+        let signed = signed.collect::<Result<VecDeque<Vec<BenchStep>>, CliError>>()?;
         let took = begun.elapsed();
-        let puts = signed.iter().flatten().filter(|step| matches!(step, Step::Put(_)));
+        let puts = signed.iter().flatten().filter(|step| matches!(step, BenchStep::Put(_)));
         let ahead = u64::try_from(puts.count()).unwrap_or(u64::MAX);
         Ok(Self {
             plan: Arc::clone(plan),
-            stock: Mutex::new(Stock {
+            lock_state: Mutex::new(StepQueueState {
                 current: Vec::new().into_iter(),
                 half: signed.len() / 2,
                 ahead: signed,
                 rest: None,
-                dry: false,
+                in_underrun: false,
                 underruns: 0,
                 failed: None,
             }),
@@ -199,9 +206,9 @@ impl Supply {
     }
 
     /// Starts a thread that signs the remaining steps, if there are any.
-    fn go_on(&self) -> Option<Receiver<Result<Vec<Step>, CliError>>> {
-        let (ahead, waiting) = self.plan.ahead();
-        let first = ahead.div_ceil(CHUNK);
+    fn spawn_signer(&self) -> Option<Receiver<Result<Vec<BenchStep>, CliError>>> {
+        let (ahead, waiting) = self.plan.presign_limits();
+        let first = ahead.div_ceil(CHUNK_STEPS);
         if first >= self.plan.chunks() {
             return None;
         }
@@ -212,18 +219,18 @@ impl Supply {
     }
 
     /// Takes the next step, without waiting for one.
-    pub(super) fn take(&self) -> Taken {
-        let mut stock = self.stock();
+    pub(super) fn take(&self) -> NextStep {
+        let mut stock = self.lock_state();
         let stock = &mut *stock;
         loop {
             if let Some(step) = stock.current.next() {
-                stock.dry = false;
-                return Taken::Step(step);
+                stock.in_underrun = false;
+                return NextStep::Step(step);
             }
             if let Some(chunk) = stock.ahead.pop_front() {
                 // Start signing only when half of the chunks are used, so that it does not disturb a shorter run.
                 if stock.ahead.len() == stock.half {
-                    stock.rest = self.go_on().or(stock.rest.take());
+                    stock.rest = self.spawn_signer().or(stock.rest.take());
                 }
                 stock.current = chunk.into_iter();
                 continue;
@@ -235,22 +242,22 @@ impl Supply {
                     stock.rest = None;
                 }
                 Some(Err(TryRecvError::Empty)) => {
-                    if !std::mem::replace(&mut stock.dry, true) {
+                    if !std::mem::replace(&mut stock.in_underrun, true) {
                         stock.underruns = stock.underruns.saturating_add(1);
                     }
-                    return Taken::NotYet;
+                    return NextStep::NotYet;
                 }
-                Some(Err(TryRecvError::Disconnected)) | None => return Taken::End,
+                Some(Err(TryRecvError::Disconnected)) | None => return NextStep::End,
             }
         }
     }
 
     /// Returns the statistics, or the error if background signing failed.
-    pub(super) fn signing(&self) -> Result<Signing, CliError> {
-        let stock = self.stock();
+    pub(super) fn signing_stats(&self) -> Result<SigningStats, CliError> {
+        let stock = self.lock_state();
         match &stock.failed {
             Some(failure) => Err(failure.clone()),
-            None => Ok(Signing {
+            None => Ok(SigningStats {
                 ahead: self.ahead,
                 took: self.took,
                 underruns: stock.underruns,
@@ -258,15 +265,19 @@ impl Supply {
         }
     }
 
-    fn stock(&self) -> std::sync::MutexGuard<'_, Stock> {
-        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> std::sync::MutexGuard<'_, StepQueueState> {
+        self.lock_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Signs the remaining chunks until the receiver is dropped. It uses one thread, to leave the cores to the nodes.
-fn sign_rest(plan: &Plan, first: u64, rest: &SyncSender<Result<Vec<Step>, CliError>>) {
+fn sign_rest(plan: &BenchPlan, first: u64, rest: &SyncSender<Result<Vec<BenchStep>, CliError>>) {
     for chunk in first..plan.chunks() {
-        let signed = plan.draw(chunk).into_iter().map(|wish| plan.sign(wish)).collect();
+        let signed = plan
+            .generate_chunk(chunk)
+            .into_iter()
+            .map(|wish| plan.sign(wish))
+            .collect();
         if rest.send(signed).is_err() {
             return;
         }
@@ -277,17 +288,17 @@ fn sign_rest(plan: &Plan, first: u64, rest: &SyncSender<Result<Vec<Step>, CliErr
 pub(super) mod tests {
     use quipu_crypto::key::SecretKey;
 
-    use super::super::keys::Keys;
+    use super::super::keys::KeyDistribution;
     use super::*;
 
     /// A plan with a network of its own.
-    pub(crate) fn plan(workload: Workload, count: u64, value_bytes: usize) -> Plan {
+    pub(crate) fn plan(workload: Workload, count: u64, value_bytes: usize) -> BenchPlan {
         let keys = if workload == Workload::Put {
-            Keys::Fresh
+            KeyDistribution::Fresh
         } else {
-            Keys::Zipf
+            KeyDistribution::Zipf
         };
-        Plan {
+        BenchPlan {
             workload,
             space: KeySpace::new("bench/".to_owned(), keys, 100, 0.99).unwrap(),
             fresh: workload == Workload::Put,
@@ -301,17 +312,17 @@ pub(super) mod tests {
                 Duration::from_secs(60),
             ),
             count,
-            memory: MEMORY_MIB * 1024 * 1024,
+            memory: DEFAULT_MEMORY_MIB * 1024 * 1024,
         }
     }
 
-    fn drain(supply: &Supply) -> Vec<Step> {
+    fn drain(supply: &StepQueue) -> Vec<BenchStep> {
         let mut steps = Vec::new();
         loop {
             match supply.take() {
-                Taken::Step(step) => steps.push(step),
-                Taken::NotYet => thread::sleep(Duration::from_millis(1)),
-                Taken::End => return steps,
+                NextStep::Step(step) => steps.push(step),
+                NextStep::NotYet => thread::sleep(Duration::from_millis(1)),
+                NextStep::End => return steps,
             }
         }
     }
@@ -324,7 +335,7 @@ pub(super) mod tests {
             (0, 4_000_000, 447_488),
         ] {
             assert_eq!(
-                plan(Workload::Put, wanted, value_bytes).ahead().0,
+                plan(Workload::Put, wanted, value_bytes).presign_limits().0,
                 ahead,
                 "{value_bytes}"
             );
@@ -333,23 +344,23 @@ pub(super) mod tests {
 
     #[test]
     fn what_does_not_fit_is_signed_while_the_rest_is_taken_and_all_of_it_comes_once() {
-        let all = plan(Workload::Put, 3 * CHUNK + 5, 8);
-        let plan = Arc::new(Plan {
+        let all = plan(Workload::Put, 3 * CHUNK_STEPS + 5, 8);
+        let plan = Arc::new(BenchPlan {
             memory: 1,
             ..all.clone()
         });
-        assert_eq!(plan.ahead(), (CHUNK, 1), "one chunk at least");
-        let plan = Arc::new(Plan {
-            memory: 2 * CHUNK * 616,
+        assert_eq!(plan.presign_limits(), (CHUNK_STEPS, 1), "one chunk at least");
+        let plan = Arc::new(BenchPlan {
+            memory: 2 * CHUNK_STEPS * 616,
             ..all.clone()
         });
-        assert_eq!(plan.ahead(), (CHUNK, 1));
-        let supply = Supply::prepare(&plan).unwrap();
-        assert_eq!(supply.signing().unwrap().ahead, CHUNK);
+        assert_eq!(plan.presign_limits(), (CHUNK_STEPS, 1));
+        let supply = StepQueue::prepare(&plan).unwrap();
+        assert_eq!(supply.signing_stats().unwrap().ahead, CHUNK_STEPS);
         let mut ids: Vec<_> = drain(&supply)
             .into_iter()
             .map(|step| match step {
-                Step::Put(signed) => signed.id(),
+                BenchStep::Put(signed) => signed.id(),
                 other => panic!("{other:?}"),
             })
             .collect();
@@ -361,38 +372,38 @@ pub(super) mod tests {
 
     #[test]
     fn a_sender_that_finds_nothing_is_counted_once_until_something_comes() {
-        let supply = Supply::prepare(&Arc::new(plan(Workload::Transfer, 10, 8))).unwrap();
+        let supply = StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 10, 8))).unwrap();
         let (sender, receiver) = sync_channel(4);
-        supply.stock().rest = Some(receiver);
+        supply.lock_state().rest = Some(receiver);
         let ahead = std::iter::from_fn(|| match supply.take() {
-            Taken::Step(step) => Some(step),
-            Taken::NotYet | Taken::End => None,
+            NextStep::Step(step) => Some(step),
+            NextStep::NotYet | NextStep::End => None,
         });
         assert_eq!(ahead.count(), 10);
-        assert!(matches!(supply.take(), Taken::NotYet));
+        assert!(matches!(supply.take(), NextStep::NotYet));
         assert_eq!(
-            supply.signing().unwrap().underruns,
+            supply.signing_stats().unwrap().underruns,
             1,
             "the second asking is the same dry spell"
         );
-        sender.send(Ok(vec![Step::Read(vec![1])])).unwrap();
-        assert!(matches!(supply.take(), Taken::Step(Step::Read(_))));
-        assert!(matches!(supply.take(), Taken::NotYet));
-        assert_eq!(supply.signing().unwrap().underruns, 2);
+        sender.send(Ok(vec![BenchStep::Read(vec![1])])).unwrap();
+        assert!(matches!(supply.take(), NextStep::Step(BenchStep::Read(_))));
+        assert!(matches!(supply.take(), NextStep::NotYet));
+        assert_eq!(supply.signing_stats().unwrap().underruns, 2);
         drop(sender);
-        assert!(matches!(supply.take(), Taken::End));
+        assert!(matches!(supply.take(), NextStep::End));
     }
 
     #[test]
     fn the_next_seed_repeats_no_chunk() {
         let first_value = |(seed, chunk)| {
-            let plan = Plan {
+            let plan = BenchPlan {
                 seed,
-                ..plan(Workload::Put, 2 * CHUNK, 16)
+                ..plan(Workload::Put, 2 * CHUNK_STEPS, 16)
             };
-            match plan.draw(chunk).remove(0) {
-                Wish::Put { value, .. } => value,
-                Wish::Ready(step) => panic!("{step:?}"),
+            match plan.generate_chunk(chunk).remove(0) {
+                UnsignedStep::Put { value, .. } => value,
+                UnsignedStep::Ready(step) => panic!("{step:?}"),
             }
         };
         let values = [(1, 0), (1, 1), (2, 0), (2, 1)].map(first_value);
@@ -401,11 +412,11 @@ pub(super) mod tests {
 
     #[test]
     fn a_mixed_workload_reads_as_often_as_it_should_and_a_transfer_has_two_accounts() {
-        let steps = drain(&Supply::prepare(&Arc::new(plan(Workload::Mixed, 10_000, 8))).unwrap());
-        let reads = steps.iter().filter(|step| matches!(step, Step::Read(_))).count();
+        let steps = drain(&StepQueue::prepare(&Arc::new(plan(Workload::Mixed, 10_000, 8))).unwrap());
+        let reads = steps.iter().filter(|step| matches!(step, BenchStep::Read(_))).count();
         assert!((2_700..3_300).contains(&reads), "{reads} of 10000, 30 % wanted");
-        for step in drain(&Supply::prepare(&Arc::new(plan(Workload::Transfer, 5_000, 8))).unwrap()) {
-            let Step::Transfer { from, to } = step else {
+        for step in drain(&StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 5_000, 8))).unwrap()) {
+            let BenchStep::Transfer { from, to } = step else {
                 panic!("{step:?}")
             };
             assert!(from != to && from < 100 && to < 100, "{from} to {to}");

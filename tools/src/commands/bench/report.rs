@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::calibration::Limits;
-use super::load::Measured;
-use super::stats::{Tally, curve, micros, percentiles};
+use super::calibration::MachineLimits;
+use super::load::RunResult;
+use super::stats::{BenchStats, curve, micros, percentiles};
 use super::{Bench, per_second};
 use crate::error::CliError;
 use crate::output::format::with_fields;
 
 impl Bench {
     /// Builds the JSON report, except for the resource use of the processes.
-    pub(super) fn report(&self, measured: &Measured, limits: &Limits, nodes: usize) -> Result<Value, CliError> {
-        let tally = &measured.tally;
+    pub(super) fn report(&self, measured: &RunResult, limits: &MachineLimits, nodes: usize) -> Result<Value, CliError> {
+        let tally = &measured.stats;
         let rate = per_second(tally.committed, measured.elapsed);
-        let signing = measured.supply.signing()?;
+        let signing = measured.supply.signing_stats()?;
         let reasons = tally.reasons();
         let reason = |name: &str| reasons.get(name).cloned().unwrap_or_default();
         let report = json!({
@@ -30,7 +30,7 @@ impl Bench {
             "clients": self.clients.to_string(),
             "connections": self.connections.to_string(),
             "through": self.through,
-            "began_ms": measured.began.to_string(),
+            "began_ms": measured.started_ms.to_string(),
             "offered_rate": self.rate,
             "value_bytes": self.value_bytes.to_string(),
             "keys": self.keys_report(),
@@ -74,7 +74,7 @@ impl Bench {
                     "ratio_to_synced_writes",
                     json!(rounded(rate / limits.synced_writes_per_s.max(1.0), 10_000.0)),
                 ),
-                ("ratio_to_bare_put", json!(times_a_bare_put(tally, limits))),
+                ("ratio_to_bare_put", json!(ratio_to_bare_put(tally, limits))),
             ],
         ))
     }
@@ -88,8 +88,8 @@ impl Bench {
         })
     }
 
-    fn reads_report(&self, measured: &Measured, unread: &Value) -> Value {
-        let tally = &measured.tally;
+    fn reads_report(&self, measured: &RunResult, unread: &Value) -> Value {
+        let tally = &measured.stats;
         if tally.reads == 0 && unread.as_object().is_none_or(serde_json::Map::is_empty) {
             return Value::Null;
         }
@@ -104,7 +104,7 @@ impl Bench {
     }
 }
 
-fn limits_report(limits: &Limits) -> Value {
+fn limits_report(limits: &MachineLimits) -> Value {
     json!({
         "verify_per_s": rounded(limits.verify_per_s, 1.0),
         "verify_cores": limits.cores,
@@ -115,7 +115,7 @@ fn limits_report(limits: &Limits) -> Value {
 }
 
 /// Returns the median latency divided by that of a bare put.
-fn times_a_bare_put(tally: &Tally, limits: &Limits) -> Option<f64> {
+fn ratio_to_bare_put(tally: &BenchStats, limits: &MachineLimits) -> Option<f64> {
     let bare = limits.bare_put.map(|put| put.p50).filter(|middle| !middle.is_zero())?;
     let middle = Duration::from_micros(tally.latency.value_at_quantile(0.5));
     Some(rounded(middle.div_duration_f64(bare), 100.0))
@@ -157,7 +157,7 @@ pub(super) fn text(report: &Value) -> String {
         format!("latency    {}", times("/latency_us")),
     ];
     for (name, pointer) in [("failed", "/failed_by_reason"), ("rejected", "/rejected_by_reason")] {
-        lines.extend(by_reason(report.pointer(pointer)).map(|reasons| format!("{name:10} {reasons}")));
+        lines.extend(format_reasons(report.pointer(pointer)).map(|reasons| format!("{name:10} {reasons}")));
     }
     if report.pointer("/reads").is_some_and(Value::is_object) {
         lines.push(format!(
@@ -176,7 +176,7 @@ pub(super) fn text(report: &Value) -> String {
         number("/signing/per_s"),
         number("/signing/underruns")
     ));
-    lines.extend(beside_the_machine(number));
+    lines.extend(format_limits(number));
     lines.extend(
         report
             .pointer("/processes")
@@ -187,7 +187,7 @@ pub(super) fn text(report: &Value) -> String {
 }
 
 /// Formats the limits of the machine, and the run's ratios to them.
-fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 4] {
+fn format_limits(number: impl Fn(&str) -> String) -> [String; 4] {
     [
         format!(
             "limits     {} batch signature checks a second on {} cores, {} synced writes a second",
@@ -213,7 +213,7 @@ fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 4] {
     ]
 }
 
-fn by_reason(reasons: Option<&Value>) -> Option<String> {
+fn format_reasons(reasons: Option<&Value>) -> Option<String> {
     let reasons = reasons?.as_object().filter(|reasons| !reasons.is_empty())?;
     let one = |(reason, count): (&String, &Value)| format!("{} {reason}", count.as_str().unwrap_or_default());
     Some(reasons.iter().map(one).collect::<Vec<_>>().join(", "))
@@ -229,8 +229,8 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
     use crate::commands::bench::baseline::BarePut;
-    use crate::commands::bench::presign::Supply;
-    use crate::commands::bench::stats::{End, Tally};
+    use crate::commands::bench::presign::StepQueue;
+    use crate::commands::bench::stats::{BenchStats, StepOutcome};
     use crate::error::ExitKind;
 
     #[test]
@@ -239,23 +239,23 @@ mod tests {
         let Command::Bench(bench) = cli.command else {
             panic!("not bench")
         };
-        let mut tally = Tally::new().unwrap();
+        let mut tally = BenchStats::new().unwrap();
         let ms = Duration::from_millis;
         for _ in 0..2_000 {
-            tally.count(End::Applied, ms(500), ms(1));
+            tally.record(StepOutcome::Applied, ms(500), ms(1));
         }
         let busy = CliError::new(ExitKind::Rejected, "busy", "the node is busy");
-        tally.count(End::Refused(busy), ms(1_500), ms(1));
+        tally.record(StepOutcome::Rejected(busy), ms(1_500), ms(1));
         let plan = Arc::new(crate::commands::bench::presign::tests::plan(bench.workload, 1, 8));
-        let measured = Measured {
-            tally,
-            supply: Supply::prepare(&plan).unwrap(),
-            began: 1_800_000_000_000,
+        let measured = RunResult {
+            stats: tally,
+            supply: StepQueue::prepare(&plan).unwrap(),
+            started_ms: 1_800_000_000_000,
             elapsed: Duration::from_secs(2),
             stolen: ms(130),
-            ran_dry: false,
+            ran_out_of_steps: false,
         };
-        let limits = Limits {
+        let limits = MachineLimits {
             verify_per_s: 200_000.0,
             cores: 2,
             synced_writes_per_s: 5_000.0,

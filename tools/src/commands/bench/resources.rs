@@ -13,37 +13,39 @@ use quipu_client::protocol::{NodeMetrics, RequestBody, ResponseBody};
 use quipu_crypto::id::Slot;
 use serde_json::{Value, json};
 
-use super::float;
 use super::report::rounded;
+use super::to_f64;
 
 /// How long to wait for a node's metrics.
-const ASK: Duration = Duration::from_secs(5);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of thread groups that the report lists, by descending CPU time.
-const THREADS: usize = 12;
+const MAX_THREADS_REPORTED: usize = 12;
 
 /// A sample of the counters of all processes.
-pub(super) struct Reading {
+pub(super) struct ResourceSample {
     client: ProcessUsage,
     /// Nodes that did not respond are left out.
     nodes: Vec<(String, NodeMetrics)>,
 }
 
 /// Samples each node in turn, and then the client.
-pub(super) async fn read(client: &Client, nodes: &[(Slot, String)]) -> Reading {
+pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> ResourceSample {
     let mut readings = Vec::new();
     for (slot, name) in nodes {
-        if let Ok(ResponseBody::Measures(measures)) = client.call_node(*slot, RequestBody::Measures, ASK).await {
+        if let Ok(ResponseBody::Measures(measures)) =
+            client.call_node(*slot, RequestBody::Measures, METRICS_TIMEOUT).await
+        {
             readings.push((name.clone(), *measures));
         }
     }
-    Reading {
+    ResourceSample {
         client: ProcessUsage::now(),
         nodes: readings,
     }
 }
 
 /// Reports what each process used between two samples, in which `transactions` transactions were executed.
-pub(super) fn report(before: &Reading, after: &Reading, transactions: u64, elapsed: Duration) -> Value {
+pub(super) fn report(before: &ResourceSample, after: &ResourceSample, transactions: u64, elapsed: Duration) -> Value {
     let nodes = after.nodes.iter().filter_map(|(name, now)| {
         let (_, then) = before.nodes.iter().find(|(_, then)| then.slot == now.slot)?;
         let mut process = usage(name, &then.usage, &now.usage, transactions);
@@ -61,15 +63,15 @@ fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, transactions: 
     let user = after.user_ms.saturating_sub(before.user_ms);
     let system = after.system_ms.saturating_sub(before.system_ms);
     let written = after.written.saturating_sub(before.written);
-    let each = float(transactions.max(1));
-    let mib = |bytes: u64| rounded(float(bytes) / 1_048_576.0, 10.0);
+    let each = to_f64(transactions.max(1));
+    let mib = |bytes: u64| rounded(to_f64(bytes) / 1_048_576.0, 10.0);
     json!({
         "name": name,
-        "cpu_user_s": rounded(float(user) / 1000.0, 100.0),
-        "cpu_system_s": rounded(float(system) / 1000.0, 100.0),
-        "cpu_us_per_transaction": rounded(float(user.saturating_add(system)) * 1000.0 / each, 100.0),
+        "cpu_user_s": rounded(to_f64(user) / 1000.0, 100.0),
+        "cpu_system_s": rounded(to_f64(system) / 1000.0, 100.0),
+        "cpu_us_per_transaction": rounded(to_f64(user.saturating_add(system)) * 1000.0 / each, 100.0),
         "written_bytes": written.to_string(),
-        "written_per_transaction": rounded(float(written) / each, 10.0),
+        "written_per_transaction": rounded(to_f64(written) / each, 10.0),
         "resident_mib": mib(after.resident),
         "resident_peak_mib": mib(after.resident_peak),
         "threads": threads(before, after),
@@ -78,7 +80,7 @@ fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, transactions: 
 
 /// Returns the CPU time and the run-queue wait, in nanoseconds, of a group of threads since `before`, and the group
 /// itself.
-fn took<'a>(before: &ProcessUsage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage) {
+fn thread_delta<'a>(before: &ProcessUsage, now: &'a ThreadUsage) -> (u64, u64, &'a ThreadUsage) {
     let then = before.threads.as_slice().iter().find(|then| then.name == now.name);
     let (cpu, ready) = then.map_or((0, 0), |then| (then.cpu_nanos, then.ready_nanos));
     let cpu = now.cpu_nanos.saturating_sub(cpu);
@@ -87,10 +89,15 @@ fn took<'a>(before: &ProcessUsage, now: &'a ThreadUsage) -> (u64, u64, &'a Threa
 
 /// Reports the thread groups that used the most CPU time.
 fn threads(before: &ProcessUsage, after: &ProcessUsage) -> Value {
-    let mut all: Vec<_> = after.threads.as_slice().iter().map(|now| took(before, now)).collect();
+    let mut all: Vec<_> = after
+        .threads
+        .as_slice()
+        .iter()
+        .map(|now| thread_delta(before, now))
+        .collect();
     all.sort_by_key(|(cpu, ..)| std::cmp::Reverse(*cpu));
-    let seconds = |nanos: u64| rounded(float(nanos) / 1e9, 1000.0);
-    let told = all.iter().take(THREADS).filter(|(cpu, ..)| *cpu > 0);
+    let seconds = |nanos: u64| rounded(to_f64(nanos) / 1e9, 1000.0);
+    let told = all.iter().take(MAX_THREADS_REPORTED).filter(|(cpu, ..)| *cpu > 0);
     let told = told.map(|(cpu, ready, thread)| {
         json!({
             "name": thread.name,
@@ -114,12 +121,12 @@ fn stage(before: &StageLatencySample, after: &StageLatencySample, elapsed: Durat
     let batches = after.batches.saturating_sub(before.batches);
     let busy = after.busy_nanos.saturating_sub(before.busy_nanos);
     let service = after.service.since(&before.service);
-    let size = rounded(float(service.count) / float(batches.max(1)), 10.0);
-    let share = rounded(float(busy) / 1e9 / elapsed.as_secs_f64().max(1e-9), 1000.0);
+    let size = rounded(to_f64(service.count) / to_f64(batches.max(1)), 10.0);
+    let share = rounded(to_f64(busy) / 1e9 / elapsed.as_secs_f64().max(1e-9), 1000.0);
     json!({
         "name": after.name,
-        "queue_us": times(&after.queue.since(&before.queue)),
-        "service_us": times(&service),
+        "queue_us": summarise_times(&after.queue.since(&before.queue)),
+        "service_us": summarise_times(&service),
         "batches": batches.to_string(),
         "mean_batch": (batches > 0).then_some(size),
         "busy_share": (batches > 0).then_some(share),
@@ -127,7 +134,7 @@ fn stage(before: &StageLatencySample, after: &StageLatencySample, elapsed: Durat
 }
 
 /// Summarises a histogram, or returns null if it is empty. The maximum is only as precise as its bucket.
-fn times(times: &LatencyHistogramSample) -> Value {
+fn summarise_times(times: &LatencyHistogramSample) -> Value {
     if times.count == 0 {
         return Value::Null;
     }
@@ -225,7 +232,7 @@ mod tests {
             ..ProcessUsage::default()
         };
         stages.pool.queue.record(Duration::from_secs(9), 70);
-        let before = Reading {
+        let before = ResourceSample {
             client: used(0, 0),
             nodes: vec![
                 reading(&stages, used(1_000, 5_000), 1),
@@ -233,7 +240,7 @@ mod tests {
             ],
         };
         stages.pool.queue.record(Duration::from_millis(2), 10);
-        let after = Reading {
+        let after = ResourceSample {
             client: used(100, 0),
             nodes: vec![reading(&stages, used(1_500, 8_000), 1)],
         };

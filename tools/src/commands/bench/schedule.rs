@@ -25,7 +25,7 @@ impl Schedule {
     }
 
     /// Returns the due time of step `number`, from the start of the run.
-    pub(super) fn due(&self, number: u64) -> Duration {
+    pub(super) fn due_time(&self, number: u64) -> Duration {
         let nanos = u128::from(number)
             .saturating_mul(NANOS)
             .checked_div(u128::from(self.per_second))
@@ -48,7 +48,7 @@ impl Schedule {
 
     /// Returns the latency of step `number` if its response arrives at `elapsed`.
     pub(super) fn latency(&self, number: u64, elapsed: Duration) -> Duration {
-        elapsed.saturating_sub(self.due(number))
+        elapsed.saturating_sub(self.due_time(number))
     }
 
     pub(super) const fn total(&self) -> u64 {
@@ -69,9 +69,9 @@ mod tests {
     fn each_is_due_in_its_time_and_no_sooner() {
         for rate in [1, 3, 7, 1_000, 20_000, 999_983] {
             let schedule = Schedule::new(rate, 1_000_000);
-            assert_eq!(schedule.due(0), Duration::ZERO);
+            assert_eq!(schedule.due_time(0), Duration::ZERO);
             for number in [1, 2, 10, 12_345, 999_999] {
-                let due = schedule.due(number);
+                let due = schedule.due_time(number);
                 assert!(
                     schedule.due_by(due + Duration::from_nanos(1)) > number,
                     "{number} at {rate}"

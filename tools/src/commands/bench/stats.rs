@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use crate::error::CliError;
 
 /// The upper bound of the latency histograms, in microseconds: ten minutes.
-const LONGEST: u64 = 600_000_000;
+const MAX_LATENCY_MICROS: u64 = 600_000_000;
 /// The precision of the latency histograms, in significant digits.
-const DIGITS: u8 = 3;
+const SIGNIFICANT_DIGITS: u8 = 3;
 /// The number of time buckets per second.
-const SLOTS: u32 = 10;
-const SLOT_MS: u128 = 100;
+const BUCKETS_PER_SECOND: u32 = 10;
+const BUCKET_MS: u128 = 100;
 /// The quantiles of a latency curve, which get denser towards the tail.
 const CURVE: [f64; 20] = [
     0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.85, 0.9, 0.95, 0.975, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.99999,
@@ -27,13 +27,13 @@ const CURVE: [f64; 20] = [
 
 /// The outcome of one step.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum StepOutcome {
     /// The transaction was executed and took effect.
     Applied,
     /// The transaction is in the chain, but had no effect for this reason.
     Failed(CliError),
     /// The transaction was rejected, and is in no block.
-    Refused(CliError),
+    Rejected(CliError),
     /// The transaction was rejected because the node was busy, with a hint to retry after this many milliseconds.
     Busy(u64),
     /// The outcome of the transaction is unknown.
@@ -41,18 +41,18 @@ pub(super) enum End {
     /// A read succeeded.
     Read,
     /// A read failed.
-    Unread(CliError),
+    ReadFailed(CliError),
 }
 
 /// A histogram of durations in microseconds.
-pub(super) type Times = Histogram<u64>;
+pub(super) type LatencyHistogram = Histogram<u64>;
 
 /// Counts by error code.
-type Reasons = BTreeMap<Cow<'static, str>, u64>;
+type CountsByCode = BTreeMap<Cow<'static, str>, u64>;
 
 /// The counts of one tenth of a second.
 #[derive(Clone, Copy, Debug, Default)]
-struct Slot {
+struct TimeBucket {
     applied: u64,
     failed: u64,
     refused: u64,
@@ -61,10 +61,10 @@ struct Slot {
 
 /// The counts of a run.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct BenchStats {
     pub(super) committed: u64,
-    failed: Reasons,
-    refused: Reasons,
+    failed: CountsByCode,
+    refused: CountsByCode,
     pub(super) unresolved: u64,
     /// The number of busy responses after which a closed loop waited and retried.
     pub(super) busy: u64,
@@ -72,20 +72,20 @@ pub(super) struct Tally {
     pub(super) hints: Option<(u64, u64)>,
     /// The number of transactions that were resent because their outcome was unknown.
     pub(super) resent: u64,
-    pub(super) latency: Times,
+    pub(super) latency: LatencyHistogram,
     pub(super) reads: u64,
-    unread: Reasons,
-    pub(super) read_latency: Times,
+    failed_reads: CountsByCode,
+    pub(super) read_latency: LatencyHistogram,
     /// In an open loop, how long after its due time each step was started.
-    pub(super) lag: Times,
-    slots: Vec<Slot>,
+    pub(super) lag: LatencyHistogram,
+    buckets: Vec<TimeBucket>,
     /// The first error of the run.
-    first: Option<CliError>,
+    first_error: Option<CliError>,
 }
 
-impl Tally {
+impl BenchStats {
     pub(super) fn new() -> Result<Self, CliError> {
-        let times = || Histogram::new_with_bounds(1, LONGEST, DIGITS);
+        let times = || Histogram::new_with_bounds(1, MAX_LATENCY_MICROS, SIGNIFICANT_DIGITS);
         let failed = |error| CliError::general("internal", error);
         Ok(Self {
             committed: 0,
@@ -97,79 +97,79 @@ impl Tally {
             resent: 0,
             latency: times().map_err(failed)?,
             reads: 0,
-            unread: BTreeMap::new(),
+            failed_reads: BTreeMap::new(),
             read_latency: times().map_err(failed)?,
             lag: times().map_err(failed)?,
-            slots: Vec::new(),
-            first: None,
+            buckets: Vec::new(),
+            first_error: None,
         })
     }
 
     /// Records the retry delay that a busy node asked for.
-    pub(super) fn hint(&mut self, ms: u64) {
+    pub(super) fn record_retry_hint(&mut self, ms: u64) {
         let (least, most) = self.hints.unwrap_or((ms, ms));
         self.hints = Some((least.min(ms), most.max(ms)));
     }
 
     /// Counts a step that ended at `elapsed`. `latency` is recorded only for executed transactions and successful
     /// reads.
-    pub(super) fn count(&mut self, end: End, elapsed: Duration, latency: Duration) {
-        let mut slot = Slot::default();
+    pub(super) fn record(&mut self, end: StepOutcome, elapsed: Duration, latency: Duration) {
+        let mut slot = TimeBucket::default();
         let failure = match end {
-            End::Applied => {
-                add(&mut self.committed);
-                add(&mut slot.applied);
+            StepOutcome::Applied => {
+                increment(&mut self.committed);
+                increment(&mut slot.applied);
                 self.latency.saturating_record(micros(latency));
                 None
             }
-            End::Failed(failure) => {
-                add(self.failed.entry(failure.code.clone()).or_default());
-                add(&mut slot.failed);
+            StepOutcome::Failed(failure) => {
+                increment(self.failed.entry(failure.code.clone()).or_default());
+                increment(&mut slot.failed);
                 self.latency.saturating_record(micros(latency));
                 Some(failure)
             }
-            End::Refused(failure) => {
-                add(self.refused.entry(failure.code.clone()).or_default());
-                add(&mut slot.refused);
+            StepOutcome::Rejected(failure) => {
+                increment(self.refused.entry(failure.code.clone()).or_default());
+                increment(&mut slot.refused);
                 Some(failure)
             }
-            End::Busy(retry_after_ms) => {
+            StepOutcome::Busy(retry_after_ms) => {
                 let rejection = Rejection::Busy { retry_after_ms };
-                self.hint(retry_after_ms);
-                add(self.refused.entry(rejection.code().into()).or_default());
-                add(&mut slot.refused);
+                self.record_retry_hint(retry_after_ms);
+                increment(self.refused.entry(rejection.code().into()).or_default());
+                increment(&mut slot.refused);
                 // There can be very many of these, so build an error only for the first.
-                self.first.is_none().then(|| rejection.into())
+                self.first_error.is_none().then(|| rejection.into())
             }
-            End::Unresolved(failure) => {
-                add(&mut self.unresolved);
+            StepOutcome::Unresolved(failure) => {
+                increment(&mut self.unresolved);
                 Some(failure)
             }
-            End::Read => {
-                add(&mut self.reads);
-                add(&mut slot.read);
+            StepOutcome::Read => {
+                increment(&mut self.reads);
+                increment(&mut slot.read);
                 self.read_latency.saturating_record(micros(latency));
                 None
             }
-            End::Unread(failure) => {
-                add(self.unread.entry(failure.code.clone()).or_default());
+            StepOutcome::ReadFailed(failure) => {
+                increment(self.failed_reads.entry(failure.code.clone()).or_default());
                 Some(failure)
             }
         };
         if let Some(failure) = failure {
-            self.first.get_or_insert(failure);
+            self.first_error.get_or_insert(failure);
         }
-        self.fill(slot, elapsed);
+        self.add_to_bucket(slot, elapsed);
     }
 
-    fn fill(&mut self, with: Slot, elapsed: Duration) {
-        let index = usize::try_from(elapsed.as_millis() / SLOT_MS).unwrap_or(usize::MAX);
+    fn add_to_bucket(&mut self, with: TimeBucket, elapsed: Duration) {
+        let index = usize::try_from(elapsed.as_millis() / BUCKET_MS).unwrap_or(usize::MAX);
         // A timed run lasts at most an hour. Anything later is counted in the last bucket.
         let index = index.min(60 * 60 * 10);
-        if self.slots.len() <= index {
-            self.slots.resize(index.saturating_add(1), Slot::default());
+        if self.buckets.len() <= index {
+            self.buckets.resize(index.saturating_add(1), TimeBucket::default());
         }
-        if let Some(slot) = self.slots.get_mut(index) {
+        if let Some(slot) = self.buckets.get_mut(index) {
             slot.applied = slot.applied.saturating_add(with.applied);
             slot.failed = slot.failed.saturating_add(with.failed);
             slot.refused = slot.refused.saturating_add(with.refused);
@@ -188,17 +188,17 @@ impl Tally {
 
     /// Returns the counts by error code, as JSON.
     pub(super) fn reasons(&self) -> Value {
-        let texts = |counts: &Reasons| -> BTreeMap<String, String> {
+        let texts = |counts: &CountsByCode| -> BTreeMap<String, String> {
             let text = |(reason, count): (&Cow<'static, str>, &u64)| (reason.to_string(), count.to_string());
             counts.iter().map(text).collect()
         };
-        json!({"failed": texts(&self.failed), "rejected": texts(&self.refused), "unread": texts(&self.unread)})
+        json!({"failed": texts(&self.failed), "rejected": texts(&self.refused), "unread": texts(&self.failed_reads)})
     }
 
     /// Returns the counts of each second, including the last, partial one.
     pub(super) fn seconds(&self) -> Vec<Value> {
-        let second = |slots: &[Slot]| {
-            let total = |of: fn(&Slot) -> u64| slots.iter().map(of).fold(0_u64, u64::saturating_add);
+        let second = |slots: &[TimeBucket]| {
+            let total = |of: fn(&TimeBucket) -> u64| slots.iter().map(of).fold(0_u64, u64::saturating_add);
             json!({
                 "committed": total(|slot| slot.applied),
                 "failed": total(|slot| slot.failed),
@@ -206,8 +206,8 @@ impl Tally {
                 "reads": total(|slot| slot.read),
             })
         };
-        self.slots
-            .chunks(usize::try_from(SLOTS).unwrap_or(1))
+        self.buckets
+            .chunks(usize::try_from(BUCKETS_PER_SECOND).unwrap_or(1))
             .map(second)
             .collect()
     }
@@ -215,21 +215,21 @@ impl Tally {
     /// Returns the commit rate in each quarter of the run, or `None` if the run was too short.
     pub(super) fn quarters(&self) -> Option<[f64; 4]> {
         // Leave out the last bucket, which is incomplete.
-        let slots = self.slots.split_last().map_or(&[][..], |(_, whole)| whole);
+        let slots = self.buckets.split_last().map_or(&[][..], |(_, whole)| whole);
         let length = slots.len().checked_div(4).filter(|length| *length >= 2)?;
         let mut rates = [0.0; 4];
         for (rate, quarter) in rates.iter_mut().zip(slots.chunks_exact(length)) {
             let applied = quarter.iter().fold(0_u64, |sum, slot| sum.saturating_add(slot.applied));
             let slots = u32::try_from(length).map_or(f64::MAX, f64::from);
-            *rate = super::float(applied) * f64::from(SLOTS) / slots;
+            *rate = super::to_f64(applied) * f64::from(BUCKETS_PER_SECOND) / slots;
         }
         Some(rates)
     }
 
     /// Returns the run's first error if an outcome is unknown or nothing succeeded, because the measurement is then not
     /// valid.
-    pub(super) fn verdict(&self) -> Result<(), CliError> {
-        match &self.first {
+    pub(super) fn check_valid(&self) -> Result<(), CliError> {
+        match &self.first_error {
             Some(first) if self.unresolved > 0 || (self.committed == 0 && self.reads == 0) => Err(first.clone()),
             _ => Ok(()),
         }
@@ -237,13 +237,13 @@ impl Tally {
 }
 
 /// Percentiles in microseconds.
-pub(super) fn percentiles(times: &Times) -> Value {
+pub(super) fn percentiles(times: &LatencyHistogram) -> Value {
     let at = |quantile: f64| times.value_at_quantile(quantile);
     json!({"p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999), "max": times.max()})
 }
 
 /// Returns the points of a latency curve, as pairs of quantile and microseconds.
-pub(super) fn curve(times: &Times) -> Vec<Value> {
+pub(super) fn curve(times: &LatencyHistogram) -> Vec<Value> {
     let point = |quantile: &f64| json!([quantile, times.value_at_quantile(*quantile)]);
     if times.is_empty() {
         return Vec::new();
@@ -251,11 +251,11 @@ pub(super) fn curve(times: &Times) -> Vec<Value> {
     CURVE.iter().map(point).collect()
 }
 
-fn sum(counts: &Reasons) -> u64 {
+fn sum(counts: &CountsByCode) -> u64 {
     counts.values().copied().fold(0, u64::saturating_add)
 }
 
-fn add(count: &mut u64) {
+fn increment(count: &mut u64) {
     *count = count.saturating_add(1);
 }
 
@@ -274,20 +274,20 @@ mod tests {
 
     #[test]
     fn each_end_is_counted_once_and_only_what_was_executed_has_a_latency() {
-        let mut tally = Tally::new().unwrap();
+        let mut tally = BenchStats::new().unwrap();
         let at = Duration::from_millis;
-        tally.count(End::Applied, at(50), at(10));
-        tally.count(End::Failed(failure("requirement_failed")), at(150), at(20));
-        tally.count(End::Refused(failure("busy")), at(1_050), at(30));
-        tally.count(End::Busy(70), at(1_050), at(30));
-        tally.count(End::Read, at(1_950), at(1));
+        tally.record(StepOutcome::Applied, at(50), at(10));
+        tally.record(StepOutcome::Failed(failure("requirement_failed")), at(150), at(20));
+        tally.record(StepOutcome::Rejected(failure("busy")), at(1_050), at(30));
+        tally.record(StepOutcome::Busy(70), at(1_050), at(30));
+        tally.record(StepOutcome::Read, at(1_950), at(1));
         assert_eq!(
             (tally.committed, tally.executed(), tally.refused(), tally.reads),
             (1, 2, 2, 1)
         );
         assert_eq!((tally.latency.len(), tally.read_latency.len()), (2, 1));
         assert_eq!(tally.hints, Some((70, 70)));
-        assert!(tally.verdict().is_ok());
+        assert!(tally.check_valid().is_ok());
         let reasons = json!({
             "failed": {"requirement_failed": "1"}, "rejected": {"busy": "2"}, "unread": {},
         });
@@ -297,17 +297,21 @@ mod tests {
             {"committed": 0, "failed": 0, "reads": 1, "rejected": 2},
         ]);
         assert_eq!(json!(tally.seconds()), seconds);
-        tally.count(End::Unresolved(failure("unresolved")), at(2_000), at(1));
-        assert_eq!(tally.verdict().unwrap_err().code, "requirement_failed");
+        tally.record(StepOutcome::Unresolved(failure("unresolved")), at(2_000), at(1));
+        assert_eq!(tally.check_valid().unwrap_err().code, "requirement_failed");
     }
 
     #[test]
     fn quarters_show_a_run_that_slows_down() {
-        let mut tally = Tally::new().unwrap();
+        let mut tally = BenchStats::new().unwrap();
         // 4 s: 40 slots of one each, but two each in the first second.
         for slot in 0..41 {
             for _ in 0..if slot < 10 { 2 } else { 1 } {
-                tally.count(End::Applied, Duration::from_millis(slot * 100 + 1), Duration::ZERO);
+                tally.record(
+                    StepOutcome::Applied,
+                    Duration::from_millis(slot * 100 + 1),
+                    Duration::ZERO,
+                );
             }
         }
         assert_eq!(tally.quarters(), Some([20.0, 10.0, 10.0, 10.0]));
