@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
 use crate::block::{Block, Configuration};
+#[doc(hidden)]
+pub use crate::compat::in_engine::*;
 use crate::input::{Entropy, Input, Tick};
 use crate::message::{ExecutionReport, Watermark};
 use crate::output::{Output, VoteRecord};

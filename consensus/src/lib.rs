@@ -125,9 +125,12 @@
 //!   (`h01_two_blocks_from_one_leader_stop_the_others`). If each half of the followers forms a quorum with the failed
 //!   leader, either block may have been committed, so no successor could safely replace either.
 #![forbid(unsafe_code)]
+// No clocks, randomness, threads or hash maps: see `clippy.toml`.
+#![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
 pub mod block;
+mod compat;
 pub mod engine;
 pub mod input;
 pub mod message;

@@ -10,7 +10,8 @@ use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::block::Configuration;
-
+#[doc(hidden)]
+pub use crate::compat::in_message::*;
 /// A message from one engine to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message<B> {

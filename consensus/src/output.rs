@@ -5,6 +5,8 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
+#[doc(hidden)]
+pub use crate::compat::in_output::*;
 use crate::input::{FetchId, PersistSeq, ReadTicket, SessionId};
 use crate::message::{Message, VoteSignature, Watermark};
 

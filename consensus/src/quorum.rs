@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::{Height, Slot};
 
 use crate::block::Configuration;
-
+#[doc(hidden)]
+pub use crate::compat::in_quorum::*;
 /// Whether `agree` is true for more than half of `voters`. False if `voters` is empty.
 #[must_use]
 pub fn is_majority(voters: &BTreeSet<Slot>, agree: impl Fn(Slot) -> bool) -> bool {

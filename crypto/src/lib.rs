@@ -23,6 +23,7 @@
 //! bytes from the operating system.
 #![forbid(unsafe_code)]
 
+mod compat;
 pub mod hash;
 pub mod id;
 pub mod key;
@@ -32,3 +33,6 @@ pub mod merkle;
 pub mod multiset_checksum;
 pub mod random;
 pub mod signature;
+
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

@@ -95,7 +95,7 @@ fn batch_item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::
 ///
 /// In a batch of 256, a signature takes about 17 us if all keys differ and 9 us if there are only a few keys, because
 /// the per-key work is shared. Batching is faster from two signatures up: four by one key take less than half as long
-/// as four calls to [`verify`]. `examples/costs.rs` measures these figures.
+/// as four calls to [`verify`].
 #[must_use]
 pub fn verify_batch(claims: &[SignedHash]) -> bool {
     match claims {

@@ -46,6 +46,7 @@
 
 mod block;
 pub mod ceremony;
+mod compat;
 pub mod development;
 pub mod diagnostic;
 pub mod document;
@@ -62,3 +63,6 @@ pub use diagnostic::{GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, Toml
 pub use document::{Approval, GenesisDocument, ReadError};
 pub use genesis::Genesis;
 pub use party_files::{NodeFile, OrganisationFile};
+
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

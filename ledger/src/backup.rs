@@ -15,6 +15,8 @@ use std::path::{Path, PathBuf};
 pub use manifest::{BackupManifest, FileRecord, MAX_MANIFEST_BYTES, ManifestError};
 use quipu_crypto::hash::{Context, Hasher};
 
+#[doc(hidden)]
+pub use crate::compat::in_backup::*;
 use crate::store::{OpenError, Store, StoreSummary};
 
 /// The file name of the manifest in a backup directory.

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificate::Certificate;
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_block::*;
 use crate::limits::{
     MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_HEADER_BYTES, MAX_MEMBERS, MAX_NODES, MAX_SIGNATURE_ENTRIES,
 };

@@ -8,6 +8,8 @@ use quipu_crypto::id::{Height, NetworkId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::block::Header;
+#[doc(hidden)]
+pub use crate::compat::in_certificate::*;
 use crate::membership::Membership;
 use crate::quorum::QuorumError;
 use crate::vote::{EngineId, SignatureEntry};

@@ -22,6 +22,8 @@ pub use wrong_result::WrongResultProof;
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_evidence::*;
 use crate::limits::{MAX_EVIDENCE_BYTES, MAX_RECEIPT_STEPS};
 use crate::receipt::{ReceiptError, Signer, TrustedVoters, VoterSetTransition};
 

@@ -23,6 +23,8 @@ use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::lthash::LtHash;
 
 use crate::block::{Block, ExecutionCommitment};
+#[doc(hidden)]
+pub use crate::compat::in_execute::*;
 use crate::limits::REPLAY_PURGE_STEP_MS;
 use crate::membership::Membership;
 use crate::operation::Operation;

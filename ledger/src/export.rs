@@ -18,7 +18,8 @@ use serde_bytes::ByteBuf;
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::codec;
-
+#[doc(hidden)]
+pub use crate::compat::in_export::*;
 /// The first line of an export: the format name and version.
 pub const EXPORT_TITLE: &[u8; 15] = b"quipu-export 1\n";
 

@@ -21,6 +21,8 @@ pub(crate) use subtrees::subtree_of;
 pub use subtrees::{Journal, SUBTREE_ENTRIES, Subtree, state_root};
 
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_journal::*;
 use crate::limits::MAX_ENTRY_BYTES;
 use crate::operation::Version;
 use crate::state::StateKey;

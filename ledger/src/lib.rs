@@ -60,6 +60,8 @@
 //! - One step of a receipt may skip several membership changes if a majority of the already trusted voters signed
 //!   after them. This adds no trust, because that majority could sign any history.
 #![forbid(unsafe_code)]
+// No clocks, randomness, threads or hash maps: see `clippy.toml`.
+#![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
 #[cfg(feature = "store")]
@@ -67,6 +69,7 @@ pub mod backup;
 pub mod block;
 pub mod certificate;
 pub mod codec;
+mod compat;
 pub mod display;
 pub mod evidence;
 pub mod execute;
@@ -88,6 +91,11 @@ pub mod rules;
 pub mod snapshot;
 pub mod state;
 #[cfg(feature = "store")]
+#[expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the store does I/O, and decides no result"
+)]
 pub mod store;
 pub mod sync;
 pub mod transaction;
@@ -97,3 +105,6 @@ pub mod transfer;
 pub mod verify;
 pub mod vote;
 pub mod voter_set;
+
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

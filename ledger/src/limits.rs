@@ -2,6 +2,9 @@
 //!
 //! Decoders check these limits before they allocate, so untrusted input cannot cause unbounded allocation.
 
+#[doc(hidden)]
+pub use crate::compat::in_limits::*;
+
 /// The maximum size of an encoded signed transaction in bytes.
 pub const MAX_TRANSACTION_BYTES: usize = 256 * 1024;
 /// The maximum number of operations in a transaction.

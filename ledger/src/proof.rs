@@ -24,6 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_proof::*;
 use crate::display::escape_inline;
 use crate::journal::{JournalEntry, SUBTREE_ENTRIES, Subtree, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};

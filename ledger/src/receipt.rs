@@ -24,6 +24,8 @@ pub(crate) use voter_transitions::TrustedVoters;
 
 use crate::block::{Block, ExecutionCommitment};
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_receipt::*;
 use crate::limits::{MAX_RECEIPT_BYTES, MAX_RECEIPT_RESULTS};
 use crate::operation::Version;
 use crate::result::{BlockResults, Outcome, TransactionResult};

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::{Block, Items};
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::in_recovery::*;
 use crate::membership::{Membership, MembershipRecord};
 
 /// The minimum increase in term at a forced recovery. It exceeds the number of elections that the excluded nodes could

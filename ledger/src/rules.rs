@@ -23,6 +23,8 @@ pub use recovery::RecoveryBlockError;
 
 use crate::block::{Block, BlockError, BlockKind, Body, ExecutionCommitment, Header, Items};
 use crate::certificate::{self, Certificate};
+#[doc(hidden)]
+pub use crate::compat::in_rules::*;
 use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS};
 use crate::membership::{Membership, MembershipRecord};
 use crate::vote::{EngineId, SignatureEntry, VoteStatement};

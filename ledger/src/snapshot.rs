@@ -28,6 +28,8 @@ use quipu_crypto::id::Height;
 pub use restore::RestoreOutcome;
 pub use source::StateSnapshot;
 
+#[doc(hidden)]
+pub use crate::compat::in_snapshot::*;
 use crate::store::{OpenError, StoreError};
 
 /// Invalid data from a sync peer. The node should not ask that peer again.

@@ -12,6 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::Bytes;
 
 use crate::codec::{self, DecodeError};
+#[doc(hidden)]
+pub use crate::compat::in_state::*;
 use crate::display;
 use crate::limits::{MAX_KEY_BYTES, MAX_NAMESPACE_BYTES};
 use crate::operation::{Namespace, Version};

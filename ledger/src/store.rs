@@ -50,6 +50,8 @@ pub use state::view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView}
 
 use crate::block::{Block, ExecutionCommitment, Header};
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::in_store::*;
 use crate::membership::Membership;
 use crate::rules::Ancestors;
 

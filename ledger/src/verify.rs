@@ -51,6 +51,8 @@ use source::DecodedBlock;
 pub use source::{BlockSource, RawBlock};
 
 use crate::block::Block;
+#[doc(hidden)]
+pub use crate::compat::in_verify::*;
 use crate::membership::Membership;
 use crate::rules::ChainTip;
 use crate::sync::SignedManifest;

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use quipu_client::protocol::{BackupState, ResponseBody, Unavailable};
+use quipu_client::protocol::{ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Items;
@@ -22,6 +22,8 @@ use tokio::sync::watch;
 use self::create::BackupDir;
 pub use self::restore::{RestoreError, RestoredNode, restore};
 use crate::clock;
+#[doc(hidden)]
+pub use crate::compat::in_backup::*;
 use crate::config::ConfigFile;
 use crate::limits::LONG_POLL_TIMEOUT;
 use crate::telemetry::status::SharedStatus;

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use quipu_consensus::input::{Entropy, Tick};
 use quipu_crypto::id::TimeMs;
 
+#[doc(hidden)]
+pub use crate::compat::in_clock::*;
+
 /// Returns the wall-clock time, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn wall() -> TimeMs {

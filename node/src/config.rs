@@ -26,7 +26,8 @@ pub use self::extra::ExtraSections;
 pub use self::proxy::Proxy;
 pub use self::scrub::ScrubRate;
 pub use self::timing::Timing;
-
+#[doc(hidden)]
+pub use crate::compat::in_config::*;
 /// Name of the configuration file in a node directory.
 pub const CONFIG_FILE: &str = "node.toml";
 /// Name of the file with the node's secret key.

@@ -362,7 +362,7 @@ impl EventLoop {
                 self.must_restart = true;
             }
             MembershipEffect::Gone => {
-                tracing::warn!("this node was removed from the membership and can be shut down permanently")
+                tracing::warn!("this node was removed from the membership and can be shut down permanently");
             }
         }
     }

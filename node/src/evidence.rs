@@ -29,6 +29,8 @@ use quipu_ledger::rules::Ancestors;
 use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::sync::SignedManifest;
 
+#[doc(hidden)]
+pub use crate::compat::in_evidence::*;
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::telemetry::status::SharedStatus;
 

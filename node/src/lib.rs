@@ -75,6 +75,7 @@
 pub mod api;
 pub mod backup;
 pub mod clock;
+mod compat;
 pub mod config;
 pub mod event_loop;
 pub mod evidence;
@@ -92,3 +93,6 @@ pub mod storage;
 pub mod sync;
 pub mod telemetry;
 pub mod validation;
+
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use quipu_client::protocol::RETRY_AFTER_MS;
 use quipu_consensus::engine::EngineSettings;
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_TRANSACTION_BYTES};
 
+#[doc(hidden)]
+pub use crate::compat::in_limits::*;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
 use crate::queue::fair::Capacity;
 

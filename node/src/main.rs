@@ -2,7 +2,6 @@
 //!
 //! A thin binary around the `quipu_node` library: it parses the command line, sets up logging and signal handlers, and
 //! runs the subcommand.
-// tidy(unsafe): `cli::signals` ignores two signals through libc; the lint table denies unsafe code elsewhere
 
 mod cli;
 

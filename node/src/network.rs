@@ -40,6 +40,8 @@ use tokio::time::timeout;
 
 use self::context::{ClientConnections, NetworkContext};
 pub use self::peers::{Peers, SessionStats};
+#[doc(hidden)]
+pub use crate::compat::in_network::*;
 use crate::config::Timing;
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::responder::Responder;

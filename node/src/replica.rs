@@ -49,6 +49,8 @@ use self::proposer::ProposerState;
 use self::read_index::LinearizableReads;
 use self::result_mismatch::MismatchedBranch;
 use self::tips::ChainTips;
+#[doc(hidden)]
+pub use crate::compat::in_replica::*;
 use crate::config::Timing;
 use crate::limits::{MAX_PENDING_TRANSACTIONS, MEMPOOL_CAPACITY};
 use crate::membership::keyring::Keyring;
@@ -279,7 +281,7 @@ impl Replica {
             Event::Transfer { to } => self.step_engine(moment, Input::Transfer { to }, out),
             Event::Read { ticket } => self.on_read(moment, ticket, out),
             Event::ReadIndex { from, session, number } => {
-                self.on_read_index_request(moment, from, session, number, out)
+                self.on_read_index_request(moment, from, session, number, out);
             }
             // Ignore these if their session has ended: they may answer a request of an earlier process, or report a
             // stale time.

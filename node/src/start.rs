@@ -32,6 +32,8 @@ use crate::api::admin::systemd::SystemdNotifier;
 use crate::api::http;
 use crate::api::http::HttpError;
 use crate::clock::{MonotonicClock, SystemEntropy};
+#[doc(hidden)]
+pub use crate::compat::in_start::*;
 use crate::config::node_dir::InitError;
 use crate::config::{
     self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE, node_dir,

@@ -17,7 +17,6 @@ mod session;
 use std::process::ExitCode;
 
 /// Takes a quarter off the time of `quipu verify --level replay`, where one thread frees what another has made.
-/// Measured by `ledger/benches/verification.rs`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -9,6 +9,8 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::engine_disk::{EngineDisk, height_index};
 use crate::block::Configuration;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_certificates::*;
 use crate::engine::{AllowedChange, Proposal};
 use crate::input::PersistSeq;
 use crate::quorum;

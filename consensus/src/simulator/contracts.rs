@@ -221,7 +221,7 @@ impl EngineContracts {
         for output in outputs {
             match output {
                 Output::Persist { operations, .. } => {
-                    operations.iter().for_each(|done| self.track_configurations(done))
+                    operations.iter().for_each(|done| self.track_configurations(done));
                 }
                 Output::Send {
                     message: Message::Hello(hello),

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::faults::Fault;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_coverage::*;
 use crate::engine::Role;
 
 /// The columns of the coverage table. The last is for a node that is down.

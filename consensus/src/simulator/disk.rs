@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 use super::faults::Fault;
 use super::process::SimProcess;
 use super::random::SimRng;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_disk::*;
 use crate::input::{Entropy, PersistSeq};
 
 /// The disk of one node.

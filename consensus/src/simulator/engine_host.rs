@@ -281,7 +281,7 @@ impl<R: Rules + Clone> EngineHost<R> {
             ProcessEvent::PeerUp(peer, session) => _ = self.sessions.insert(*peer, *session),
             ProcessEvent::Written(seq) => self.certificates.on_written(own, *seq),
             ProcessEvent::Receive(from, _, HostMessage::Signed(statement)) => {
-                self.certificates.add_signature(*from, *statement)
+                self.certificates.add_signature(*from, *statement);
             }
             ProcessEvent::Change(next) => self.certificates.request_change(next.clone()),
             _ => {}

@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::Slot;
 
 use super::random::SimRng;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_faults::*;
 use crate::input::Entropy;
 
 /// How the amount of a fault is interpreted.

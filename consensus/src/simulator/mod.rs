@@ -30,3 +30,6 @@ mod reconfiguration;
 pub mod run;
 pub mod trace;
 pub mod world;
+
+#[doc(hidden)]
+pub use crate::compat::in_simulator::*;

@@ -9,6 +9,8 @@ use quipu_crypto::id::Slot;
 
 use super::faults::{Fault, FaultConfig};
 use super::random::SimRng;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_network::*;
 use crate::input::{Entropy, SessionId};
 
 /// The links between all nodes.

@@ -2,6 +2,8 @@
 //!
 //! The algorithm is SplitMix64 (Steele, Lea and Flood, 2014). It is not cryptographically secure.
 
+#[doc(hidden)]
+pub use crate::compat::in_simulator_random::*;
 use crate::input::Entropy;
 
 /// A deterministic pseudorandom number generator.

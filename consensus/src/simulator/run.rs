@@ -11,6 +11,8 @@ use super::process::{ProcessEvent, SimProcess};
 use super::trace::Trace;
 use super::world::{DriverTask, SimEvent, World};
 use crate::block::Configuration;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_run::*;
 use crate::engine::Role;
 use crate::input::Entropy;
 
@@ -161,7 +163,7 @@ impl<P: SimProcess> Simulation<P> {
             match chore {
                 Some(DriverTask::Client) => self.send_client_request(),
                 Some(DriverTask::InjectPeriodic(fault) | DriverTask::InjectOnce(fault)) => {
-                    self.world.inject_fault(fault)
+                    self.world.inject_fault(fault);
                 }
                 Some(DriverTask::Certify) => self.world.request_certificates(),
                 Some(DriverTask::FailWrite(slot)) => self.world.fail_write(slot),

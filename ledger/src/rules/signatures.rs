@@ -9,6 +9,8 @@ use quipu_crypto::signature::{self, SignedHash};
 
 use super::ProposerSignatures;
 use crate::block::Block;
+#[doc(hidden)]
+pub use crate::compat::in_rules_signatures::*;
 use crate::transaction::SignedTransaction;
 
 /// The maximum number of signatures in a batch, which bounds memory use. Batching gains little beyond a few hundred.

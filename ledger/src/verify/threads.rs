@@ -1,12 +1,17 @@
 //! The thread pool of a verification.
 //!
 //! Callers collect results in submission order, so the report does not depend on scheduling.
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the verifier consumes results in order"
+)]
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-// tidy(threads): results are collected in order, so the report does not depend on scheduling
-use rayon::{ThreadPool, ThreadPoolBuilder, prelude::*};
+use rayon::prelude::*;
+use rayon::{ThreadPool, ThreadPoolBuilder};
 
 use super::report::VerifyError;
 

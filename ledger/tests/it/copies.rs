@@ -442,7 +442,7 @@ fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
     let damages: [(&str, Damage); 4] = [
         ("LOCK is a pipe or a device", |dir| make_pipe(&dir.join("LOCK"))),
         ("000999.log is a pipe or a device", |dir| {
-            make_pipe(&dir.join("000999.log"))
+            make_pipe(&dir.join("000999.log"));
         }),
         ("000999.log is a pipe or a device", |dir| {
             std::os::unix::fs::symlink("/dev/zero", dir.join("000999.log")).unwrap();

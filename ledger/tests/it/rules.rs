@@ -252,7 +252,7 @@ fn an_unsound_membership_is_refused() {
         assert_eq!(fault, expected);
     };
     check("the nodes are out of order or duplicated at `0`", &|m| {
-        m.nodes.swap(0, 1)
+        m.nodes.swap(0, 1);
     });
     check("two nodes have the same key: `node-1`", &|m| {
         m.nodes[1].key = m.nodes[0].key;

@@ -11,9 +11,6 @@
     clippy::indexing_slicing
 )]
 
-#[expect(dead_code, reason = "peers are not identified here")]
-#[path = "../../client/src/transport/tls.rs"]
-mod identity;
 mod ledger;
 #[path = "../../../ledger/tests/it/network/mod.rs"]
 #[expect(unexpected_cfgs, reason = "the ledger's features are not known here")]
@@ -27,6 +24,7 @@ use std::time::{Duration, Instant};
 use std::{env, io};
 
 use quinn::{ClientConfig, Endpoint, EndpointConfig, RecvStream, SendStream, ServerConfig, TokioRuntime};
+use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::{Signature, SignedHash, verify_batch};
@@ -39,7 +37,6 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use self::identity::{SERVER_NAME, TlsIdentity};
 use self::ledger::Ledger;
 
 /// The allocator that a node uses.

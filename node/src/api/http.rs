@@ -179,7 +179,7 @@ impl Api {
         loop {
             match self.call(call.clone()).await? {
                 ResponseBody::NotCertified if begun.elapsed() < PROOF_TIMEOUT => {
-                    tokio::time::sleep(PROOF_POLL_INTERVAL).await
+                    tokio::time::sleep(PROOF_POLL_INTERVAL).await;
                 }
                 answer => return Ok(answer),
             }

@@ -309,7 +309,7 @@ impl SharedHandles {
         let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
         let floor = prepared.config.min_free();
         spawn_essential("free-space", events, move || {
-            disk_monitor::run(&store, floor, &told, &status)
+            disk_monitor::run(&store, floor, &told, &status);
         });
         let pace = prepared.config.scrub();
         if pace.bytes_per_second == 0 {
@@ -318,7 +318,7 @@ impl SharedHandles {
         let (store, damages) = (self.store.clone(), self.corruption.clone());
         let scratch = prepared.dir.join(SCRUB_DIR);
         spawn_essential("scrubber", events, move || {
-            scrubber::run(&store, pace, &damages, &scratch)
+            scrubber::run(&store, pace, &damages, &scratch);
         });
     }
 

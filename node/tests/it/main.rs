@@ -20,6 +20,6 @@ mod admission;
 mod certificates;
 mod clocks;
 mod lies;
-//mod released_paths;
+mod released_paths;
 mod replica_cluster;
 mod simulation;

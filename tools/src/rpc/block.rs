@@ -4,11 +4,12 @@ use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{self, BlockKind};
 use quipu_ledger::operation::Version;
-use quipu_ledger::result::Outcome;
+use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
 use super::origin::TransactionOrigin;
 use crate::error::CliError;
+use crate::output::describe::failed_operation;
 use crate::output::format::{time_text, with_fields};
 use crate::rpc::origin::short_list;
 use crate::session::unexpected_response;
@@ -159,5 +160,26 @@ pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Applied => "applied",
         Outcome::Failed(reason) => reason.code(),
+    }
+}
+
+/// The JSON form of an executed transaction's status.
+pub(crate) fn status_json(receipt: &TransactionStatus) -> Value {
+    let reason = failure_reason(receipt).map(Reason::code);
+    json!({
+        "id": receipt.id.to_string(),
+        "status": if reason.is_none() { "applied" } else { "failed" },
+        "reason": reason,
+        "failed_operation": failed_operation(receipt.outcome).map(|index| index.to_string()),
+        "height": receipt.version.height.to_string(),
+        "position": receipt.version.position.to_string(),
+        "block": receipt.block.to_string(),
+    })
+}
+
+pub(crate) const fn failure_reason(receipt: &TransactionStatus) -> Option<Reason> {
+    match receipt.outcome {
+        Outcome::Applied => None,
+        Outcome::Failed(reason) => Some(reason),
     }
 }

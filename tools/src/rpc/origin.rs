@@ -13,9 +13,9 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::{operations_json, outlines_json};
 use serde_json::{Value, json};
 
-use crate::commands::data::tx::status_json;
 use crate::output::describe;
 use crate::output::format::{bytes_json, time_text, with_fields};
+use crate::rpc::block::status_json;
 
 /// Maximum number of items shown in a one-line list. The rest are counted.
 const MAX_LISTED: usize = 3;

@@ -21,6 +21,8 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::process::ChainLink;
 use crate::block::Configuration;
+#[doc(hidden)]
+pub use crate::compat::in_simulator_checkers::*;
 use crate::engine::{EngineStatus, Role};
 use crate::output::VoteRecord;
 

@@ -141,7 +141,7 @@ impl RequestRouter {
                     return Err(RoutingError::KeysChanged);
                 }
                 RetryAction::RetryAfter(wait) => {
-                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?
+                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?;
                 }
                 RetryAction::TryNextNode => {
                     let other = index

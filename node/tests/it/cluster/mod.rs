@@ -456,7 +456,7 @@ impl Cluster {
                         blocks.iter().for_each(|block| {
                             running
                                 .inspector
-                                .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()))
+                                .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()));
                         });
                     }
                 }

@@ -19,12 +19,12 @@ mod wait;
 use clap::Subcommand;
 use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::operation::Operation;
-use quipu_ledger::result::{Outcome, Reason};
-use serde_json::{Value, json};
+use quipu_ledger::result::Reason;
 
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
+use crate::rpc::block::failure_reason;
 
 /// Create, send and look up transactions.
 #[derive(Debug, Subcommand)]
@@ -81,20 +81,6 @@ impl Tx {
     }
 }
 
-/// The JSON form of an executed transaction's status.
-pub(crate) fn status_json(receipt: &TransactionStatus) -> Value {
-    let reason = failure_reason(receipt).map(Reason::code);
-    json!({
-        "id": receipt.id.to_string(),
-        "status": if reason.is_none() { "applied" } else { "failed" },
-        "reason": reason,
-        "failed_operation": crate::output::describe::failed_operation(receipt.outcome).map(|index| index.to_string()),
-        "height": receipt.version.height.to_string(),
-        "position": receipt.version.position.to_string(),
-        "block": receipt.block.to_string(),
-    })
-}
-
 /// The text form of an executed transaction's status.
 pub(crate) fn status_text(receipt: &TransactionStatus) -> String {
     let status = failure_reason(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
@@ -116,13 +102,6 @@ fn status_sentence(receipt: &TransactionStatus) -> String {
     match failure_reason(receipt) {
         None => format!("transaction {id} was applied at height {height}"),
         Some(reason) => format!("transaction {id} was executed at height {height} without effect ({reason})"),
-    }
-}
-
-const fn failure_reason(receipt: &TransactionStatus) -> Option<Reason> {
-    match receipt.outcome {
-        Outcome::Applied => None,
-        Outcome::Failed(reason) => Some(reason),
     }
 }
 

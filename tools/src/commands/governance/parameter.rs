@@ -84,7 +84,7 @@ fn assign(parameters: &mut Parameters, name: ParameterName, value: &str) -> Resu
     };
     match name {
         ParameterName::Approvals => {
-            parameters.approvals = value.parse().map_err(|_| expected("a number of organisations"))?
+            parameters.approvals = value.parse().map_err(|_| expected("a number of organisations"))?;
         }
         ParameterName::MaxLifetime => {
             // `parameter list` shows the upper limit as "1d", a unit that other options do not have.

@@ -13,11 +13,12 @@ use serde_json::json;
 
 use super::signed_file::SignedFileWriter;
 use super::wait::{CertificationStatus, WaitArgs};
-use super::{outcome_text, require_applied, status_json, status_sentence};
+use super::{outcome_text, require_applied, status_sentence};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_duration, time_text};
 use crate::output::{Output, describe};
+use crate::rpc::block::status_json;
 use crate::rpc::chain_time;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, submit_until_final_with};

@@ -11,12 +11,13 @@ use quipu_ledger::operation::Namespace;
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
 use super::signed_file::SignedFileReader;
 use super::wait::WaitArgs;
-use super::{outcome_text, require_applied, status_json, status_sentence};
+use super::{outcome_text, require_applied, status_sentence};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::output::progress::Progress;
+use crate::rpc::block::status_json;
 use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
 

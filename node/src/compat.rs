@@ -1,0 +1,688 @@
+//! Paths and method names of release `cee339a` that have changed since.
+//!
+//! They keep released programs compiling and are hidden from the documentation. Code in this workspace uses the new
+//! names. Each `in_*` module is re-exported by the module that it is named after.
+#![allow(missing_docs, reason = "the items are documented under their new names")]
+
+pub(crate) mod in_root {
+
+    pub mod admit {
+        pub use crate::mempool::admission::{
+            AdmissionRules as Rules, AdmittedBatch as Admitted, Admitter, find_transaction_status as find,
+        };
+    }
+
+    pub mod behind {
+        pub use crate::sync::lag_monitor::LagMonitor as Watch;
+    }
+
+    pub mod chain_block {
+        pub use crate::protocol::block::{
+            ChainBlock, clamp_commit as clip, take_blocks, to_configuration as configuration, to_wire, with_blocks,
+        };
+    }
+
+    pub mod checkers {
+        pub use crate::validation::signature_pool::SignaturePool as Checkers;
+    }
+
+    pub mod client {
+        pub use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
+    }
+
+    pub mod client_protocol {
+        pub use quipu_client::protocol::{
+            CLIENT_ALPN, ChangeRejection as ChangeRefusal, ClockStatus, CloseCode, Consistency, DiskStatus, Entry,
+            MAX_PAGE_ENTRIES, MAX_PENDING_REQUESTS as MAX_WAITING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+            MisbehavingNode as Accused, NODE_METRICS_VERSION as MEASURES_VERSION, NodeMetrics as Measures, NodeStatus,
+            Rejection, Request, RequestBody as Call, Response, ResponseBody as Answer, SyncPhase as ArrivalStep,
+            SyncProgress as Arriving, SyncRequest as SupplyCall, SyncResponse as Supply, TransactionStatus as Receipt,
+            Unavailable, VersionEntry,
+        };
+    }
+
+    pub mod client_service {
+        pub use crate::api::service::ClientService;
+    }
+
+    pub mod contradiction {
+        pub use crate::evidence::fork::{CertifiedFork as Contradiction, ForkTracker as Others};
+    }
+
+    pub mod damage {
+        pub use crate::storage::corruption::{CorruptionReporter as Damages, CorruptionStats as Tally};
+    }
+
+    pub mod divergence {
+        pub use crate::evidence::divergence::Divergence;
+    }
+
+    pub mod door {
+        pub use crate::mempool::ingress::{
+            IngressGauge as DoorLoad, IngressReceiver as Inside, IngressSender as Door, QueuedTransaction as Admission,
+            Submitter as Bringer,
+        };
+    }
+
+    pub mod executor {
+        pub use crate::storage::executor::{
+            ExecuteRequest as Execution, FetchRequest as Fetch, run, run_fetcher as fetch,
+        };
+    }
+
+    pub mod fair {
+        pub use crate::queue::fair::{Capacity as Room, FairQueue, Quotas as Shares};
+    }
+
+    pub mod gate {
+        pub use crate::event_loop::durability_barrier::DurabilityBarrier as Gate;
+    }
+
+    pub mod history {
+        pub use crate::sync::backfill::Backfiller as Historian;
+    }
+
+    pub mod http {
+        pub use crate::api::http::{HttpError, HttpNodeInfo as About, HttpServer as Http};
+
+        pub mod settings {
+            pub use crate::config::http::{HttpSettings as Settings, Tls, Token};
+        }
+    }
+
+    pub mod images {
+        pub use crate::sync::snapshot_server::SnapshotServer as Images;
+    }
+
+    pub mod init {
+        pub use crate::config::node_dir::{
+            INCARNATION_FILE, InitError, InitOptions as Wish, adopt_next_key, default_config as usual,
+            default_listen_address as listen_on, generate_next_key as next_key, init, init_with, mark_used,
+            read_incarnation,
+        };
+    }
+
+    pub mod inspect {
+        pub use crate::validation::{
+            CommitSignature as Signed, MessageValidator as Inspector, TipUpdate as ChainNews, ValidatedBlock as Known,
+            ValidationError as Finding,
+        };
+    }
+
+    pub mod inspect_peers {
+        pub use crate::event_loop::peer_inbound::{FrameRoute as Passed, run, validate_frame as pass};
+    }
+
+    pub mod keys {
+        pub use crate::membership::keyring::Keyring as Keys;
+    }
+
+    pub mod log_writer {
+        pub use crate::storage::log_writer::{
+            LogTask as Task, LogWriteRequest as Write, LogWriter, to_log_changes as changes,
+        };
+    }
+
+    pub mod logs {
+        pub use crate::telemetry::logging::{LogError, LogFilter, MAX_FILTER_BYTES};
+    }
+
+    pub mod members {
+        pub use crate::membership::{
+            CurrentMembership as Members, LocalNodeKeys as Own, MembershipAt as Standing, MembershipEffect as Place,
+            MembershipPublisher as Roll,
+        };
+    }
+
+    pub mod operations {
+        pub use crate::api::admin::AdminServer as Server;
+        pub use crate::config::AdminConfig as Operations;
+
+        pub mod health {
+            pub use crate::api::admin::health::{
+                FailedCheck as Failing, Health, MAX_READY_LAG as LAG, NodeHandles as Running,
+            };
+        }
+
+        pub mod metrics {
+            pub use crate::api::admin::metrics::{CATALOGUE, Metric, MetricKind as Kind};
+        }
+
+        pub mod supervisor {
+            pub use crate::api::admin::systemd::SystemdNotifier as Supervised;
+        }
+    }
+
+    pub mod passage {
+        pub use crate::telemetry::timestamps::{InFlightTimestamps as Passage, MEMPOOL_SAMPLE_RATE as SAMPLE};
+    }
+
+    pub mod peer_protocol {
+        pub use crate::protocol::peer::{
+            BULK_ALPN, BlockBytes, MAX_PEER_FRAME_BYTES, MinLengthBytes as LongBytes, PEER_ALPN, PEER_VERSION,
+            PeerFrame, Preamble, TransactionBytes,
+        };
+    }
+
+    pub mod pool {
+        pub use crate::mempool::pool::{Mempool as Pool, MempoolAddResult as Added};
+    }
+
+    pub mod prune {
+        pub use crate::storage::pruner::run;
+    }
+
+    pub mod reply {
+        pub use crate::protocol::responder::Responder as Reply;
+    }
+
+    pub mod request_file {
+        pub use quipu_client::change_request::{AdminRequest as Asked, RequestFile, RequestFileError};
+    }
+
+    pub mod run {
+        pub use crate::event_loop::{EventLoop as Runner, Handles as Hands};
+        pub use crate::inbox::{ExitReason as Ended, Inbox, LoopEvent as RunEvent};
+    }
+
+    pub mod scrub {
+        pub use crate::config::ScrubRate as Pace;
+        pub use crate::priority::lower_thread_priority as be_least_urgent;
+        pub use crate::storage::scrubber::run;
+    }
+
+    pub mod space {
+        pub use crate::storage::disk_monitor::{DiskSpace as Room, run, space_for_copy as for_copy};
+    }
+
+    pub mod stages {
+        pub use quipu_client::protocol::metrics::{
+            BUCKETS, BoundedVec as Capped, LatencyHistogramSample as TimesRead, MAX_STAGES,
+            StageLatencySample as StageRead, bucket_index as bucket, bucket_upper_bound as highest,
+        };
+
+        pub use crate::telemetry::latency::{
+            LatencyHistogram as Times, PipelineLatencies as Stages, StageLatency as StageTimes,
+        };
+    }
+
+    pub mod status {
+        pub use crate::telemetry::status::{SharedStatus, role_name as role};
+    }
+
+    pub mod suppliers {
+        pub use crate::sync::peer_set::{
+            NetworkEnvironment as Lines, SyncEnvironment as Outside, SyncPeers as Suppliers,
+        };
+    }
+
+    pub mod usage {
+        pub use quipu_client::protocol::metrics::{MAX_THREADS, ProcessUsage as Usage, ThreadUsage};
+
+        pub use crate::telemetry::process::{run_queue_wait as kept_waiting, steal_time as stolen};
+    }
+
+    pub mod verified {
+        pub use crate::validation::signature_cache::SignatureCache as VerifiedMemory;
+    }
+
+    pub mod watermark {
+        pub use crate::storage::watermark::{WATERMARK_FILE, WatermarkError, WatermarkFile};
+    }
+
+    pub mod witness {
+        pub use crate::evidence::equivocation::{EquivocationDetector as Witness, EvidenceCandidate as Suspicion};
+    }
+
+    pub mod youngest {
+        pub use crate::queue::drop_oldest::DropOldestQueue as Youngest;
+    }
+}
+
+pub(crate) mod in_backup {
+    pub use quipu_client::protocol::BackupState;
+
+    pub use crate::backup::{BackupService as Backups, RestoredNode as Restored};
+}
+
+pub(crate) mod in_clock {
+    pub use crate::clock::MonotonicClock as Ticks;
+}
+
+pub(crate) mod in_config {
+    pub use quipu_client::SeedNode as Contact;
+
+    pub use crate::config::{
+        BackupConfig as Backup, DiskConfig as Disk, ExecutionConfig as Execution, HistoryConfig as History,
+        MemoryConfig as Memory,
+    };
+}
+
+pub(crate) mod in_evidence {
+    pub use crate::evidence::{EvidenceFiles as Files, EvidenceFilesError as FilesError};
+}
+
+pub(crate) mod in_limits {
+    pub use quipu_client::protocol::RETRY_AFTER_MS;
+
+    pub use crate::limits::{
+        CACHED_BLOCKS as REMEMBERED_BLOCKS, CACHED_TRANSACTIONS as REMEMBERED_TRANSACTIONS,
+        EVIDENCE_QUEUE as SUSPICION_QUEUE, IDLE_COMMITMENT_DELAY_MS as IDLE_NAMING_MS,
+        INGRESS_CAPACITY as ADMISSION_ROOM, MAX_DEFERRED_BYTES as HELD_BYTES,
+        MAX_EVENTS_PER_ITERATION as EVENTS_AT_ONCE, MAX_PENDING_READS as WAITING_READS,
+        MAX_PENDING_TRANSACTIONS as ENOUGH_TRANSACTIONS, MAX_RETRY_AFTER_MS as RETRY_AFTER_MOST_MS,
+        MEMPOOL_CAPACITY as POOL_ROOM, PENDING_CAPACITY as WAITING_ROOM,
+    };
+}
+
+pub(crate) mod in_network {
+    pub use quipu_client::transport::frame::FrameError;
+    pub use quipu_client::transport::runtime;
+
+    pub use crate::network::{
+        ConnectionDirectory as Directory, RequestHandler as CallHandler, SessionStats as SessionLoad,
+    };
+    pub use crate::protocol::peer::{decode_frame, encode_frame};
+}
+
+pub(crate) mod in_replica {
+    pub use crate::replica::{InitialState as Beginning, StepContext as Moment};
+}
+
+pub(crate) mod in_start {
+    pub use crate::start::PreparedNode as Prepared;
+
+    pub mod recover {
+        pub use crate::start::force_recover::{ProbedPeer as Other, RecoverError, Survivor};
+    }
+
+    pub mod restore {
+        pub use crate::start::load::{LoadOptions as Start, StartupState as Restart, StartupStorage as Stored, read};
+    }
+}
+
+mod methods {
+    use std::hash::Hash;
+    use std::time::{Duration, Instant};
+
+    use quipu_client::protocol::ResponseBody;
+    use quipu_consensus::input::{PersistSeq, SessionId};
+    use quipu_consensus::message::Message;
+    use quipu_crypto::id::{BlockId, Height, Slot, TimeMs, TransactionId};
+    use quipu_crypto::key::PublicKey;
+    use quipu_crypto::signature::{Signature, SignedHash};
+    use quipu_ledger::block::{Block, Header};
+    use quipu_ledger::certificate::Certificate;
+    use quipu_ledger::evidence::{SignedHeader, VerifiedEvidence};
+    use quipu_ledger::membership::Membership;
+    use quipu_ledger::recovery::{RecoverySummary, SignedRecovery};
+    use quipu_ledger::result::TransactionResult;
+    use quipu_ledger::rules::Ancestors;
+    use quipu_ledger::snapshot::{InvalidSyncData, StateSyncError};
+    use quipu_ledger::store::{Store, StoreError};
+    use quipu_ledger::vote::VoteStatement;
+
+    use crate::api::admin::health::{Health, NodeHandles};
+    use crate::api::admin::systemd::SystemdNotifier;
+    use crate::event_loop::durability_barrier::DurabilityBarrier;
+    use crate::evidence::divergence::Divergence;
+    use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
+    use crate::evidence::fork::{CertifiedFork, ForkTracker};
+    use crate::evidence::{EvidenceFiles, EvidenceFilesError};
+    use crate::membership::keyring::Keyring;
+    use crate::mempool::ingress::{IngressReceiver, IngressSender, QueuedTransaction};
+    use crate::protocol::block::ChainBlock;
+    use crate::protocol::peer::{BlockBytes, TransactionBytes};
+    use crate::protocol::responder::Responder;
+    use crate::queue::fair::{Capacity, Quotas};
+    use crate::replica::{Action, Replica, StepContext};
+    use crate::start::force_recover::{RecoverError, Survivor};
+    use crate::storage::corruption::{CorruptionReporter, CorruptionStats};
+    use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
+    use crate::telemetry::latency::StageLatency;
+    use crate::telemetry::logging::LogFilter;
+    use crate::telemetry::status::SharedStatus;
+    use crate::validation::signature_cache::SignatureCache;
+    use crate::validation::signature_pool::SignaturePool;
+    use crate::validation::{CommitSignature, MessageValidator, TipUpdate, ValidatedBlock, ValidationError};
+
+    impl SystemdNotifier {
+        #[doc(hidden)]
+        pub fn stops(&self) {
+            self.stopping();
+        }
+    }
+
+    impl Health {
+        #[doc(hidden)]
+        pub fn takes_part(&self, running: NodeHandles) {
+            self.set_running(running);
+        }
+    }
+
+    impl<O: SyncEnvironment> SyncPeers<O> {
+        #[doc(hidden)]
+        pub fn leave_out(&mut self, signer: PublicKey, reason: &str) {
+            self.ban_for_unusable_snapshot(signer, reason);
+        }
+
+        #[doc(hidden)]
+        pub fn blame(&mut self, deceit: &InvalidSyncData, liar: PublicKey) {
+            self.ban_for_invalid_data(deceit, liar);
+        }
+
+        #[doc(hidden)]
+        pub fn honest(&self) -> usize {
+            self.usable_count()
+        }
+
+        #[doc(hidden)]
+        pub fn pass(&mut self) {
+            self.next_peer();
+        }
+
+        #[doc(hidden)]
+        pub fn turn(&self) -> Option<PublicKey> {
+            self.current_key()
+        }
+
+        #[doc(hidden)]
+        pub fn shown(&mut self, store: &Store, enough: Height) -> Result<Height, StateSyncError> {
+            self.verified_height(store, enough)
+        }
+
+        #[doc(hidden)]
+        pub fn newest(&self) -> Option<Height> {
+            self.highest_reported_height()
+        }
+
+        #[doc(hidden)]
+        pub const fn outside(&self) -> &O {
+            self.environment()
+        }
+    }
+
+    impl Survivor {
+        #[doc(hidden)]
+        pub fn go_on(self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> {
+            self.force_recover(request)
+        }
+    }
+
+    impl LogFilter {
+        #[doc(hidden)]
+        pub fn now(&self) -> String {
+            self.current()
+        }
+    }
+
+    impl EquivocationDetector {
+        #[doc(hidden)]
+        pub fn suspect(&mut self, found: Option<EvidenceCandidate>) {
+            self.push_candidate(found);
+        }
+
+        #[doc(hidden)]
+        pub fn certificate(&mut self, header: &Header, certificate: &Certificate) {
+            self.record_certificate(header, certificate);
+        }
+
+        #[doc(hidden)]
+        pub fn vote(&mut self, vote: (VoteStatement, Signature)) {
+            self.record_vote(vote);
+        }
+
+        #[doc(hidden)]
+        pub fn opening(&mut self, block: &Block, last: BlockId) {
+            self.record_opening_votes(block, last);
+        }
+
+        #[doc(hidden)]
+        pub fn block(&mut self, header: &Header, signature: Option<Signature>) {
+            self.record_header(header, signature);
+        }
+    }
+
+    impl SignatureCache {
+        #[doc(hidden)]
+        pub fn are_good(&self, claims: &[SignedHash]) -> bool {
+            self.are_valid(claims)
+        }
+    }
+
+    impl SharedStatus {
+        #[doc(hidden)]
+        pub fn keep(&self, block: &Block, results: &[TransactionResult]) {
+            self.cache_block(block, results);
+        }
+
+        #[doc(hidden)]
+        pub fn since_turn(&self) -> Duration {
+            self.since_last_tick()
+        }
+
+        #[doc(hidden)]
+        pub fn turn(&self) {
+            self.record_tick();
+        }
+    }
+
+    impl StageLatency {
+        #[doc(hidden)]
+        pub fn served(&self, begun: Instant, count: u64) {
+            self.record_batch(begun, count);
+        }
+    }
+
+    impl Responder {
+        #[doc(hidden)]
+        pub fn give(self, answer: ResponseBody) {
+            self.respond(answer);
+        }
+    }
+
+    impl Replica {
+        #[doc(hidden)]
+        pub fn flow(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+            self.advance(moment, out);
+        }
+
+        #[doc(hidden)]
+        pub fn hands_over(&self) -> bool {
+            self.can_transfer_leadership()
+        }
+    }
+
+    impl Keyring {
+        #[doc(hidden)]
+        pub fn suffice(&self, slot: Slot, membership: &Membership) -> bool {
+            self.has_all_keys(slot, membership)
+        }
+    }
+
+    impl MessageValidator {
+        #[doc(hidden)]
+        pub fn certificate(
+            &mut self,
+            stored: &dyn Ancestors,
+            certificate: &Certificate,
+            shown: Option<SignedHeader>,
+        ) -> Result<bool, ValidationError> {
+            self.validate_certificate(stored, certificate, shown)
+        }
+
+        #[doc(hidden)]
+        pub fn signed(
+            &mut self,
+            from: Slot,
+            block: BlockId,
+            outgoing: bool,
+            signature: Signature,
+        ) -> Result<Option<CommitSignature>, ValidationError> {
+            self.validate_commit_signature(from, block, outgoing, signature)
+        }
+
+        #[doc(hidden)]
+        pub fn inspect(
+            &mut self,
+            stored: &dyn Ancestors,
+            from: Slot,
+            message: Message<BlockBytes>,
+        ) -> Result<Message<ChainBlock>, ValidationError> {
+            self.validate(stored, from, message)
+        }
+
+        #[doc(hidden)]
+        pub fn remember(&mut self, known: ValidatedBlock) {
+            self.cache_block(known);
+        }
+
+        #[doc(hidden)]
+        pub fn hear(&mut self, news: TipUpdate) {
+            self.on_tip_update(news);
+        }
+
+        #[doc(hidden)]
+        pub fn suspicions(&mut self) -> Vec<EvidenceCandidate> {
+            self.take_evidence_candidates()
+        }
+
+        #[doc(hidden)]
+        pub fn contradiction(&mut self) -> Option<CertifiedFork> {
+            self.take_fork()
+        }
+
+        #[doc(hidden)]
+        pub fn remembering(self, most: usize) -> Self {
+            self.with_cache_limit(most)
+        }
+    }
+
+    impl<T> DurabilityBarrier<T> {
+        #[doc(hidden)]
+        pub fn open(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
+            self.release(seq)
+        }
+
+        #[doc(hidden)]
+        pub fn pass(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
+            self.pass_or_hold(after, message)
+        }
+    }
+
+    impl<K: Copy + Eq + Hash> Quotas<K> {
+        #[doc(hidden)]
+        pub fn take(&mut self, sender: K, bytes: usize) {
+            self.acquire(sender, bytes);
+        }
+
+        #[doc(hidden)]
+        pub fn give_back(&mut self, sender: &K, bytes: usize) {
+            self.release(sender, bytes);
+        }
+
+        #[doc(hidden)]
+        pub const fn held(&self) -> Capacity {
+            self.used()
+        }
+    }
+
+    impl EvidenceFiles {
+        #[doc(hidden)]
+        pub fn look_again(&mut self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> {
+            self.recheck_pending()
+        }
+
+        #[doc(hidden)]
+        pub fn take(&mut self, suspicion: EvidenceCandidate) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
+            self.examine(suspicion)
+        }
+    }
+
+    impl IngressReceiver {
+        #[doc(hidden)]
+        pub fn disbelieve(&self, slot: Slot) {
+            self.mark_untrusted(slot);
+        }
+
+        #[doc(hidden)]
+        pub fn batch(&self) -> Option<Vec<QueuedTransaction>> {
+            self.next_batch()
+        }
+    }
+
+    impl IngressSender {
+        #[doc(hidden)]
+        pub fn forwarded(
+            &self,
+            slot: Slot,
+            session: SessionId,
+            transactions: Vec<TransactionBytes>,
+        ) -> Vec<TransactionId> {
+            self.offer_forwarded(slot, session, transactions)
+        }
+    }
+
+    impl Divergence {
+        #[doc(hidden)]
+        pub fn keep(&self, store: &Store) -> String {
+            self.save_evidence(store)
+        }
+    }
+
+    impl CorruptionReporter {
+        #[doc(hidden)]
+        pub fn ask(&self, height: Height, hash: quipu_crypto::hash::Hash) -> bool {
+            self.request_repair(height, hash)
+        }
+
+        #[doc(hidden)]
+        pub fn tell(&self, error: &StoreError) -> bool {
+            self.report(error)
+        }
+
+        #[doc(hidden)]
+        pub fn tally(&self) -> &CorruptionStats {
+            self.stats()
+        }
+    }
+
+    impl CorruptionStats {
+        #[doc(hidden)]
+        pub fn passed(&self) -> Option<TimeMs> {
+            self.last_scrub_time()
+        }
+    }
+
+    impl ForkTracker {
+        #[doc(hidden)]
+        pub fn judge(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
+            self.observe_certificate(stored, end, certificate);
+        }
+
+        #[doc(hidden)]
+        pub fn see(
+            &mut self,
+            stored: &dyn Ancestors,
+            end: Height,
+            hash: quipu_crypto::hash::Hash,
+            shown: &SignedHeader,
+        ) {
+            self.observe_header(stored, end, hash, shown);
+        }
+    }
+
+    impl CertifiedFork {
+        #[doc(hidden)]
+        pub fn keep(&self, store: &Store) -> String {
+            self.save_evidence(store)
+        }
+    }
+
+    impl SignaturePool {
+        #[doc(hidden)]
+        pub fn are_good(&self, claims: &[SignedHash]) -> bool {
+            self.are_valid(claims)
+        }
+    }
+}
