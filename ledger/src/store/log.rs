@@ -6,7 +6,7 @@
 
 pub(crate) mod chain_proofs;
 pub(crate) mod gap;
-pub(crate) mod ingest;
+mod headers_only;
 pub(crate) mod prune;
 pub(crate) mod repair;
 pub(crate) mod uncached_reader;

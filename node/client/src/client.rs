@@ -33,6 +33,7 @@ mod paging;
 mod remote_node;
 mod retry;
 mod router;
+mod seed_node;
 mod throttle;
 
 use std::sync::atomic::Ordering;
@@ -53,7 +54,7 @@ pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
-use crate::SeedNode;
+pub use self::seed_node::SeedNode;
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::TlsIdentity;

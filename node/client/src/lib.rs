@@ -7,10 +7,10 @@ mod file_hash;
 #[cfg(feature = "process-usage")]
 mod process_usage;
 pub mod protocol;
-mod seed_node;
 #[doc(hidden)]
 pub mod transport;
 
-pub use self::client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions};
+pub use self::client::{
+    Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions, SeedNode,
+};
 pub use self::file_hash::file_hash;
-pub use self::seed_node::SeedNode;

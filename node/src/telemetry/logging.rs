@@ -3,13 +3,15 @@
 //! A filter that cannot be parsed changes nothing.
 
 mod queue;
+mod released_targets;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::reload::Handle;
+use tracing_subscriber::reload::{self, Handle};
 
 pub(crate) use self::queue::dropped_lines;
 pub use self::queue::{flush, print_line};
@@ -38,7 +40,7 @@ pub enum LogError {
 }
 
 /// Replaces the subscriber's active filter.
-type ReloadFn = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+type ReloadFn = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
 /// A handle to the process's log filter. Cheap to clone; all clones control the same filter.
 #[derive(Clone)]
@@ -105,14 +107,14 @@ impl LogFilter {
     }
 
     fn new(text: &str, reload: ReloadFn) -> Self {
-        let now = Mutex::new(text.to_owned());
-        Self(Arc::new(Inner { current: now, reload }))
+        let current = Mutex::new(text.to_owned());
+        Self(Arc::new(Inner { current, reload }))
     }
 
     /// The text of the active filter.
     #[must_use]
     pub fn current(&self) -> String {
-        self.lock().clone()
+        self.0.current.lock().clone()
     }
 
     /// Replaces the active filter. The change is not saved to the configuration file.
@@ -122,19 +124,15 @@ impl LogFilter {
     pub fn set(&self, text: &str) -> Result<(), LogError> {
         let filter = parse_filter(text)?;
         // Hold the lock across the reload, so that the stored text always matches the active filter.
-        let mut now = self.lock();
-        (self.0.reload)(filter).map_err(LogError::SetUp)?;
+        let mut now = self.0.current.lock();
+        (self.0.reload)(filter).map_err(|error| LogError::SetUp(error.to_string()))?;
         text.clone_into(&mut now);
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, String> {
-        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> ReloadFn {
-    Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
+    Box::new(move |filter| handle.reload(filter))
 }
 
 fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
@@ -148,7 +146,7 @@ fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
     if text.len() > MAX_FILTER_BYTES {
         return Err(wrong(format!("it has more than {MAX_FILTER_BYTES} bytes")));
     }
-    EnvFilter::try_new(text).map_err(|error| wrong(error.to_string()))
+    EnvFilter::try_new(released_targets::with_current_paths(text)).map_err(|error| wrong(error.to_string()))
 }
 
 #[cfg(test)]
@@ -160,7 +158,7 @@ mod tests {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = Arc::clone(&seen);
         let reload: ReloadFn = Box::new(move |filter: EnvFilter| {
-            told.lock().unwrap().push(filter.to_string());
+            told.lock().push(filter.to_string());
             Ok(())
         });
         let filter = LogFilter::new("info", reload);
@@ -171,6 +169,6 @@ mod tests {
         }
         filter.set("warn,quipu_node=debug").unwrap();
         assert_eq!(filter.current(), "warn,quipu_node=debug");
-        assert_eq!(seen.lock().unwrap().len(), 1);
+        assert_eq!(seen.lock().len(), 1);
     }
 }

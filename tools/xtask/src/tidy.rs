@@ -4,6 +4,7 @@
 
 mod dependencies;
 mod features;
+mod layers;
 mod machine_paths;
 
 use std::path::Path;
@@ -13,7 +14,12 @@ use anyhow::ensure;
 /// Checks the checkout at the given path, and returns one message for each problem.
 type Check = fn(&Path) -> anyhow::Result<Vec<String>>;
 
-const CHECKS: &[Check] = &[machine_paths::check, features::check, dependencies::check];
+const CHECKS: &[Check] = &[
+    machine_paths::check,
+    features::check,
+    dependencies::check,
+    layers::check,
+];
 
 /// Runs every check and prints the problems. Fails if there are any.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {

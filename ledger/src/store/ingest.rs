@@ -10,7 +10,7 @@ use quipu_crypto::id::{BlockId, Height, TransactionId};
 use quipu_crypto::lthash::LtHash;
 use rocksdb::WriteBatch;
 
-use super::gap::Gap;
+use super::log::gap::Gap;
 use crate::block::{Block, ExecutionCommitment};
 use crate::certificate::Certificate;
 use crate::codec;
