@@ -92,9 +92,9 @@ pub struct RestoredState<B> {
     pub commit_hint: Height,
     /// The height of the membership block in effect at `base`, and its configuration.
     pub configuration: (Height, Configuration),
-    /// The promises that this node has recorded for its peers.
+    /// The watermarks that this node has recorded for its peers.
     pub promises: BTreeMap<Slot, Watermark>,
-    /// This node's own promise from the watermark file, if there is one. It reveals whether the log has lost its tail
+    /// This node's own watermark from its file, if there is one. It reveals whether the log has lost its tail
     /// (D-4).
     pub watermark: Option<Watermark>,
     /// The block that an unfinished recovery from lost writes still needs ([`crate::output::LogOperation::Recover`]).

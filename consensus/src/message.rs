@@ -29,7 +29,7 @@ pub enum Message<B> {
     RequestVote(VoteRequest),
     /// The response to [`Message::RequestVote`]. The host signs a granted vote before sending it.
     VoteAnswer(VoteResponse),
-    /// The startup handshake: asks which promises the receiver has recorded for the sender.
+    /// The startup handshake: asks which watermarks the receiver has recorded for the sender.
     Hello(Hello),
     /// The response to [`Message::Hello`].
     Welcome(Welcome),
@@ -190,7 +190,8 @@ pub struct Hello {
     pub tip: BlockId,
 }
 
-/// The response to a [`Hello`]: the responder's own state, and the promise that it has recorded for the starting node.
+/// The response to a [`Hello`]: the responder's own state, and the watermark that it has recorded for the starting
+/// node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The echo of [`Hello::nonce`], so that a response to an earlier process can be ignored.
@@ -201,14 +202,15 @@ pub struct Welcome {
     pub tip: BlockId,
     /// Whether the responder is active. If it is still starting or recovering, its own log may be incomplete.
     pub takes_part: bool,
-    /// The promise that the responder has recorded for the starting node.
+    /// The watermark that the responder has recorded for the starting node.
     pub remembered: Watermark,
     /// The height and configuration of the responder's current membership. The voters that the starting node knows may
     /// have been removed since.
     pub membership: (Height, Configuration),
 }
 
-/// A node's promise: the highest start number, vote and acknowledgement that it is known to have sent.
+/// What a node has committed itself to: the highest start number, vote and acknowledgement that it is known to have
+/// sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermark {
     /// The last start number that the node recorded.

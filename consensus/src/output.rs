@@ -44,14 +44,14 @@ pub enum LogOperation<B> {
     Append(Vec<B>),
     /// Record a lower bound on the commit height, as a hint for the next start (rule P4).
     CommitHint(Height),
-    /// Record a peer's promise, so that the peer can detect lost writes when it restarts.
+    /// Record a peer's watermark, so that the peer can detect lost writes when it restarts.
     Remember {
-        /// The peer that made the promise.
+        /// The peer whose watermark it is.
         peer: Slot,
         /// The highest start number, vote and acknowledgement received from the peer.
         promise: Watermark,
     },
-    /// This node's own promise once the batch is durable. The host stores it outside the log, after the batch and
+    /// This node's own watermark once the batch is durable. The host stores it outside the log, after the batch and
     /// without an fsync. At the next start it reveals whether the log has lost its tail (D-4).
     Watermark(Watermark),
     /// Record the start number, so that the next start uses a higher one (D-10).

@@ -1,6 +1,7 @@
 //! The data that nodes exchange during state sync: headers, snapshot manifests and old blocks.
 //!
-//! These types are part of the client protocol, so they need no store. The `snapshot` module produces and verifies them.
+//! These types are part of the client protocol, so they need no store. The `snapshot` module produces and verifies
+//! them.
 
 mod manifest;
 
@@ -38,7 +39,7 @@ pub struct HeaderLink {
 /// A block with its transaction outcomes, as sent during backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackfillBlock {
-    /// The block, as encoded by [`Block::encode`].
+    /// The block, as encoded by [`Block::encode`](crate::block::Block::encode).
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
     /// The outcome of each transaction, in block order.

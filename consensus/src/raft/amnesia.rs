@@ -21,7 +21,7 @@ use crate::output::LogOperation;
 #[derive(Clone, Debug)]
 pub(super) struct AmnesiaRecovery {
     pub(super) responses: HandshakeResponses,
-    /// Promises that the local disk did not cover, by reporting peer. The local watermark is under this node's own
+    /// Watermarks that the local disk did not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
     lost_promises: BTreeMap<Slot, Watermark>,
     /// When to resend `Hello` to peers that have not responded or were not active.
@@ -30,8 +30,8 @@ pub(super) struct AmnesiaRecovery {
     recorded_target: Option<BlockId>,
 }
 
-/// The field-wise maximum of two promises. The later block supersedes the earlier, because only uncommitted blocks are
-/// ever replaced.
+/// The field-wise maximum of two watermarks. The later block supersedes the earlier, because only uncommitted blocks
+/// are ever replaced.
 pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
     let place = |id: &BlockId| (id.term, id.height);
     Watermark {
@@ -43,7 +43,7 @@ pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
 }
 
 impl AmnesiaRecovery {
-    /// The maximum of all lost promises.
+    /// The maximum of all lost watermarks.
     fn max_lost_promise(&self) -> Watermark {
         self.lost_promises
             .values()
@@ -88,7 +88,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.forfeit_vote(spent);
     }
 
-    /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded promise, if the local disk does not
+    /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded watermark, if the local disk does not
     /// cover it.
     pub(super) fn on_recovery_response(&mut self, from: Slot, stand: ResponderState, remembered: Option<Watermark>) {
         let StartupPhase::Recovering(recovery) = &mut self.startup else {
@@ -101,7 +101,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.try_finish_recovery();
     }
 
-    /// Records the recovery target on disk if it has changed. After a restart, the disk might cover every promise
+    /// Records the recovery target on disk if it has changed. After a restart, the disk might cover every watermark
     /// reported then, and still lack a block that this process learned about.
     fn record_recovery_target(&mut self) {
         let StartupPhase::Recovering(recovery) = &mut self.startup else {
@@ -128,7 +128,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Ends the recovery once the log must contain every block that this node may have helped to commit.
     ///
-    /// The reported promises are only a lower bound, because a peer loses unsynced records when it crashes. However,
+    /// The reported watermarks are only a lower bound, because a peer loses unsynced records when it crashes. However,
     /// any other node that stored such a block still has it unless it is recovering too, and every vote that counted
     /// advanced its voter's term. The recovery therefore ends in either of two cases:
     /// - A block is committed whose term is higher than that of every lost block, and higher than the terms reported by

@@ -1,8 +1,8 @@
-//! The promises that this node records for its peers, so that a peer can detect its own lost writes (D-10).
+//! The watermarks that this node records for its peers, so that a peer can detect its own lost writes (D-10).
 //!
-//! A peer's promise has its highest start number, the highest term in which it voted or campaigned, and the last block
-//! that it acknowledged, ordered by the leader's own log. Updates are added to the next log write, or synced separately
-//! if no write follows soon.
+//! A peer's watermark has its highest start number, the highest term in which it voted or campaigned, and the last
+//! block that it acknowledged, ordered by the leader's own log. Updates are added to the next log write, or synced
+//! separately if no write follows soon.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::state::{Raft, RoleState};
 use crate::block::Block;
 use crate::message::{AppendAck, Hello, Watermark};
 
-/// The promise recorded for each peer.
+/// The watermark recorded for each peer.
 #[derive(Clone, Debug)]
 pub(super) struct PeerWatermarks {
     promises: BTreeMap<Slot, Watermark>,

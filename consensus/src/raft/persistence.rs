@@ -107,7 +107,7 @@ impl<B> WriteTracker<B> {
         self.piggybacked_since.get_or_insert(now);
     }
 
-    /// Piggybacks a peer's promise on the next write.
+    /// Piggybacks a peer's watermark on the next write.
     pub(crate) fn piggyback_promise(&mut self, peer: Slot, promise: Watermark, now: Tick) {
         self.promises.insert(peer, promise);
         self.piggybacked_since.get_or_insert(now);
@@ -116,8 +116,8 @@ impl<B> WriteTracker<B> {
     /// Ends the step and returns its write, if there is one.
     ///
     /// Piggybacked records that have waited for `patience_ms` get a write of their own. That write is synced if it has
-    /// peer promises, because on an idle network no other write may follow for days (D-10). Every synced write includes
-    /// `watermark`, this node's own promise.
+    /// peer watermarks, because on an idle network no other write may follow for days (D-10). Every synced write
+    /// includes `watermark`, this node's own.
     pub(crate) fn take_write(
         &mut self,
         rules: &impl Rules,

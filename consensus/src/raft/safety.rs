@@ -417,7 +417,7 @@ pub trait Rules {
         true
     }
 
-    /// Whether the recorded promises can be taken as complete. They are only a lower bound, because a crash loses
+    /// Whether the recorded watermarks can be taken as complete. They are only a lower bound, because a crash loses
     /// unsynced peer records and watermarks (D-4, D-10).
     fn remembers_all(&self) -> bool {
         false
@@ -429,7 +429,7 @@ pub trait Rules {
         upto >= before
     }
 
-    /// Whether to fsync a write that contains only peer promises. No other write may follow for days (D-10).
+    /// Whether to fsync a write that contains only peer watermarks. No other write may follow for days (D-10).
     fn syncs_promises(&self) -> bool {
         true
     }

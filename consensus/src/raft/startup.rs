@@ -39,7 +39,7 @@ pub(super) struct StartupHandshake {
     pub(super) since: Tick,
     pub(super) resend_at: Tick,
     pub(super) responses: HandshakeResponses,
-    /// Promises that the local disk does not cover, by reporting peer. The local watermark is under this node's own
+    /// Watermarks that the local disk does not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
     pub(super) lost_promises: BTreeMap<Slot, Watermark>,
     /// The latest membership reported by a peer, if it is newer than the local one. Voters of the local membership may
@@ -61,7 +61,7 @@ pub(super) type HandshakeResponses = BTreeMap<Slot, ResponderState>;
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Enters the initial state, which is waiting unless there are no other voters. `watermark` is this node's own
-    /// stored promise, and `unfinished` is the block that an interrupted recovery still needed.
+    /// stored watermark, and `unfinished` is the block that an interrupted recovery still needed.
     pub(super) fn begin_startup(
         &mut self,
         watermark: Option<Watermark>,
@@ -85,7 +85,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 return self.record_start(false);
             }
             // A sole voter has no peer to recover from, so it stays in recovery. Continuing without the lost writes
-            // would break its promises.
+            // would contradict its own votes and acknowledgements.
             return self.begin_recovery(HandshakeResponses::new(), forgotten);
         }
         if self.rules.takes_part(true, false) {

@@ -1,6 +1,6 @@
-//! The startup handshake, in which a node asks its peers which promises they have recorded for it (D-10).
+//! The startup handshake, in which a node asks its peers which watermarks they have recorded for it (D-10).
 //!
-//! A node responds to a `Hello` in every role, with the promise that it recorded before that `Hello`. A `Welcome`
+//! A node responds to a `Hello` in every role, with the watermark that it recorded before that `Hello`. A `Welcome`
 //! counts only for the process whose nonce it echoes. Once a node's start number is durable, it announces the number to
 //! all peers.
 
@@ -52,7 +52,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send(from, StreamClass::Control, Message::Welcome(welcome));
     }
 
-    /// Handles a peer's report of the promise that it has recorded for this node.
+    /// Handles a peer's report of the watermark that it has recorded for this node.
     pub(super) fn on_welcome(&mut self, from: Slot, welcome: &Welcome) {
         // Ignore stale and impossible reports. A block cannot be stored or acknowledged in a term before its own.
         if !self.rules.answers_start(welcome.nonce, self.nonce)

@@ -347,9 +347,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.distrusted == Some((term, slot))
     }
 
-    /// This node's promise once the current write is durable. Returns `None` while it is waiting or recovering, when it
-    /// may have promised more than its disk has. The write of the start number already carries it, because a recovered
-    /// node acknowledges its existing blocks without another write.
+    /// This node's watermark once the current write is durable. Returns `None` while it is waiting or recovering, when
+    /// it may have promised more than its disk has. The write of the start number already carries it, because a
+    /// recovered node acknowledges its existing blocks without another write.
     pub(super) fn watermark(&self) -> Option<Watermark> {
         let sound = matches!(self.startup, StartupPhase::RecordingStart { .. } | StartupPhase::Active);
         sound.then(|| Watermark {

@@ -155,7 +155,7 @@ pub fn prove_inclusion(leaves: &[Hash], index: u64) -> Option<InclusionProof> {
     })
 }
 
-/// PATH(m, D[n]) of RFC 6962, section 2.1.1.
+/// `PATH(m, D[n])` of RFC 6962, section 2.1.1.
 fn build_inclusion_path(leaves: &[Hash], index: usize, path: &mut Vec<Hash>) {
     if leaves.len() < 2 {
         return;
@@ -186,7 +186,7 @@ pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyP
     })
 }
 
-/// SUBPROOF(m, D[n], b) of RFC 6962, section 2.1.2. `known` is b: true while the older tree starts at this subtree's
+/// `SUBPROOF(m, D[n], b)` of RFC 6962, section 2.1.2. `known` is b: true while the older tree starts at this subtree's
 /// first leaf, so the verifier already has its root.
 fn build_consistency_path(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
     if old >= leaves.len() {

@@ -37,8 +37,8 @@ pub fn verify(
     }
 }
 
-/// Calls `reader` with the export's blocks as a [`Source`]. Returns a finding instead if the export belongs to another
-/// network.
+/// Calls `reader` with the export's blocks as a [`BlockSource`]. Returns a finding instead if the export belongs to
+/// another network.
 ///
 /// # Errors
 /// If the input is not an export or cannot be read.

@@ -1,4 +1,5 @@
-//! Reads this process's resource usage from Linux's `/proc`. Only nodes and benchmarks need it (feature `process-usage`).
+//! Reads this process's resource usage from Linux's `/proc`. Only nodes and benchmarks need it (feature
+//! `process-usage`).
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@
 //! clients. HTTP has its own threads with a lower priority than consensus and execution, so read load does not slow
 //! down writes. The node never signs for a client.
 //!
-//! Each resource has its own module. [`AccessControl`] decides who may call, [`ClientLimits`] enforces the quotas of
-//! each address, the listener enforces timeouts, and [`Subscriptions`] notifies event streams of new blocks.
+//! Each resource has its own module. `AccessControl` decides who may call, `ClientLimits` enforces the quotas of
+//! each address, the listener enforces timeouts, and `Subscriptions` notifies event streams of new blocks.
 //!
 //! Invariants:
 //! - No route takes a lock that consensus waits for.

@@ -770,7 +770,6 @@ fn renamed_methods<P: quipu_consensus::simulator::participant::Participant>() {
     let _ = quipu_consensus::simulator::coverage::Coverage::strike;
     let _ = quipu_consensus::simulator::disk::Disk::<P>::ask;
     let _ = quipu_consensus::simulator::disk::Disk::<P>::is_still;
-    let _ = quipu_consensus::simulator::disk::Disk::<P>::mend;
     let _ = quipu_consensus::simulator::faults::Faults::ailing;
     let _ = quipu_consensus::simulator::faults::Faults::on_frail_disks;
     let _ = quipu_consensus::simulator::faults::Faults::parted;

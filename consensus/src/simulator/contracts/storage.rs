@@ -2,7 +2,7 @@
 //!
 //! - A node repeats its last signature or signs a later block, even across restarts (H-5, P8).
 //! - A corrupt block is replaced only by a block with the same hash.
-//! - Peer promises are written with an fsync (D-10).
+//! - Peer watermarks are written with an fsync (D-10).
 
 use std::collections::BTreeMap;
 

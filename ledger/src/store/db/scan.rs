@@ -2,8 +2,8 @@
 //!
 //! A RocksDB iterator holds every level-0 table of its family open, whatever range it is asked for. A log family can
 //! have thousands of them if no [compactor](super::compactor) has run on the store yet, and a store that is opened
-//! read-only cannot be compacted. The keys of these families are consecutive 8-byte numbers, so a [`Scan`] then reads
-//! them by point lookups, which hold one table at a time.
+//! read-only cannot be compacted. The keys of these families are consecutive 8-byte numbers, so a [`FamilyScan`] then
+//! reads them by point lookups, which hold one table at a time.
 //!
 //! Lookups find every run of consecutive numbers that includes the first or last key of a table or of the memtable.
 //! Unlike an iterator, they miss a record that has a gap on both sides in the middle of a table, and a key there that

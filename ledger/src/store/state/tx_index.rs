@@ -15,7 +15,7 @@ use crate::store::{Store, schema};
 
 impl Store {
     /// Returns, for each of `transactions`, whether it is known to be in an executed block. Unlike with
-    /// [`super::ReadView::transaction`], the cost for an unexpired transaction does not grow with the chain.
+    /// [`crate::store::ReadView::transaction`], the cost for an unexpired transaction does not grow with the chain.
     ///
     /// # Errors
     /// If any lookup fails.
