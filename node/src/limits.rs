@@ -164,5 +164,5 @@ const fn fits_many_senders(room: Capacity) -> bool {
     room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
 }
 
-/// Maximum duration of a [long poll](RequestBody::waits).
+/// Maximum duration of a `RequestBody::waits`.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);

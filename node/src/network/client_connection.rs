@@ -1,6 +1,6 @@
 //! The server side of a client connection: one bidirectional stream, with responses sent in order of completion.
 //!
-//! At most [`MAX_WAITING_REQUESTS`] requests, totalling [`REQUEST_BUDGET`] bytes, may be pending. Further requests get
+//! At most [`MAX_PENDING_REQUESTS`] requests, totalling [`REQUEST_BUDGET`] bytes, may be pending. Further requests get
 //! the response *busy*. A request starts only after it has reserved its largest possible response in
 //! [`RESPONSE_BUDGET`], and holds the actual size until the response is written. A submitted transaction counts as
 //! pending but needs no task, because the thread that learns its outcome sends the response. Responses are written in

@@ -130,8 +130,8 @@ impl Peers {
     /// Queues an encoded frame ([`super::encode_frame`]) on a session. Never blocks.
     ///
     /// Returns false and drops the frame if the session has ended, the queue for `class` is full or the frame is too
-    /// long. True does not guarantee delivery: the session may end, and frames of [`Class::Bulk`] may also be lost
-    /// within a session.
+    /// long. True does not guarantee delivery: the session may end, and frames of [`StreamClass::Bulk`] may also be
+    /// lost within a session.
     #[must_use]
     pub fn send(&self, to: Slot, session: SessionId, class: StreamClass, frame: Bytes) -> bool {
         if frame.len() > MAX_PEER_FRAME_BYTES {

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 /// The ALPN identifier of peer connections.
 pub const PEER_ALPN: &[u8] = b"quipu-peer/1";
-/// The ALPN identifier of a peer's second connection, which carries [`quipu_consensus::output::Class::Bulk`] traffic.
-/// After the preamble, each of its streams carries a frame with 32 bytes of keying material that identify the session
-/// it belongs to.
+/// The ALPN identifier of a peer's second connection, which carries [`quipu_consensus::output::StreamClass::Bulk`]
+/// traffic. After the preamble, each of its streams carries a frame with 32 bytes of keying material that identify the
+/// session it belongs to.
 pub const BULK_ALPN: &[u8] = b"quipu-bulk/1";
 /// The version of the frame format.
 pub const PEER_VERSION: u16 = 1;

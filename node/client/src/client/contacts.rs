@@ -1,4 +1,4 @@
-//! Address overrides: a [`Contact`] gives the node with the same key an additional address.
+//! Address overrides: a [`SeedNode`] gives the node with the same key an additional address.
 
 use super::remote_node::RemoteNode;
 use crate::{Endpoint, SeedNode};

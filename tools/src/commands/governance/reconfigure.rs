@@ -280,7 +280,7 @@ pub(crate) async fn submit_change(
 }
 
 /// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`
-/// returns the height of the active membership and its [`ActiveMembership::request`].
+/// returns the height of the active membership and its [`FetchedMembership::request`].
 async fn await_outcome(
     before: Height,
     hash: Hash,
