@@ -308,7 +308,7 @@ impl NodeOverview {
             "clock": self.status.as_ref().map(|status| clock_json(&status.clock)),
             "disk": self.status.as_ref().map(|status| disk_json(&status.disk)),
             "arriving": self.status.as_ref().and_then(|status| status.arriving).map(sync_progress_json),
-            "accused": self.status.as_ref().map(|status| status.accused.iter().map(misbehaviour_json).collect::<Vec<_>>()),
+            "accused": self.status.as_ref().map(|status| Vec::from_iter(status.accused.iter().map(misbehaviour_json))),
             "http": self.http_url(),
             "quic": self.address,
             "data": self.local.as_ref().map(DevnetNode::data_dir),

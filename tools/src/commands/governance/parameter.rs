@@ -136,7 +136,10 @@ mod tests {
                 Just(86_400_000),
             ],
         ) {
-            for (name, value) in [(ParameterName::MaxLifetime, write_lifetime(ms)), (ParameterName::MaxLifetimeMs, ms.to_string())] {
+            for (name, value) in [
+                (ParameterName::MaxLifetime, write_lifetime(ms)),
+                (ParameterName::MaxLifetimeMs, ms.to_string()),
+            ] {
                 let mut parameters = default_parameters(3);
                 prop_assert_eq!(assign(&mut parameters, name, &value), Ok(()));
                 prop_assert_eq!(parameters.max_lifetime_ms, ms);
