@@ -2,20 +2,20 @@
 //! [--record]`.
 //!
 //! Prints a line for each: the first seed of N that kills it, the invariant, every scenario that breaks. Fails where
-//! one survives, or where what is recorded in `tests/it/planted` is not what was found; `--record` writes it there.
+//! one survives, or where what is recorded in `tests/it/mutant` is not what was found; `--record` writes it there.
 
 // A developer's tool speaks to its terminal and stops where it fails.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used)]
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
-#[path = "../tests/it/liar/mod.rs"]
-mod liar;
+#[path = "../tests/it/byzantine/mod.rs"]
+mod byzantine;
+#[path = "../tests/it/mutant/mod.rs"]
+mod mutant;
 #[path = "../tests/it/network/mod.rs"]
 mod network;
-#[path = "../tests/it/planted/mod.rs"]
-mod planted;
-#[path = "../tests/it/script/mod.rs"]
-mod script;
+#[path = "../tests/it/scenario/mod.rs"]
+mod scenario;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +24,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
-use planted::{Mutant, Network, differing, mutants};
+use mutant::{Mutant, Network, differing, mutants};
 use quipu_consensus::simulator::checkers::Violation;
 
 /// What the command line asks for.
@@ -65,7 +65,7 @@ fn wanted() -> Wanted {
 
 /// Writes the seed and the invariant that were found into the table of the mutant.
 fn record(mutant: &Mutant, seed: u64, invariant: &str) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/planted");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/mutant");
     let place = format!("    {}, {:?}", mutant.name, mutant.network);
     let recorded = format!("{place} {}, \"{}\", ", mutant.seed, mutant.invariant);
     let found = format!("{place} {seed}, \"{invariant}\", ");
@@ -169,7 +169,7 @@ fn report(mutant: &Mutant, killed: Killed, wanted: &Wanted, scenarios: &BTreeMap
 
 fn main() -> ExitCode {
     let wanted = wanted();
-    let scenarios = script::scenarios();
+    let scenarios = scenario::scenarios();
     let chosen: Vec<&Mutant> = mutants().filter(|mutant| wanted.names(mutant)).collect();
     let found = search(&chosen, wanted.seeds);
     println!(

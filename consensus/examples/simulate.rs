@@ -5,12 +5,12 @@ mod network;
 
 use std::process::ExitCode;
 
-use network::{hunt, lasting, simulate_for};
+use network::{cli, lasting, simulate_for};
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
-    hunt::hunt("engine", &|wish| {
+    cli::hunt("engine", &|wish| {
         let options = RunOptions {
             frail_disks: wish.frail_disks,
             ailing: wish.ailing,

@@ -10,24 +10,24 @@
     dead_code
 )] // made of the parts of a test, which stops where it fails and prints more
 
+#[path = "../../consensus/tests/it/network/cli.rs"]
+mod cli;
 #[path = "../tests/it/simulation/clients.rs"]
 mod clients;
 #[path = "../tests/it/simulation/derived.rs"]
 mod derived;
-#[path = "../../consensus/tests/it/network/fleet.rs"]
-mod fleet;
-#[path = "../tests/it/founding/mod.rs"]
-mod founding;
+#[path = "../tests/it/genesis.rs"]
+mod genesis;
 #[path = "../tests/it/simulation/host.rs"]
 mod host;
-#[path = "../../consensus/tests/it/network/hunt.rs"]
-mod hunt;
 #[path = "../tests/it/simulation/image.rs"]
 mod image;
 #[path = "../tests/it/simulation/network.rs"]
 mod network;
 #[path = "../tests/it/simulation/record.rs"]
 mod record;
+#[path = "../../consensus/tests/it/network/runner.rs"]
+mod runner;
 #[path = "../tests/it/simulation/worker.rs"]
 mod worker;
 
@@ -36,7 +36,7 @@ use std::process::ExitCode;
 use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
-    hunt::hunt("replica", &|wish| {
+    cli::hunt("replica", &|wish| {
         let chosen = |options: RunOptions| RunOptions {
             frail_disks: wish.frail_disks,
             trace: wish.trace,

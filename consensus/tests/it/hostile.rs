@@ -10,8 +10,8 @@ use quipu_consensus::simulator::process::{ProcessEvent, SimEffect, SimProcess};
 use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use crate::liar::Liar;
-use crate::liar::lying::{lies_at_each_start, lies_for_a_while};
+use crate::byzantine::Liar;
+use crate::byzantine::lying::{lies_at_each_start, lies_for_a_while};
 use crate::network::{SETTINGS, voters};
 
 type Host = EngineHost<RaftRules>;

@@ -11,10 +11,10 @@
 )]
 
 // Fixtures and harnesses.
-mod liar;
+mod byzantine;
+mod mutant;
 mod network;
-mod planted;
-mod script;
+mod scenario;
 
 // Tests.
 mod election_storm;

@@ -2,11 +2,11 @@
 //!
 //! `cargo xtask mutants` searches the seeds anew.
 
-use crate::script;
+use crate::scenario;
 
 use std::collections::BTreeSet;
 
-use crate::planted::mutants;
+use crate::mutant::mutants;
 
 #[test]
 fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
@@ -36,7 +36,7 @@ fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
 
 #[test]
 fn every_mutant_breaks_its_scenario() {
-    let scenarios = script::scenarios();
+    let scenarios = scenario::scenarios();
     let survivors: Vec<String> = mutants()
         .filter(|mutant| mutant.play(&scenarios[mutant.scenario]).is_ok())
         .map(|mutant| format!("{} survives {}", mutant.name, mutant.scenario))

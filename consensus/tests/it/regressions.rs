@@ -1,10 +1,10 @@
 //! Bugs that the simulator, the model checker and tests of whole nodes found in the engine.
 //!
-//! Each bug is kept as a mutant (`planted/`) and as a scenario that fails with that mutant. `mutants.rs` checks that a
+//! Each bug is kept as a mutant (`mutant/`) and as a scenario that fails with that mutant. `mutants.rs` checks that a
 //! seed of the simulator kills each mutant, too. Tests of bugs outside the engine have a "Regression:" comment.
 
-use crate::planted::mutants;
-use crate::script;
+use crate::mutant::mutants;
+use crate::scenario;
 
 /// The mutant that reintroduces each bug, and the scenario that must detect it.
 const REGRESSIONS: &[(&str, &str)] = &[
@@ -101,7 +101,7 @@ const REGRESSIONS: &[(&str, &str)] = &[
 
 #[test]
 fn every_fixed_bug_is_detected_by_its_scenario() {
-    let scenarios = script::scenarios();
+    let scenarios = scenario::scenarios();
     for (name, scenario) in REGRESSIONS {
         let mutant = mutants().find(|mutant| mutant.name == *name);
         let mutant = mutant.unwrap_or_else(|| panic!("there is no mutant {name}"));

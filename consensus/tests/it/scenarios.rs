@@ -4,7 +4,7 @@
 //! `scenarios/INDEX.md` says where each scenario is shown, those that take clients, stores or connections in other
 //! crates.
 
-use crate::script;
+use crate::scenario;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,9 +16,9 @@ use quipu_consensus::raft::RaftRules;
 fn every_scenario_goes_as_its_transcript_says() {
     let update = std::env::var("QUIPU_UPDATE").is_ok();
     let mut wrong = Vec::new();
-    for (name, file) in script::files() {
+    for (name, file) in scenario::files() {
         let text = fs::read_to_string(&file).unwrap();
-        match script::play(RaftRules, &text) {
+        match scenario::play(RaftRules, &text) {
             Err(why) => wrong.push(format!("{name}: {why}")),
             Ok(played) if update => fs::write(&file, played).unwrap(),
             Ok(played) if played != text => {
@@ -68,7 +68,7 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
                     .join(format!("{file}.rs"));
                 fs::read_to_string(path).is_ok_and(|text| text.contains(&format!("fn {test}(")))
             }
-            None => script::files().contains_key(name),
+            None => scenario::files().contains_key(name),
         };
         if !there {
             wrong.push(format!("there is no {name}"));
@@ -81,7 +81,7 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
 fn the_index_names_every_scenario_and_nothing_that_is_not_there() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut wrong = Vec::new();
-    let (mut missing, mut texts) = (ids(), script::files());
+    let (mut missing, mut texts) = (ids(), scenario::files());
     for line in fs::read_to_string(folder.join("scenarios/INDEX.md")).unwrap().lines() {
         let mut cells = line.split('|').map(str::trim).skip(1);
         let (Some(id), Some(shown)) = (cells.next(), cells.next()) else {

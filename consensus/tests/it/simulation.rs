@@ -8,7 +8,7 @@ use quipu_consensus::simulator::coverage::CoverageMark;
 use quipu_consensus::simulator::run::RunOptions;
 use quipu_testkit::{by_tier, first_seed, number};
 
-use crate::network::fleet::run_seeds;
+use crate::network::runner::run_seeds;
 use crate::network::{RUN_MS, lasting, simulate, simulate_for};
 
 /// Seeds of the full tier. With at least this many, every fault must have struck a node in every role.

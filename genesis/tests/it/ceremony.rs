@@ -1,6 +1,6 @@
 //! The ceremony from keys to a genesis that serves, and what its check says at every wrong turn.
 
-use crate::house::{TIME, node, organisations, public, secret, signed, unsigned};
+use crate::fixture::{TIME, node, organisations, public, secret, signed, unsigned};
 use quipu_genesis::ceremony::{self, MergeError, SignError, require_complete, sign};
 use quipu_genesis::{GenesisDocument, NodeFile, OrganisationFile, ReadError, development};
 use quipu_ledger::rules::ChainTip;

@@ -1,8 +1,8 @@
 //! The genesis file: what is read, what is refused, and that all of it is told at once.
 
-use crate::house;
+use crate::fixture;
 
-use house::{signed, unsigned};
+use fixture::{signed, unsigned};
 use quipu_genesis::{GenesisDocument, NodeFile, OrganisationFile};
 
 /// Reads `text` as a genesis and compares what is found with the lines of `expected`.
@@ -133,7 +133,7 @@ fn a_time_may_be_written_in_several_ways() {
 
 #[test]
 fn a_node_file_is_checked_where_it_is_read() {
-    let file = house::node("alpha", 21);
+    let file = fixture::node("alpha", 21);
     assert_eq!(NodeFile::parse(&file.to_toml()).unwrap(), file);
     let text = file
         .to_toml()
@@ -151,10 +151,10 @@ fn a_node_file_is_checked_where_it_is_read() {
 
 #[test]
 fn an_organisation_file_is_checked_where_it_is_read() {
-    for file in house::organisations() {
+    for file in fixture::organisations() {
         assert_eq!(OrganisationFile::parse(&file.to_toml()).unwrap(), file);
     }
-    let file = OrganisationFile::new("acme", house::public(1)).with_member("clerk", house::public(1), &["a", "A"]);
+    let file = OrganisationFile::new("acme", fixture::public(1)).with_member("clerk", fixture::public(1), &["a", "A"]);
     assert_eq!(
         OrganisationFile::parse(&file.to_toml()).unwrap_err().to_string(),
         "[[member]] 1 \"clerk\", key: duplicates top of the file, key; the values must be unique\n\

@@ -3,7 +3,7 @@
 //! `tests/golden/genesis.golden` is such a file, complete; `genesis.hex` beside it holds its canonical bytes, from
 //! which an independent implementation computes the network id. If this test fails, a format has changed, not a test.
 
-use crate::house;
+use crate::fixture;
 
 use quipu_genesis::GenesisDocument;
 use quipu_genesis::ceremony::require_complete;
@@ -15,15 +15,15 @@ const BLOCK_0: &str = "2c8c0ff8a6944de430f984e6eeaa1475f3010394c283911a6cfb0d3ad
 
 /// Of format 1, as long as there are networks of it.
 fn golden() -> GenesisDocument {
-    house::signed_by_all(GenesisDocument {
+    fixture::signed_by_all(GenesisDocument {
         format: 1,
-        ..house::unsigned()
+        ..fixture::unsigned()
     })
 }
 
 #[test]
 fn a_network_is_founded_in_format_2_which_differs_in_the_version_alone() {
-    let genesis = require_complete(&house::signed()).unwrap();
+    let genesis = require_complete(&fixture::signed()).unwrap();
     assert_eq!(hex::encode(genesis.encode()), BYTES.trim_end().replacen("01", "02", 1));
     assert_eq!(genesis.block().header().version, 2);
 }

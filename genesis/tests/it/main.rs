@@ -8,7 +8,7 @@
 )]
 
 // Fixtures and harnesses.
-mod house;
+mod fixture;
 
 // Tests.
 mod ceremony;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::house::{namespace, node, public, signed, unsigned};
+use crate::fixture::{namespace, node, public, signed, unsigned};
 use proptest::prelude::*;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_genesis::ceremony::{assemble, check};

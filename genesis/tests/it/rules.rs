@@ -1,6 +1,6 @@
 //! Every rule of a sound definition, broken alone: one edit of a sound document, one finding.
 
-use crate::house::{namespace, public, unsigned};
+use crate::fixture::{namespace, public, unsigned};
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::GenesisDocument;

@@ -14,13 +14,15 @@
 
 #[path = "../../tests/it/aged.rs"]
 mod aged;
-#[path = "../../tests/it/network/mod.rs"]
-mod network;
+#[path = "../../tests/it/fixture/mod.rs"]
+mod fixture;
 
 mod ageing;
 mod execution;
 mod measure;
 mod throughput;
+
+use fixture as network;
 
 fn main() {
     // Cargo appends `--bench` to the arguments.

@@ -12,22 +12,22 @@ use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions};
 use rocksdb::{DB, DBCompressionType, IteratorMode, Options, WriteBatch};
 
-use super::network;
+use super::fixture;
 
 pub const LOG_FAMILIES: [Family; 3] = [Family::Headers, Family::Bodies, Family::Journal];
 
 /// Block 0, an opening block, and `count` blocks that each put a new key with a value of `value_bytes`.
 pub fn chain(count: u64, value_bytes: usize) -> Vec<Block> {
-    let genesis = network::genesis(1, network::membership(1));
+    let genesis = fixture::genesis(1, fixture::membership(1));
     let mut tip = ChainTip::genesis(&genesis).unwrap();
-    let mut blocks = vec![genesis, network::opening(&tip, Term(1), 0, &[0])];
+    let mut blocks = vec![genesis, fixture::opening(&tip, Term(1), 0, &[0])];
     for number in 0..count {
         tip = tip.extend(blocks.last().unwrap()).unwrap();
         let part = |part: usize| Hash::of(Context::Network, &[&number.to_le_bytes(), &part.to_le_bytes()]).to_string();
         let value: String = (0..value_bytes.div_ceil(64)).map(part).collect();
-        let put = vec![network::put("default", &key(number), &value[..value_bytes])];
-        let transaction = network::transaction(tip.network(), 0, number, tip.header().time.plus(50_000), put);
-        blocks.push(network::next(&tip, network::transactions_of(vec![transaction])));
+        let put = vec![fixture::put("default", &key(number), &value[..value_bytes])];
+        let transaction = fixture::transaction(tip.network(), 0, number, tip.header().time.plus(50_000), put);
+        blocks.push(fixture::next(&tip, fixture::transactions_of(vec![transaction])));
     }
     blocks
 }

@@ -9,7 +9,7 @@ use quipu_ledger::backup::{self, BackupError, BackupManifest, FileMismatch, MANI
 use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyOptions};
 
-use crate::network::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
+use crate::fixture::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 
 struct Backup {
     dir: tempfile::TempDir,

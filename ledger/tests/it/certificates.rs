@@ -11,7 +11,7 @@ use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::rules::ChainTip;
 
-use crate::network::*;
+use crate::fixture::*;
 
 /// Most slots of a membership here.
 const SLOTS: u32 = 6;

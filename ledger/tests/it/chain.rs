@@ -15,7 +15,7 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::network::*;
+use super::fixture::*;
 
 /// Who signs a certificate: slot, whether as a voter who leaves, key.
 pub type Signers = Vec<(u32, bool, SecretKey)>;

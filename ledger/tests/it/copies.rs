@@ -6,9 +6,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use network::filled::{EXECUTED, TIP};
-use network::raw::{Raw, copy_of, key, original, place, verify_at};
-use network::*;
+use fixture::filled::{EXECUTED, TIP};
+use fixture::raw::{Raw, copy_of, key, original, place, verify_at};
+use fixture::*;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use quipu_crypto::hash::{Context, Hash};
@@ -18,7 +18,7 @@ use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyError, VerifyOptions};
 
-use crate::network;
+use crate::fixture;
 
 fn cut_from(raw: &Raw, first: Height) {
     for height in first.get()..=TIP.get() {
@@ -129,7 +129,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
 
     let mut others = membership(3);
     for (node, number) in others.nodes.iter_mut().zip(50..) {
-        node.key = network::key(number).public();
+        node.key = fixture::key(number).public();
     }
     let (kind, detail) = verify_against(&genesis(3, others));
     assert_eq!(kind, "other_network");

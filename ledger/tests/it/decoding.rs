@@ -30,7 +30,7 @@ use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::network::*;
+use crate::fixture::*;
 
 const CAP: usize = 1024 * 1024;
 

@@ -1,7 +1,7 @@
 //! Execution as a pure function: random chains against the naive model, and each rule by itself.
 
+use fixture::{delete, put, require};
 use model::Model;
-use network::{delete, put, require};
 use proptest::prelude::*;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::execute::{ExecutionProgress, execute, replay_boundary};
@@ -12,14 +12,14 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::state::Maps;
-use crate::{model, network};
+use crate::{fixture, model};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn random_chains_come_out_as_in_the_naive_model(plans in model::plans(1..14), format in 1_u8..=2) {
-        let (membership, blocks) = model::chain_in(format, network::membership(1), &plans);
+        let (membership, blocks) = model::chain_in(format, fixture::membership(1), &plans);
         let mut model = Model::new(&blocks[0]);
         let mut maps = Maps::default();
         let mut progress = ExecutionProgress::genesis();
@@ -41,20 +41,20 @@ proptest! {
 
 /// A chain of one block of transactions at `START + 2000`, and what came of each.
 fn outcomes(make: impl FnOnce(&ChainTip) -> Vec<SignedTransaction>) -> Vec<Outcome> {
-    let membership = network::membership(1);
-    let tip = ChainTip::genesis(&network::genesis(7, membership.clone())).unwrap();
+    let membership = fixture::membership(1);
+    let tip = ChainTip::genesis(&fixture::genesis(7, membership.clone())).unwrap();
     let tip = tip
-        .check(&network::opening(&tip, quipu_crypto::id::Term(1), 0, &[0]))
+        .check(&fixture::opening(&tip, quipu_crypto::id::Term(1), 0, &[0]))
         .unwrap();
-    let block = network::next(&tip, network::transactions_of(make(&tip)));
+    let block = fixture::next(&tip, fixture::transactions_of(make(&tip)));
     let effects = execute(&Maps::default(), &block, &membership).unwrap();
     effects.results.iter().map(|result| result.outcome).collect()
 }
 
-const NOW: TimeMs = TimeMs(network::START.0 + 2000);
+const NOW: TimeMs = TimeMs(fixture::START.0 + 2000);
 
 fn by(tip: &ChainTip, sender: u8, expires_at: TimeMs, operations: Vec<Operation>) -> SignedTransaction {
-    network::transaction(tip.network(), sender, 0, expires_at, operations)
+    fixture::transaction(tip.network(), sender, 0, expires_at, operations)
 }
 
 #[test]

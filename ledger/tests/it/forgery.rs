@@ -18,7 +18,7 @@ use quipu_ledger::store::{LogChange, Store};
 use quipu_ledger::verify::{self, FindingLocation, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
-use crate::network::*;
+use crate::fixture::*;
 use crate::python;
 
 /// The outsider's keys: as many as the network has, none of them in it.

@@ -10,9 +10,9 @@ use quipu_ledger::verify::{
     self, AuditFinding, BlockSource, Comparison, Level, OpenedCopy, RawBlock, VerifyOptions, VerifyReport,
 };
 
-use crate::network::filled::{CERTIFIED, EXECUTED, TIP};
-use crate::network::raw::{copy_of, original};
-use crate::network::*;
+use crate::fixture::filled::{CERTIFIED, EXECUTED, TIP};
+use crate::fixture::raw::{copy_of, original};
+use crate::fixture::*;
 
 /// A chain in memory.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use quipu_ledger::state::StateEntry;
 use quipu_ledger::store::Page;
 
 use crate::chain::Chain;
-use crate::network::{delete, next, put, transactions_of};
+use crate::fixture::{delete, next, put, transactions_of};
 
 type State = BTreeMap<(Namespace, Vec<u8>), Vec<u8>>;
 

@@ -15,9 +15,9 @@ use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
-use crate::network::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
-use crate::network::raw::{Raw, original, verify_at};
-use crate::network::*;
+use crate::fixture::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
+use crate::fixture::raw::{Raw, original, verify_at};
+use crate::fixture::*;
 
 const LEVELS: [Level; 3] = [Level::Headers, Level::Bodies, Level::Replay];
 

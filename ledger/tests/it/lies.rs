@@ -13,7 +13,7 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 
 /// Another block of the same leader on `tip`, told apart by `number`.
 pub fn another(tip: &ChainTip, number: u64) -> Block {

@@ -17,10 +17,10 @@
 mod aged;
 #[cfg(feature = "store")]
 mod chain;
+mod fixture;
 #[cfg(feature = "store")]
 mod lies;
 mod model;
-mod network;
 mod python;
 mod state;
 

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use quipu_ledger::execute::{Parallelism, execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
+use crate::fixture::{delete, put, require};
 use crate::model;
-use crate::network::{delete, put, require};
 use crate::state::Maps;
 
 /// Threads that are made for each job.

@@ -15,7 +15,7 @@ use quipu_ledger::rules::{self, BlockValidationError, ChainTip, ProposerSignatur
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
 
-use crate::network::*;
+use crate::fixture::*;
 
 /// A chain of three nodes with block 0 and node 0's opening block.
 fn opened() -> ChainTip {

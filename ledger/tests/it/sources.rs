@@ -6,9 +6,9 @@ use quipu_ledger::block::Block;
 use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, AuditFinding, BlockSource, FindingLocation, RawBlock, VerifyOptions, VerifyReport};
 
-use crate::network::filled::{CERTIFIED, TIP};
-use crate::network::raw::original;
-use crate::network::*;
+use crate::fixture::filled::{CERTIFIED, TIP};
+use crate::fixture::raw::original;
+use crate::fixture::*;
 
 /// Blocks as they come from somewhere, changed on their way where `change` says so.
 struct Stream {

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use network::filled::{CERTIFIED, EXECUTED, SECOND_OPENING, TIP};
-use network::raw::{Raw, copy_of, key, original, place};
-use network::*;
+use fixture::filled::{CERTIFIED, EXECUTED, SECOND_OPENING, TIP};
+use fixture::raw::{Raw, copy_of, key, original, place};
+use fixture::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_ledger::block::{Block, ExecutionCommitment, Items};
@@ -16,7 +16,7 @@ use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store, schema};
 use quipu_ledger::verify::{self, FindingLocation, VerifyOptions};
 
-use crate::network;
+use crate::fixture;
 
 /// First, last and two in between.
 fn some_of<T: Clone>(records: &[T]) -> Vec<T> {
@@ -197,7 +197,7 @@ fn a_forged_signature_of_a_proposer_is_named() {
 }
 
 fn key_of_nobody() -> quipu_crypto::key::SecretKey {
-    network::key(250)
+    fixture::key(250)
 }
 
 #[test]

@@ -30,7 +30,7 @@ use quipu_ledger::vote::{EngineId, VoteStatement};
 use serde_json::{Value, json};
 
 use crate::chain::{Chain, by, with_newcomer};
-use crate::network::*;
+use crate::fixture::*;
 use crate::{lies, python};
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {

@@ -12,7 +12,7 @@
 )]
 
 mod ledger;
-#[path = "../../../ledger/tests/it/network/mod.rs"]
+#[path = "../../../ledger/tests/it/fixture/mod.rs"]
 #[expect(unexpected_cfgs, reason = "the ledger's features are not known here")]
 mod network;
 

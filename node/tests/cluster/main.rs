@@ -11,10 +11,10 @@
 )]
 
 // Fixtures and harnesses.
-#[path = "../it/asking/mod.rs"]
-mod asking;
+#[path = "../it/change_request.rs"]
+mod change_request;
+mod chaos;
 mod history;
-mod lab;
 mod processes;
 mod waiting;
 

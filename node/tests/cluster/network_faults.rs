@@ -15,10 +15,10 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;
 use quipu_testkit::{by_tier, first_seed, number};
 
+use crate::chaos::Lab;
+use crate::chaos::load::{Habits, Load};
+use crate::chaos::nemesis::Nemesis;
 use crate::history;
-use crate::lab::Lab;
-use crate::lab::load::{Habits, Load};
-use crate::lab::nemesis::Nemesis;
 use crate::processes::copies;
 
 /// What the clients do where nothing else is wanted.

@@ -18,7 +18,7 @@ use quipu_node::telemetry::latency::PipelineLatencies;
 use quipu_node::telemetry::status::SharedStatus;
 use quipu_node::validation::signature_cache::SignatureCache;
 
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 fn signed(founding: &Founding, sender: &SecretKey, nonce: u8) -> SignedTransaction {
     let body = TransactionBody {

@@ -11,15 +11,15 @@
 )]
 
 // Fixtures and harnesses.
-mod asking;
+mod change_request;
 mod cluster;
-mod founding;
+mod genesis;
 
 // Tests.
 mod admission;
 mod certificates;
 mod clocks;
-mod lies;
+mod equivocation;
 mod released_paths;
 mod replica_cluster;
 mod simulation;

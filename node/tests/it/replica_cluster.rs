@@ -17,7 +17,7 @@ use quipu_node::validation::signature_cache::SignatureCache;
 use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
 use crate::cluster::{Cluster, Doors};
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 #[test]
 fn a_single_node_orders_executes_and_answers() {

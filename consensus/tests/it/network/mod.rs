@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)] // each test target uses its part
 
-pub mod fleet;
-pub mod hunt;
+pub mod cli;
+pub mod runner;
 
 use quipu_consensus::block::Configuration;
 use quipu_consensus::engine::EngineSettings;

@@ -13,8 +13,8 @@ use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::transfer::{ExportSource, ExportSourceError};
 use quipu_ledger::verify::VerifyError;
 
-use super::network::filled::{CERTIFIED, EXECUTED, TIP};
-use super::network::raw::{Raw, original};
+use super::fixture::filled::{CERTIFIED, EXECUTED, TIP};
+use super::fixture::raw::{Raw, original};
 use super::{few, records, sound, write};
 
 /// All blocks up to the end, or what is wrong.

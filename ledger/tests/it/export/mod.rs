@@ -2,12 +2,12 @@
 #![cfg(feature = "store")]
 
 mod format;
-use crate::network;
+use crate::fixture;
 mod proof;
 
 use std::sync::OnceLock;
 
-use network::*;
+use fixture::*;
 use quipu_crypto::id::Term;
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;

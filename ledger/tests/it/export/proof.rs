@@ -14,9 +14,9 @@ use quipu_ledger::store::Store;
 use quipu_ledger::transfer::ExportSource;
 use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOptions, VerifyReport};
 
-use super::network::filled::{CERTIFIED, EXECUTED};
-use super::network::raw::original;
-use super::{few, network, records, sound, write};
+use super::fixture::filled::{CERTIFIED, EXECUTED};
+use super::fixture::raw::original;
+use super::{few, fixture, records, sound, write};
 
 fn verify_by(genesis: &Block, input: impl Read) -> Result<VerifyReport, VerifyError> {
     quipu_ledger::transfer::verify((input, 0), genesis, VerifyOptions::default(), &mut |_| {})
@@ -115,14 +115,14 @@ fn what_is_no_whole_export_of_this_network_is_named() {
         ("truncated", &FindingLocation::Height(Height(3)))
     );
     assert_eq!(cut.height, Height(2), "up to there it is sound");
-    let mut other = network::membership(3);
+    let mut other = fixture::membership(3);
     other.parameters.approvals = 1;
-    let edited = network::genesis(2, other.clone());
+    let edited = fixture::genesis(2, other.clone());
     assert_eq!(wrong(&edited, &bytes), Some("wrong_genesis"));
     for (node, number) in other.nodes.iter_mut().zip(50..) {
-        node.key = network::key(number).public();
+        node.key = fixture::key(number).public();
     }
-    assert_eq!(wrong(&network::genesis(3, other), &bytes), Some("other_network"));
+    assert_eq!(wrong(&fixture::genesis(3, other), &bytes), Some("other_network"));
     assert!(matches!(
         verify_by(&blocks[0], &b"genesis"[..]),
         Err(VerifyError::Export(ExportError::Title))

@@ -20,7 +20,7 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_bytes::Bytes;
 
-use crate::network;
+use crate::fixture;
 
 type Key = (String, Vec<u8>);
 
@@ -272,30 +272,30 @@ pub fn plans(blocks: std::ops::Range<usize>) -> impl Strategy<Value = Vec<BlockP
 
 /// Makes the chain of a plan, block 0 and the first opening included.
 pub fn chain(plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
-    chain_in(HEADER_VERSION, network::membership(1), plans)
+    chain_in(HEADER_VERSION, fixture::membership(1), plans)
 }
 
 /// The same in that format, and with that membership of one voter.
 pub fn chain_in(format: u8, membership: Membership, plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
-    let genesis = network::genesis_in(format, 7, membership.clone());
+    let genesis = fixture::genesis_in(format, 7, membership.clone());
     let mut tip = ChainTip::genesis(&genesis).unwrap();
-    let opening = network::opening(&tip, Term(1), 0, &[0]);
+    let opening = fixture::opening(&tip, Term(1), 0, &[0]);
     tip = tip.check(&opening).unwrap();
     let mut blocks = vec![genesis, opening];
     let mut made: Vec<SignedTransaction> = Vec::new();
     for plan in plans {
         let header = tip.header();
         if plan.opening {
-            blocks.push(network::opening(&tip, header.term.next(), 0, &[0]));
+            blocks.push(fixture::opening(&tip, header.term.next(), 0, &[0]));
         } else {
             let time = header.time.plus(plan.pause_ms);
             let transactions = plan
                 .transactions
                 .iter()
                 .filter_map(|plan| make(plan, &tip, time, &mut made));
-            let body = network::transactions_of(transactions.collect());
+            let body = fixture::transactions_of(transactions.collect());
             let header = tip.next(header.term, time, Slot(0), header.executed, &body);
-            blocks.push(rules::seal(header, body, &network::node_key(0)).unwrap());
+            blocks.push(rules::seal(header, body, &fixture::node_key(0)).unwrap());
         }
         tip = tip.check(blocks.last().unwrap()).unwrap();
     }
@@ -318,7 +318,7 @@ fn make(
         } => {
             let expires_at = TimeMs(time.0.checked_add_signed(*lifetime_ms).unwrap());
             let number = u64::try_from(made.len()).unwrap();
-            let transaction = network::transaction(tip.network(), *sender, number, expires_at, operations.clone());
+            let transaction = fixture::transaction(tip.network(), *sender, number, expires_at, operations.clone());
             made.push(transaction.clone());
             Some(transaction)
         }

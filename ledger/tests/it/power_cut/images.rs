@@ -11,7 +11,7 @@ use quipu_crypto::id::Height;
 
 use super::check::{self, Found, Reference};
 use super::disk::{self, Cut, Moment};
-use super::lives::Recording;
+use super::runs::Recording;
 
 /// A place in time, and what must hold for a cut there.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@ mod damage;
 mod disk;
 mod images;
 mod lines;
-mod lives;
+mod runs;
 mod script;
 mod trace;
 
@@ -27,8 +27,8 @@ use quipu_testkit::{by_tier, number, sample};
 use check::{Derived, Reference};
 use disk::Cut;
 use images::{Boundary, Images};
-use lives::{End, Recording};
 use model::Model;
+use runs::{End, Recording};
 use script::Script;
 
 /// Every derived record after each height, from a store that nothing happens to; each height is compared with the naive
@@ -62,7 +62,7 @@ fn reference(script: &Script) -> Reference<'_> {
 
 #[test]
 fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
-    if !lives::can_trace() {
+    if !runs::can_trace() {
         return;
     }
     let script = script::write();
@@ -116,7 +116,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
 /// The judge can tell: a batch that is written in pieces is seen in pieces.
 #[test]
 fn a_batch_in_two_pieces_is_found() {
-    if !lives::can_trace() {
+    if !runs::can_trace() {
         return;
     }
     let script = script::write();

@@ -16,7 +16,7 @@ use quipu_ledger::store::schema::{PeerWatermarkRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError, StoreOptions};
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::network;
+use crate::fixture;
 
 /// How many operations.
 pub const LENGTH: usize = 200;
@@ -104,7 +104,7 @@ impl Script {
     /// The block that a new leader would put on the block with this hash.
     pub fn next_block(&self, tip: &Hash) -> Block {
         let tip = &self.tips[tip];
-        network::opening(tip, tip.header().term.next(), 0, &[0])
+        fixture::opening(tip, tip.header().term.next(), 0, &[0])
     }
 
     /// The first operation from `number` on after which blocks are not safe yet.
@@ -177,8 +177,8 @@ struct Author {
 
 /// The script; always the same.
 pub fn write() -> Script {
-    let membership = network::membership(1);
-    let genesis = network::genesis(7, membership.clone());
+    let membership = fixture::membership(1);
+    let genesis = fixture::genesis(7, membership.clone());
     let tip = ChainTip::genesis(&genesis).unwrap();
     let id = genesis.id();
     let now = Point {
@@ -347,8 +347,8 @@ impl Author {
     fn certificate(&mut self) -> LogChange {
         let height = usize::try_from(self.now.committed.get()).unwrap();
         let block = &self.script.blocks[&self.now.log.chain[height].hash];
-        let signers = [(0, false, network::node_key(0))];
-        let certificate = network::certificate(block.header(), block.header().term, &signers);
+        let signers = [(0, false, fixture::node_key(0))];
+        let certificate = fixture::certificate(block.header(), block.header().term, &signers);
         let held = certificate.clone();
         self.now.log.certificates.insert(certificate.height, held);
         LogChange::Certify(certificate)
@@ -357,7 +357,7 @@ impl Author {
     fn opening(&mut self) -> LogChange {
         let tip = &self.script.tips[&self.tip().hash];
         let term = Term(self.now.log.vote.term.get().max(tip.header().term.get() + 1));
-        let block = network::opening(tip, term, 0, &[0]);
+        let block = fixture::opening(tip, term, 0, &[0]);
         self.append(block)
     }
 
@@ -367,9 +367,9 @@ impl Author {
         let time = tip.header().time.plus(pause);
         let count = self.draw(4);
         let transactions = (0..count).map(|_| self.transaction(&tip)).collect();
-        let body = network::transactions_of(transactions);
+        let body = fixture::transactions_of(transactions);
         let header = tip.next(tip.header().term, time, Slot(0), tip.header().executed, &body);
-        let block = rules::seal(header, body, &network::node_key(0)).unwrap();
+        let block = rules::seal(header, body, &fixture::node_key(0)).unwrap();
         self.append(block)
     }
 
@@ -390,7 +390,7 @@ impl Author {
         let operations = (0..=self.draw(2)).map(|_| self.operation()).collect();
         let number = u64::try_from(self.made.len()).unwrap();
         let expires_at = tip.header().time.plus(5_000 + self.draw(20_000));
-        let transaction = network::transaction(tip.network(), 0, number, expires_at, operations);
+        let transaction = fixture::transaction(tip.network(), 0, number, expires_at, operations);
         self.made.push(transaction.clone());
         transaction
     }

@@ -5,7 +5,7 @@ use quipu_ledger::receipt::{ReceiptError, VerifyPolicy};
 use quipu_ledger::state::StateKey;
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 use super::{asked, namespace};
 
 /// Some keys, of which one was written twice and one deleted, under a certificate.

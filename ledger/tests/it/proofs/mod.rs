@@ -6,7 +6,7 @@ mod forgery;
 use std::collections::BTreeMap;
 
 use chain::*;
-use network::*;
+use fixture::*;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation, Version};
@@ -15,7 +15,7 @@ use quipu_ledger::prover::{AssembledProof, HistoricalPage};
 use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::state::StateKey;
 
-use crate::network;
+use crate::fixture;
 
 /// What keys hold, by namespace and key.
 type State = BTreeMap<(String, Vec<u8>), (Version, Vec<u8>)>;

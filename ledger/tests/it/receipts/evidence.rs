@@ -11,8 +11,8 @@ use quipu_ledger::receipt::VoterSetTransition;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::chain::*;
+use super::fixture::*;
 use super::lies::*;
-use super::network::*;
 
 /// What everybody who has the genesis finds, from the bytes of a file.
 fn judged(chain: &Chain, evidence: &Evidence) -> Result<VerifiedEvidence, EvidenceError> {

@@ -14,7 +14,7 @@ use quipu_ledger::receipt::{
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 
 fn judged(chain: &Chain, receipt: &Receipt) -> Result<(), ReceiptError> {
     receipt.verify(&chain.genesis, &VerifyPolicy::default()).map(|_| ())

@@ -4,14 +4,14 @@
 use crate::chain;
 mod evidence;
 mod forgery;
-use crate::{lies, network};
+use crate::{fixture, lies};
 mod rewritten;
 mod way;
 
 use std::collections::BTreeSet;
 
 use chain::*;
-use network::{filled, *};
+use fixture::{filled, *};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Term, TransactionId};
 use quipu_ledger::block::Block;

@@ -12,7 +12,7 @@ use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, VerifyOptions, VerifyReport};
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 
 /// What he does at a height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

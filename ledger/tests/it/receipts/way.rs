@@ -11,8 +11,8 @@ use quipu_ledger::{codec, rules};
 
 use super::NEWEST;
 use super::chain::*;
+use super::fixture::*;
 use super::lies::stored;
-use super::network::*;
 
 fn judged(chain: &Chain, receipt: &Receipt) -> Result<usize, ReceiptError> {
     let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default())?;

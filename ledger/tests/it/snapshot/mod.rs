@@ -2,17 +2,17 @@
 #![cfg(feature = "store")]
 
 use crate::chain;
-mod deceit;
+mod byzantine;
 mod joining;
-use crate::network;
+use crate::fixture;
 mod pruning;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use network::filled::{Filled, fill_to};
-use network::*;
+use fixture::filled::{Filled, fill_to};
+use fixture::*;
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;

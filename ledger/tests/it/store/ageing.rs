@@ -14,7 +14,7 @@ use quipu_ledger::verify::{self, VerifyError, VerifyOptions, VerifyReport};
 
 use super::{open, small};
 use crate::aged;
-use crate::network::raw::copy_of;
+use crate::fixture::raw::copy_of;
 
 /// Whether this process has the hard limit of open files. If not, runs the test in a child process that has it.
 fn has_file_limit(limit: u32, test: &str) -> bool {

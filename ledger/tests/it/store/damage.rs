@@ -8,8 +8,8 @@ use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{BlockCorruption, Executor, LogChange, RecordCorruption, Store, StoreError, schema};
 
 use super::{append, create, open};
+use crate::fixture::{self, put};
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::{self, put};
 
 fn chain() -> Vec<Block> {
     chain_in(HEADER_VERSION)
@@ -30,7 +30,7 @@ fn chain_in(format: u8) -> Vec<Block> {
     let long = "x".repeat(9_000);
     model::chain_in(
         format,
-        network::membership(1),
+        fixture::membership(1),
         &[plan("one"), plan(&long), plan("three")],
     )
     .1

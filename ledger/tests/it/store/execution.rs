@@ -10,8 +10,8 @@ use quipu_ledger::rules;
 use quipu_ledger::store::{ExecutionPool, Executor, Store, StoreError, schema};
 
 use super::{append, assert_equal, create, open, small};
+use crate::fixture::{self, put};
 use crate::model::{self, Model};
-use crate::network::{self, put};
 
 fn keys(model: &Model) -> Vec<(Namespace, Vec<u8>)> {
     let names = model.history.keys();
@@ -84,7 +84,7 @@ proptest! {
         state_proofs in prop::bool::weighted(0.7),
     ) {
         let dir = tempfile::tempdir().unwrap();
-        let mut membership = network::membership(1);
+        let mut membership = fixture::membership(1);
         membership.parameters.state_proofs = state_proofs;
         let (membership, blocks) = model::chain_in(format, membership, &plans);
         let mut model = Model::new(&blocks[0]);
@@ -139,8 +139,8 @@ fn large_blocks() -> Vec<model::BlockPlan> {
     let transaction = |block: u64, number: u64| {
         let key = |at: u64| format!("k{}", at * 7 % 401);
         let operations = vec![
-            network::require("default", &key(number), Condition::Present),
-            network::delete("default", &key(number + 3)),
+            fixture::require("default", &key(number), Condition::Present),
+            fixture::delete("default", &key(number + 3)),
             put("default", &key(number), &format!("{block}.{number}")),
         ];
         let operations = if number % 3 == 1 {
@@ -222,8 +222,8 @@ fn only_the_next_block_of_the_log_is_executed_and_only_by_one() {
 #[test]
 fn the_replay_memory_is_purged_on_the_mark() {
     let dir = tempfile::tempdir().unwrap();
-    let mark = (network::START.0 / REPLAY_PURGE_STEP_MS + 2) * REPLAY_PURGE_STEP_MS;
-    let start = network::START.0 + 1000;
+    let mark = (fixture::START.0 / REPLAY_PURGE_STEP_MS + 2) * REPLAY_PURGE_STEP_MS;
+    let start = fixture::START.0 + 1000;
     let new = |expires_at: u64| model::TransactionPlan::New {
         sender: 0,
         lifetime_ms: i64::try_from(expires_at - start).unwrap(),

@@ -8,8 +8,8 @@ use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord}
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 
 use super::{append, create, open};
+use crate::fixture;
 use crate::model::{self, BlockPlan};
-use crate::network;
 
 /// A chain with an opening where `true` stands.
 fn chain(openings: &[bool]) -> Vec<Block> {
@@ -58,7 +58,7 @@ fn what_was_appended_and_promised_is_there_after_a_restart() {
     for peer in [Slot(300), Slot(4)] {
         changes.push(LogChange::Remember { peer, promise });
     }
-    let certificate = network::certificate(blocks[1].header(), Term(1), &[(0, false, network::node_key(0))]);
+    let certificate = fixture::certificate(blocks[1].header(), Term(1), &[(0, false, fixture::node_key(0))]);
     changes.push(LogChange::Certify(certificate.clone()));
     store.write_log(&changes, true).unwrap();
     drop(store);
@@ -137,13 +137,13 @@ fn a_block_that_does_not_follow_poisons_the_store() {
     let other = chain(&[true, false]);
     let lower_term = {
         let tip = ChainTip::genesis(&blocks[0]).unwrap();
-        let tip = tip.check(&network::opening(&tip, Term(5), 0, &[0])).unwrap();
-        let body = network::transactions_of(Vec::new());
+        let tip = tip.check(&fixture::opening(&tip, Term(5), 0, &[0])).unwrap();
+        let body = fixture::transactions_of(Vec::new());
         let header = tip.next(Term(4), tip.header().time, Slot(0), tip.header().executed, &body);
-        let first = network::opening(&ChainTip::genesis(&blocks[0]).unwrap(), Term(5), 0, &[0]);
+        let first = fixture::opening(&ChainTip::genesis(&blocks[0]).unwrap(), Term(5), 0, &[0]);
         (
             first,
-            quipu_ledger::rules::seal(header, body, &network::node_key(0)).unwrap(),
+            quipu_ledger::rules::seal(header, body, &fixture::node_key(0)).unwrap(),
         )
     };
     let cases = [

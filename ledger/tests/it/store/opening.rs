@@ -13,8 +13,8 @@ use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
 use super::{append, create, open};
+use crate::fixture::put;
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::put;
 
 fn chain() -> (quipu_ledger::membership::Membership, Vec<Block>) {
     let transaction = TransactionPlan::New {

@@ -6,8 +6,8 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::{Executor, Store};
 
 use super::{append, create};
+use crate::fixture::{delete, put};
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::{delete, put};
 
 fn namespace(name: &str) -> Namespace {
     Namespace::new(name).unwrap()

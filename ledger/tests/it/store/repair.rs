@@ -14,8 +14,8 @@ use rocksdb::DB;
 
 use super::damage::{change, raw};
 use super::{append, create, open};
+use crate::fixture::{self, put};
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::{self, put};
 
 /// A chain with bodies of `length` bytes and more.
 fn chain(length: usize) -> Vec<Block> {
@@ -184,7 +184,7 @@ fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
     let database = raw(dir.path());
     (0..=2).for_each(|height| change(&database, Family::Headers, height, |header| header[150] ^= 1));
     drop(database);
-    let other = network::genesis(8, network::membership(3));
+    let other = fixture::genesis(8, fixture::membership(3));
     let refused = open(dir.path()).write_log(&[LogChange::Restore(other)], true);
     assert!(
         matches!(refused, Err(StoreError::NotRestorable { .. })),

@@ -4,7 +4,7 @@
 
 pub(crate) mod checker;
 pub(crate) mod forks;
-mod telling;
+mod report;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Nodes that did not see the whole chain: one joins by a snapshot while writes go on, whatever kills it meanwhile, and
 //! has all of the chain in the end; what a deceiver sends is refused, and comes from another node.
 
-use crate::asking;
+use crate::change_request;
 mod deceiver;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -126,7 +126,7 @@ async fn add(client: &Client, file: &NodeFile) -> Slot {
             address: file.address.clone(),
             role: NodeRole::Learner,
         });
-        let request = codec::encode(&asking::request(&in_force, membership, clock::wall()));
+        let request = codec::encode(&change_request::request(&in_force, membership, clock::wall()));
         let _asked_again = client
             .call(RequestBody::Change { request }, Duration::from_secs(1))
             .await;

@@ -18,7 +18,7 @@ use quipu_node::protocol::peer::PeerFrame;
 use quipu_node::validation::CommitSignature;
 
 use crate::cluster::Cluster;
-use crate::founding::Founding;
+use crate::genesis::Founding;
 
 /// The signature of `key` for the block that `tip` ends with, as `signer` sends it.
 fn signed(tip: &ChainTip, key: &SecretKey) -> PeerFrame {

@@ -3,7 +3,7 @@
 use quipu_ledger::membership::MembershipRecord;
 
 use super::*;
-use crate::asking;
+use crate::change_request;
 
 impl Cluster {
     /// The administrator asks `node` for a membership without `leaving`, and nothing is delivered yet.
@@ -11,7 +11,7 @@ impl Cluster {
         let mut membership = self.membership().clone();
         membership.nodes.retain(|member| member.slot != self.slot(leaving));
         let now = TimeMs(BEGIN_MS + self.now);
-        let request = Box::new(asking::request(&self.genesis.block(), membership, now));
+        let request = Box::new(change_request::request(&self.genesis.block(), membership, now));
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         self.handle(node, Event::Change { ticket, request });

@@ -39,7 +39,7 @@ use quipu_node::storage::log_writer;
 use quipu_node::validation::signature_cache::SignatureCache;
 use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 struct Seeded(u64);
 

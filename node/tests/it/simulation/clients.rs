@@ -16,7 +16,7 @@ use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
 use super::record::{Record, violation};
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 /// How long a call may wait in a network in which nothing goes wrong.
 const PATIENCE_MS: u64 = 4_000;

@@ -53,7 +53,7 @@ use super::derived::Derived;
 use super::image::{Image, Write, place};
 use super::record::violation;
 use super::worker::Worker;
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 /// Of the administrator's key, as `founding` draws it.
 const ADMINISTRATOR: [u8; 32] = [201; 32];

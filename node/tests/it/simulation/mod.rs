@@ -5,21 +5,21 @@
 
 mod clients;
 mod derived;
-#[path = "../../../../consensus/tests/it/network/fleet.rs"]
-mod fleet;
 mod host;
 mod image;
 mod network;
 mod record;
+#[path = "../../../../consensus/tests/it/network/runner.rs"]
+mod runner;
 mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fleet::run_seeds;
 use network::{Outcome, simulate_for};
 use quipu_consensus::simulator::coverage::CoverageMark;
 use quipu_consensus::simulator::run::RunOptions;
 use quipu_testkit::{by_tier, first_seed, number};
+use runner::run_seeds;
 
 /// Seeds of the full tier. With at least this many, every fault must have struck.
 const SEEDS: u64 = 200;

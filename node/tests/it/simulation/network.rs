@@ -14,7 +14,7 @@ use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
 
 use super::clients::Clients;
 use super::host::{Dose, Host, Setup, text_of};
-use crate::founding::{Founding, slot_of};
+use crate::genesis::{Founding, slot_of};
 
 /// What came of a run.
 pub(crate) struct Outcome {

@@ -19,7 +19,7 @@ use quipu_ledger::quorum;
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 
 use super::derived::Derived;
-use crate::founding::BEGIN_MS;
+use crate::genesis::BEGIN_MS;
 
 /// How far the time of a committed block may be ahead of the true one: so far may it be ahead of a follower's, and that
 /// one be wrong.

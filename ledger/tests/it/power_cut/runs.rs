@@ -88,7 +88,7 @@ impl<'s> Recording<'s> {
         let output = trace::traced(&std::env::current_exe().unwrap(), &trace)
             .args([
                 "--exact",
-                "power_cut::lives::the_process_that_is_traced",
+                "power_cut::runs::the_process_that_is_traced",
                 "--ignored",
                 "--nocapture",
             ])

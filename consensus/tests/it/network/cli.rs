@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quipu_consensus::simulator::checkers::describe_invariant;
 use quipu_consensus::simulator::run::RunReport;
 
-use super::fleet::{Totals, run_seeds};
+use super::runner::{Totals, run_seeds};
 
 /// What the command line asks for.
 struct Wanted {

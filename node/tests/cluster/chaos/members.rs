@@ -10,7 +10,7 @@ use quipu_ledger::membership::NodeRole;
 use quipu_node::clock;
 
 use super::Lab;
-use crate::asking;
+use crate::change_request;
 
 const WAIT: Duration = Duration::from_secs(1);
 
@@ -34,7 +34,7 @@ impl Lab {
                 return true;
             }
             membership.outgoing.clear();
-            let request = codec::encode(&asking::request(&in_force, membership, clock::wall()));
+            let request = codec::encode(&change_request::request(&in_force, membership, clock::wall()));
             matches!(
                 client.call(RequestBody::Change { request }, WAIT).await,
                 Ok(ResponseBody::Changing { .. })

@@ -17,7 +17,7 @@ use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 
 use super::loopback::Loopback;
-use super::spaces::Spaces;
+use super::netns::Spaces;
 
 /// Port of every node.
 const PORT: u16 = 7000;

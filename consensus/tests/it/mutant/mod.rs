@@ -18,9 +18,9 @@ use quipu_consensus::simulator::run::{RunOptions, RunReport};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use crate::liar::lying;
+use crate::byzantine::lying;
 use crate::network::{RUN_MS, lasting, simulate_for};
-use crate::script;
+use crate::scenario;
 
 /// Makes a type for each planted bug, and the table of them.
 macro_rules! mutants {
@@ -141,7 +141,7 @@ impl Mutant {
 
     /// Plays a scenario with this bug in every node.
     pub fn play(&self, text: &str) -> Result<String, String> {
-        script::play(self.rules, text)
+        scenario::play(self.rules, text)
     }
 
     /// The scenarios of which an expectation fails with this bug. That the text differs is not enough: a message more

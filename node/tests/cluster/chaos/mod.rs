@@ -10,7 +10,7 @@ pub(crate) mod load;
 pub(crate) mod loopback;
 mod members;
 pub(crate) mod nemesis;
-pub(crate) mod spaces;
+pub(crate) mod netns;
 pub(crate) mod switch;
 
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loopback::Loopback;
+use netns::Spaces;
 use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings};
 use rustix::process::Signal;
-use spaces::Spaces;
 use switch::{Ground, Switch};
 use tokio::runtime::Runtime;
 
