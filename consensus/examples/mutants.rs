@@ -1,8 +1,9 @@
-//! Searches the seeds and the scenarios that kill each planted bug: `cargo xtask mutants [--name PART,PART] [--seeds N]
+//! Search for the seeds and scenarios that kill each mutant: `cargo xtask mutants [--name PART,PART] [--seeds N]
 //! [--record]`.
 //!
-//! Prints a line for each: the first seed of N that kills it, the invariant, every scenario that breaks. Fails where
-//! one survives, or where what is recorded in `tests/it/mutant` is not what was found; `--record` writes it there.
+//! Prints one line per mutant: the first of N seeds that kills it, the violated invariant, and every scenario that
+//! fails. Exits with an error if a mutant survives, or if the result differs from the one recorded in
+//! `tests/it/mutant`. `--record` updates that record.
 
 // A developer's tool speaks to its terminal and stops where it fails.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used)]
@@ -27,7 +28,7 @@ use std::thread;
 use mutant::{Mutant, Network, differing, mutants};
 use quipu_consensus::simulator::checkers::Violation;
 
-/// What the command line asks for.
+/// The parsed command line.
 struct Wanted {
     name: String,
     seeds: u64,
@@ -35,7 +36,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Whether one of the parts asked for is in its name.
+    /// Whether the mutant's name contains one of the `--name` filters.
     fn names(&self, mutant: &Mutant) -> bool {
         self.name.split(',').any(|part| mutant.name.contains(part))
     }
@@ -78,11 +79,11 @@ fn record(mutant: &Mutant, seed: u64, invariant: &str) {
     }
 }
 
-/// The first seed that kills a mutant, and what breaks there.
+/// The first seed that kills a mutant, and the violation that it causes.
 type Killed = Option<(u64, Violation)>;
 
-/// The first of so many seeds that kills each mutant. A seed in which a mutant decides nothing otherwise than the
-/// product is not run for it.
+/// Finds, for each mutant, the first of `seeds` seeds that kills it. A seed is skipped for a mutant that makes the same
+/// decisions in it as the real rules.
 fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     let found: Vec<Mutex<Killed>> = chosen.iter().map(|_| Mutex::new(None)).collect();
     let (next, said) = (AtomicU64::new(1), AtomicUsize::new(0));
@@ -141,7 +142,7 @@ fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     pairs.map(|(killed, mutant)| killed.or_else(|| known(mutant))).collect()
 }
 
-/// Prints what kills the mutant; whether all is as recorded.
+/// Prints what kills the mutant, and returns whether that matches the record.
 fn report(mutant: &Mutant, killed: Killed, wanted: &Wanted, scenarios: &BTreeMap<String, String>) -> bool {
     let broken = mutant.breaks(scenarios);
     let recorded = killed

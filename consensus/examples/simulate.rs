@@ -1,4 +1,4 @@
-//! Runs seeds of the simulated network with the bare engine in every node: `cargo xtask simulate`, which says more.
+//! Simulator with only the Raft engine in each node. Run it with `cargo xtask simulate`, which documents the options.
 
 #[path = "../tests/it/network/mod.rs"]
 mod network;

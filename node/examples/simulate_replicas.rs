@@ -1,5 +1,5 @@
-//! Runs seeds of the simulated network with the whole replica in every node: `cargo xtask simulate --participant
-//! replica`, which says more.
+//! Simulator with the whole replica in each node. Run it with `cargo xtask simulate --participant replica`, which
+//! documents the options.
 #![allow(
     clippy::arithmetic_side_effects,
     clippy::cast_possible_truncation,

@@ -1,5 +1,5 @@
-//! V-11: five nodes time out on the same tick, round after round: every round draws every deadline anew, and as soon as
-//! time runs on by single ticks one of them leads.
+//! Scenario V-11: five nodes repeatedly time out on the same tick. Each round samples new timeouts, so a leader is
+//! elected as soon as time advances in single ticks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

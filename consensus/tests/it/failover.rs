@@ -1,8 +1,8 @@
-//! Failover: the leader is killed under load, and writes resume within two election timeouts.
+//! Failover time: after the leader is killed under load, writes resume within two election timeouts.
 //!
-//! Healthy networks of three and of five with ordinary delays; the time runs from the kill to the moment when a client
-//! holds the acknowledgement of a write that it first sent after the kill. Nobody is told of the kill: as after a kill
-//! -9 over QUIC, the others meet silence. The unit is the upper bound of the drawn election timeout.
+//! The networks are healthy, with three or five nodes and ordinary delays. Time is measured from the kill until a
+//! client has the acknowledgement of a write that it first sent after the kill. As with kill -9 over QUIC, the other
+//! nodes notice only silence. The unit is the upper bound of the randomised election timeout.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Three engines on a bus without faults: the shortest host that can drive them.
+//! Three engines on a fault-free message bus: a minimal example of a host that drives the engine.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,5 @@
-//! Whatever a peer says, an engine neither panics, nor halts, nor cuts what is committed; and when one member of a
-//! network stops lying, the others go on.
+//! Arbitrary peer messages: the engine must not panic, halt or truncate committed blocks, and the network must make
+//! progress once a Byzantine member is silent.
 
 use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::input::{Entropy, SessionId, Tick};

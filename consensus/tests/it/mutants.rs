@@ -1,6 +1,7 @@
-//! The planted bugs: each is killed by its recorded seed and by its scenario; the product's rules pass the same seed.
+//! Mutation tests: each mutant is killed by its recorded seed and by its scenario, and the real rules pass the same
+//! seed.
 //!
-//! `cargo xtask mutants` searches the seeds anew.
+//! `cargo xtask mutants` repeats the search for the seeds.
 
 use crate::scenario;
 

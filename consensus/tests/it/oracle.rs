@@ -1,5 +1,5 @@
-//! The oracle itself: what a message tells of its sender must be durable there before it leaves (I20), also where it
-//! promises nothing; and a leader has all that is final for as long as it leads (I3).
+//! Tests of the simulator's oracle. It must detect a message that reveals state which is not yet durable at its sender,
+//! even if the message acknowledges nothing (I20), and a leader that lacks a committed block (I3).
 
 use std::collections::BTreeMap;
 

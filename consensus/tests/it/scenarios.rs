@@ -1,8 +1,7 @@
-//! Runs the scenarios of `docs/consensus.md`, "Scenarios". Each is a text file named after the required behaviour.
+//! The scenarios of `docs/consensus.md`, "Scenarios". Each is a text file named after the required behaviour.
 //!
-//! `QUIPU_UPDATE=1` rewrites what followed each command; `expect` lines hold whatever is rewritten.
-//! `scenarios/INDEX.md` says where each scenario is shown, those that take clients, stores or connections in other
-//! crates.
+//! `QUIPU_UPDATE=1` regenerates the output of each command, but not the `expect` lines. `scenarios/INDEX.md` lists the
+//! tests for each scenario, including those in other crates that need clients, stores or connections.
 
 use crate::scenario;
 

@@ -1,7 +1,7 @@
-//! Seeded runs of the product's rules: many seeds, no violation, every fault met; the same seed twice, the same run.
+//! Seeded simulations of the engine: no seed violates an invariant, every fault is covered, and runs are deterministic.
 //!
-//! `QUIPU_SEEDS` sets how many seeds, `QUIPU_FIRST_SEED` where to begin. `cargo xtask simulate` runs the same ones with
-//! a choice of length and shows the trace of a seed.
+//! `QUIPU_SEEDS` sets the number of seeds and `QUIPU_FIRST_SEED` the first one. `cargo xtask simulate` runs the same
+//! seeds for any length, and shows the trace of a seed.
 
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::coverage::CoverageMark;

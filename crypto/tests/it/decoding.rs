@@ -1,4 +1,4 @@
-//! Decoders meet random and mutated bytes: they answer or refuse, and never panic or take more than their cap.
+//! Decoders on random and mutated bytes: they never panic or exceed their size limit.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

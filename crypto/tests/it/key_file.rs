@@ -1,4 +1,4 @@
-//! Key files: what is written is read again, others are kept out, and every refusal says what to do.
+//! Key files: round trips, file permissions, and error messages that say what to do.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

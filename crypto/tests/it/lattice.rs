@@ -1,4 +1,5 @@
-//! The lattice hash sums multisets: order, grouping and detours do not matter, and its expansion is BLAKE3's.
+//! LtHash: the sum of a multiset is independent of order, grouping and cancelled elements, and elements are expanded
+//! with BLAKE3.
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};

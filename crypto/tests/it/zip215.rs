@@ -1,7 +1,7 @@
 //! Crafted signatures: small-order and mixed-order points, torsion, non-canonical encodings, cancelling pairs.
 //!
-//! The verdict to expect is worked out here from the text of ZIP-215 with curve arithmetic of its own. On every case
-//! single, batch and each must give it, whatever stands beside the case in the batch.
+//! The expected result is computed from the text of ZIP-215, with independent curve arithmetic. Single, batch and
+//! per-item verification must all return it, whatever else is in the batch.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! The ceremony from keys to a genesis that serves, and what its check says at every wrong turn.
+//! The genesis ceremony from keys to a complete genesis, and the diagnostic for each mistake on the way.
 
 use crate::fixture::{TIME, node, organisations, public, secret, signed, unsigned};
 use quipu_genesis::ceremony::{self, MergeError, SignError, require_complete, sign};

@@ -1,4 +1,4 @@
-//! The genesis file: what is read, what is refused, and that all of it is told at once.
+//! Parsing of the genesis file: what is accepted, what is rejected, and that all errors are reported together.
 
 use crate::fixture;
 

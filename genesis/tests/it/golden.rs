@@ -1,7 +1,8 @@
-//! The format is fixed: a file that was written once must read for ever as the network that it was.
+//! Format stability: an existing genesis file must always parse to the same network.
 //!
-//! `tests/golden/genesis.golden` is such a file, complete; `genesis.hex` beside it holds its canonical bytes, from
-//! which an independent implementation computes the network id. If this test fails, a format has changed, not a test.
+//! `tests/golden/genesis.golden` is a complete genesis file. `genesis.hex` holds its canonical bytes, from which an
+//! independent implementation computes the network id. If this test fails, the format has changed: do not update the
+//! files.
 
 use crate::fixture;
 

@@ -1,5 +1,5 @@
-//! Properties of the genesis file: nothing in it makes a reader panic, everything in it enters the network id, and its
-//! order does not.
+//! Property tests of the genesis file: parsing never panics, and the network id depends on every value but not on their
+//! order.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Every rule of a sound definition, broken alone: one edit of a sound document, one finding.
+//! Genesis validation: for each rule, one edit of a valid document produces exactly one diagnostic.
 
 use crate::fixture::{namespace, public, unsigned};
 use quipu_crypto::id::{Slot, TimeMs};

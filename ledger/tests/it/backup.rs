@@ -1,4 +1,5 @@
-//! Backups: each way in which one can be wrong is found, and named by its file; a sound one can be copied.
+//! Backup verification: each kind of corruption is detected and reported with its file, and a valid backup can be
+//! copied.
 #![cfg(feature = "store")]
 
 use std::fs;

@@ -1,5 +1,5 @@
-//! The one rule of what a commit certificate proves, held against plain counting, whoever signs in whichever majority;
-//! and every way of forging one, each of which spoils it whatever else is good.
+//! Commit certificates: the quorum rule compared with naive counting for any set of signers, and every kind of forgery,
+//! each of which invalidates the whole certificate.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

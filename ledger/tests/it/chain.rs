@@ -1,4 +1,4 @@
-//! A chain that is written, executed and certified as three founders would do it, and changes who they are.
+//! Fixture: a stored chain that three founding nodes write, execute and certify, with membership changes.
 
 #![allow(dead_code, missing_docs, unreachable_pub)] // the vectors and a measurement use a part of it
 
@@ -17,10 +17,10 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use super::fixture::*;
 
-/// Who signs a certificate: slot, whether as a voter who leaves, key.
+/// The signers of a certificate: slot, whether it signs as an outgoing voter, and key.
 pub type Signers = Vec<(u32, bool, SecretKey)>;
 
-/// See the module.
+/// A store with its chain tip and membership, to which tests append blocks.
 pub struct Chain {
     pub genesis: Block,
     pub tip: ChainTip,
@@ -51,7 +51,7 @@ impl Chain {
         chain
     }
 
-    /// Appends whatever it is; the next block stands on it as if it were right.
+    /// Appends a block without validating it. The next block builds on it.
     pub fn write(&mut self, block: &Block) {
         self.tip = self.tip.extend(block).unwrap();
         self.store
@@ -71,7 +71,7 @@ impl Chain {
         transaction(self.tip.network(), u8::from(audits), self.count, late, operations)
     }
 
-    /// Puts transactions into a block, names what came of them in the next one, and lets `signers` certify that.
+    /// Appends a block with the transactions and a second one that commits to their results, which `signers` certify.
     pub fn settle(&mut self, transactions: Vec<SignedTransaction>, signers: &Signers) {
         self.write(&next(&self.tip, transactions_of(transactions)));
         self.write(&next_executed(
@@ -99,7 +99,7 @@ impl Chain {
         certificate
     }
 
-    /// What two administrators sign to have another membership.
+    /// Returns a request for `membership`, signed by two administrators.
     pub fn request(&self, membership: Membership) -> SignedRequest {
         let request = ChangeRequest {
             network: self.tip.network(),
@@ -115,20 +115,20 @@ impl Chain {
         SignedRequest { request, approvals }
     }
 
-    /// Changes the membership; `signers` certify a block under both.
+    /// Changes the membership. `signers` certify a block of the joint membership.
     pub fn change(&mut self, membership: Membership, signers: &Signers) {
         let certificate = self.begin_change(self.request(membership), signers);
         self.end_change(&certificate);
     }
 
-    /// The first half, and another block on it that `signers` certify.
+    /// Enters the joint membership, and appends a block that `signers` certify.
     pub fn begin_change(&mut self, request: SignedRequest, signers: &Signers) -> Certificate {
         self.write(&next(&self.tip, membership_of(self.tip.begin_change(request))));
         self.idle();
         self.certify(signers)
     }
 
-    /// The second half.
+    /// Leaves the joint membership.
     pub fn end_change(&mut self, certificate: &Certificate) {
         let record = self.tip.end_change(certificate).unwrap();
         self.write(&next(&self.tip, membership_of(record)));
@@ -139,12 +139,12 @@ impl Chain {
         self.write(&next(&self.tip, transactions_of(Vec::new())));
     }
 
-    /// What came of the blocks so far.
+    /// The execution commitment after the blocks so far.
     pub fn executed(&self) -> ExecutionCommitment {
         self.executor.executed()
     }
 
-    /// Goes on from the node in `slot` alone, which then leads.
+    /// Forces a recovery from the node in `slot` alone, which becomes the leader.
     pub fn recover(&mut self, slot: u32) {
         self.recover_until(slot, 60_000);
     }
@@ -193,12 +193,12 @@ impl Chain {
     }
 }
 
-/// These nodes, with the keys that they are founded with, in no majority that leaves.
+/// Returns these nodes as signers, with their genesis keys and not as outgoing voters.
 pub fn by(slots: &[u32]) -> Signers {
     slots.iter().map(|slot| (*slot, false, node_key(*slot))).collect()
 }
 
-/// The founders, but `comes` in the place of the last one.
+/// Returns the genesis membership with the last node replaced by `comes`.
 pub fn with_newcomer(comes: u32) -> Membership {
     let mut membership = membership(3);
     membership.nodes[2] = node(comes, &node_key(comes));

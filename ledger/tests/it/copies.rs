@@ -1,5 +1,5 @@
-//! Copies as a whole: cut short, of another network, in parts that disagree, with damaged files. Each gets its own
-//! clear word, and no damage panics.
+//! Verification of whole data directories that are truncated, from another network, inconsistent or corrupt. Each case
+//! has its own finding, and none panics.
 #![cfg(feature = "store")]
 
 use std::io::{BufRead, BufReader, Read};

@@ -1,6 +1,6 @@
-//! Who wants another membership than the administrators agreed on writes a chain that says so. Each forgery is made for
-//! real, with whatever keys the forger has, and stored as a node stores it. An auditor who knows only the genesis finds
-//! the first false block, and so does a program that shares no code with this one.
+//! Forged membership changes. Each forgery is signed with the keys that the attacker has, and stored as a node would
+//! store it. Both the verifier and the independent Python verifier must find the first invalid block from the genesis
+//! alone.
 #![cfg(feature = "store")]
 
 use std::path::Path;

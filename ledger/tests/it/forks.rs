@@ -1,4 +1,4 @@
-//! Two chains of one network beside each other: where they part, and whom that proves to have lied.
+//! Comparison of two chains of one network: where they diverge, and which nodes that proves to have equivocated.
 #![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Slot, Term};

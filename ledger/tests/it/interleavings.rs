@@ -1,7 +1,7 @@
-//! The lock queues of execution in every interleaving of their callers, as the checker `loom` makes them.
+//! The lock queues of parallel execution, checked by `loom` in every interleaving.
 //!
-//! Invariant: the file under test is the product's own, compiled with the checker's atomics. The cells below have no
-//! lock: two who touch one without an order between them are found by the checker.
+//! The product's own source file is compiled with loom's atomics. The cells below have no lock, so loom reports any two
+//! unordered accesses to one of them.
 
 #[allow(dead_code, unreachable_pub)]
 #[path = "../../src/execute/locks.rs"]

@@ -1,4 +1,4 @@
-//! How much each level of verification finds, and that one which was interrupted goes on from where it stood.
+//! What each verification level detects, and resuming an interrupted verification.
 #![cfg(feature = "store")]
 
 use std::fs::{Permissions, set_permissions};

@@ -1,4 +1,4 @@
-//! What a node in the wrong hands signs: at least one lie of each kind.
+//! Fixture: signed misbehaviour of a Byzantine node, at least one example of each kind.
 
 #![allow(dead_code, missing_docs, unreachable_pub)] // the vectors use a part of it
 
@@ -52,7 +52,7 @@ pub fn stored(chain: &Chain, view: u64, height: u64, block: u8, key: &SecretKey)
     (statement, key.sign(&statement.digest()))
 }
 
-/// A leader said after a block that the state is another one; what it said, once a majority has certified the truth.
+/// Returns a wrong execution result that a leader signed, after a majority has certified the correct one.
 pub fn false_result(chain: &mut Chain) -> Misbehaviour {
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
     chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
@@ -83,8 +83,8 @@ pub fn of_each_kind(chain: &mut Chain) -> Vec<Misbehaviour> {
     vec![blocks.unwrap(), votes.unwrap(), result, stored.unwrap()]
 }
 
-/// What a node leaves that stops: a majority has signed another block of a term than the one that it had, another
-/// history of a later term, and another result.
+/// Returns three halt proofs: a majority signed a different block of the same term, a different history of a later
+/// term, and a different result.
 pub fn overruled(chain: &mut Chain) -> [HaltProof; 3] {
     chain.change(with_newcomer(3), &by(&[0, 1]));
     chain.put(&by(&[0, 3]));

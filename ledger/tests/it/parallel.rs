@@ -1,4 +1,4 @@
-//! Execution by many threads against execution in order: the same effects, byte for byte, whatever is contended.
+//! Parallel execution compared with sequential execution: the effects are identical under any contention.
 
 use model::{BlockPlan, TransactionPlan};
 use proptest::prelude::*;

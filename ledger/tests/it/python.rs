@@ -1,4 +1,4 @@
-//! Runs the verifier in another language, `tools/verifiers/verify.py`, where there is a Python that can.
+//! Runner for the independent verifier, `tools/verifiers/verify.py`, if a suitable Python is installed.
 #![allow(clippy::print_stdout, reason = "tests say what they leave out")]
 #![allow(
     dead_code,

@@ -1,4 +1,4 @@
-//! The rules seen to accept a small chain, and to refuse each way of breaking it with the code that names it.
+//! Chain validation: a small valid chain is accepted, and each kind of invalid block is rejected with its error code.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

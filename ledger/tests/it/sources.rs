@@ -1,4 +1,4 @@
-//! Chains that come as blocks alone, in order, from anything that has them: verified as a copy is, and made into one.
+//! Chains read as a plain sequence of blocks: they are verified like a store, and can be imported into one.
 #![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Incarnation};

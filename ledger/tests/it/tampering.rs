@@ -1,4 +1,4 @@
-//! Every kind of record in a store changed, removed, swapped and added: verification finds it and names its place.
+//! Every kind of stored record changed, removed, swapped and added: verification detects it and reports its location.
 #![cfg(feature = "store")]
 
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! `vectors.json`: every encoding and hash of `FORMAT.md` by example. The test makes the examples anew and compares.
+//! `vectors.json`: an example of every encoding and hash in `FORMAT.md`. The test regenerates the examples and compares
+//! them with the file.
 //!
 //! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it vectors` writes the file: only for a new format.
 #![cfg(feature = "store")]

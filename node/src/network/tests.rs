@@ -1,4 +1,4 @@
-//! Two and more networks on loopback, and strangers at their door.
+//! Harness for tests of the network layer: several nodes on loopback, and connections from non-members.
 
 mod accept;
 mod client;

@@ -1,5 +1,5 @@
-//! The key of one node of a real network is in the hands of a test, which shows the others a second history. They name
-//! the node, keep what convinces everybody else, and go on.
+//! Equivocation on a real network: the test uses one node's key to show the others a second history. They identify the
+//! node, store verifiable evidence, and continue.
 
 use std::collections::BTreeSet;
 use std::future::{Future, ready};

@@ -1,7 +1,8 @@
-//! Real processes in network namespaces under every fault that can be done to them: what clients see is linearizable,
-//! each transaction is in the chain at most once, nothing acknowledged is lost, and all copies are equal.
+//! Chaos tests of real nodes: under all injected faults, histories are linearizable, each transaction is in the chain
+//! at most once, no acknowledged write is lost, and all stores are equal.
 //!
-//! `QUIPU_CHAOS_SECONDS` says for how long, `QUIPU_CHAOS_SEED` which faults, `QUIPU_CHAOS_NODES` how many nodes.
+//! `QUIPU_CHAOS_SECONDS` sets the duration, `QUIPU_CHAOS_SEED` the fault schedule, and `QUIPU_CHAOS_NODES` the number
+//! of nodes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;

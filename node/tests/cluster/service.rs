@@ -1,5 +1,5 @@
-//! One real process: every refusal at the door has its type, a replay is answered with its first result, a transaction
-//! that can never come any more is known as such on an idle network, a second start is refused, a stop is graceful.
+//! The client service of one real node: typed admission errors, idempotent resubmission, expiry on an idle network,
+//! refusal of a second process, and graceful shutdown.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The admitter at the door of a real store: a peer that forwards what its sender has not signed loses its lanes.
+//! Admission on a real store: a peer that forwards transactions with invalid signatures loses its ingress sub-queues.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A request for another membership, approved by the one administrator of a network that a test has made.
+//! Fixture: a membership change request, signed by the only administrator of a test network.
 
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::SecretKey;
@@ -6,7 +6,8 @@ use quipu_genesis::development;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 
-/// Asks that `membership` takes the place of the one that the block `in_force` carries, within a minute from `now` on.
+/// Returns a request to replace the membership in the block `in_force` with `membership`. It expires a minute after
+/// `now`.
 pub(crate) fn request(in_force: &Block, membership: Membership, now: TimeMs) -> SignedRequest {
     let request = ChangeRequest {
         network: in_force.header().network,

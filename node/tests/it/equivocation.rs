@@ -1,5 +1,5 @@
-//! A network in which a test has the key of one node: what that node signs against itself, the others keep as evidence,
-//! name it and go on; they stop only where going on would mean to believe one of two certified histories.
+//! Equivocation in a cluster of replicas, signed with one node's key. The others store the evidence, identify the node
+//! and continue. They halt only if two conflicting histories are both certified.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The genesis of a network of replicas in one thread, with keys that are the same in every run.
+//! Fixture: a genesis for in-process replicas, with the same keys in every run.
 
 use quipu_crypto::id::{Incarnation, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -7,22 +7,22 @@ use quipu_genesis::{Genesis, NodeFile, ceremony, development};
 /// The time of the genesis.
 pub(crate) const BEGIN_MS: u64 = 1_800_000_000_000;
 
-/// A network on paper.
+/// A genesis and its secret keys.
 pub(crate) struct Founding {
     pub(crate) genesis: Genesis,
-    /// Of the nodes, in order of their names.
+    /// The nodes' keys, in the order of their names.
     pub(crate) keys: Vec<SecretKey>,
-    /// Of the member who may write.
+    /// The key of the member that may write.
     pub(crate) client: SecretKey,
 }
 
 impl Founding {
-    /// Of `count` voters.
+    /// Creates a genesis with `count` voters.
     pub(crate) fn new(count: u8) -> Self {
         Self::with(count, true)
     }
 
-    /// The same, whose voters make certificates or do not.
+    /// Like [`Self::new`], with certificates enabled or disabled.
     pub(crate) fn with(count: u8, certificates: bool) -> Self {
         let client = SecretKey::from_seed([200; 32]);
         let keys: Vec<SecretKey> = (1..=count).map(|n| SecretKey::from_seed([n; 32])).collect();

@@ -1,7 +1,7 @@
-//! Whole replicas in one thread: engine, pool, rules and real stores, joined by queues instead of sockets.
+//! Whole replicas in one thread (engine, mempool, validation and real stores), connected by queues instead of sockets.
 //!
-//! What must hold: transactions commit on every node with equal results, a lost leader is replaced and nothing that was
-//! acknowledged is lost or doubled, a restarted node catches up.
+//! Transactions commit on every node with equal results, a failed leader is replaced without losing or duplicating an
+//! acknowledged write, and a restarted node catches up.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Files in, keys and values or a refusal out.
+//! Tests of the record reader: input files, and the keys and values or the error that each produces.
 
 mod lookalikes;
 

@@ -1,4 +1,4 @@
-//! End to end: backups of real nodes under load, verified, restored elsewhere, and spoilt in every way there is.
+//! End to end: backups of real nodes under load, their verification and restore, and corrupt backups.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! End to end: what `quipu bench` finds on a real network of one node, also while that node stands still.
+//! End to end: the reports of `quipu bench` on a one-node network, including while the node is paused.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! The ceremony by the program alone: each party works in a folder of its own, and only public files change hands.
+//! The genesis ceremony on the command line: each party works in its own folder, and only public files are exchanged.
 
 use std::path::Path;
 use std::process::Command;

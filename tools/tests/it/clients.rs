@@ -1,4 +1,4 @@
-//! The clients in Python and TypeScript know all vectors of the ledger, and speak with a network that runs.
+//! The Python and TypeScript clients against the ledger's test vectors and a running network.
 
 use crate::organisations::Network;
 use crate::run::web::{Web, node_js_is_there, python_is_there};

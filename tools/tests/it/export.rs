@@ -1,4 +1,4 @@
-//! The chain of a real network as one file: written, read by others, verified, and made into a copy again.
+//! Export of a real network's chain: writing the file, reading it with other programs, verifying it and importing it.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! `tx import` of files as people save them. The reader's own tests, in `tx/records/tests.rs`, cover the formats.
+//! `tx import` of files as people save them. The reader's own tests, in `src/records/tests.rs`, cover the formats.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,5 +1,5 @@
-//! A network that changes while it works: it grows, loses its leader, replaces every founder and every key, and has
-//! every write that was acknowledged. Real processes, and the command line as its operators use it.
+//! End to end: membership changes under load. The network grows, loses its leader, and replaces every founding node and
+//! key, without losing an acknowledged write.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};

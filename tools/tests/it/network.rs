@@ -1,4 +1,4 @@
-//! End to end: real nodes, real files, a leader killed in the midst, and every copy verified afterwards.
+//! End to end: real nodes and files, a leader killed during writes, and every node's store verified afterwards.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What an operator looks at: `quipu top` and `quipu doctor`, on a live network and on one that is not well.
+//! `quipu top` and `quipu doctor`, on a healthy network and on an unhealthy one.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! Receipts and evidence of a real network, read where there is nothing but the genesis.
+//! Receipts and evidence from a real network, verified offline with only the genesis.
 
 use crate::lie;
 

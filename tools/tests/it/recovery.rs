@@ -1,5 +1,5 @@
-//! A quorum is destroyed for good, and the network goes on: from its last node, as its organisations decide, with a
-//! scar that every copy shows. Real processes, and the command line as operators and administrators use it.
+//! End to end: forced recovery after the permanent loss of a quorum. The network continues from its last node with the
+//! organisations' approval, and every copy of the chain shows the recovery record.
 
 use std::process::Command;
 

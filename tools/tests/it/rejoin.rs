@@ -1,5 +1,5 @@
-//! A node loses its disk: it comes back as a new one, by a snapshot and while writes go on, gets its vote again, and
-//! has the whole chain in the end. Real processes, and the command line as its operators use it.
+//! End to end: a node loses its disk, rejoins as a new node by state sync during writes, becomes a voter again, and
+//! backfills the whole chain.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! What administrators ask for together: each signs at a machine of its own, and the network does what enough of them
-//! have signed, and what it can bear. Real processes, and the command line as administrators use it.
+//! End to end: change requests that administrators sign on separate machines. The network applies a request only if it
+//! has enough signatures and leaves a reachable quorum.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Clients that have only the genesis follow the rotation of node keys, and believe no node that cannot prove its key.
+//! Node key rotation: clients that have only the genesis follow it, and reject a node that cannot prove its key.
 
 use std::fs;
 

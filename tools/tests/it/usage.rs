@@ -1,4 +1,4 @@
-//! What users see without any network: exit codes, errors that advise, documents made from the tree of verbs.
+//! CLI behaviour that needs no network: exit codes, error hints, and the documents generated from the command tree.
 
 use std::io::Read;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! A program that shares no code with this one, `tools/verifiers/verify.py`, checks what a real network hands out.
+//! The independent verifier, `tools/verifiers/verify.py`, run on the output of a real network.
 
 use crate::lie;
 

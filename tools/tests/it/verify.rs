@@ -1,4 +1,4 @@
-//! End to end: chains of running nodes and of copies, verified at each level, and held against each other.
+//! End to end: `quipu verify` on running nodes and on copies, at each level, and comparisons between them.
 
 use std::path::Path;
 

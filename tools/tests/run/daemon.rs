@@ -1,4 +1,4 @@
-//! Nodes that run on this machine, each in the folder of its name.
+//! Local `quipu-node` processes, each in a folder named after the node.
 
 use std::fs::{self, File};
 use std::net::UdpSocket;
@@ -16,8 +16,8 @@ pub(crate) fn daemon(dir: &Path, words: &[&str]) -> Said {
     said(Command::new(node_program()).args(words).current_dir(dir))
 }
 
-/// An address that nobody has, and never the same twice. Its port is below those that the system gives to clients: a
-/// node that was stopped finds it free again.
+/// Returns an unused address, never the same one twice. Its port is below the ephemeral range, so it is still free when
+/// a stopped node restarts.
 pub(crate) fn free_address() -> String {
     static DRAWN: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
     loop {
@@ -34,7 +34,7 @@ pub(crate) fn init(dir: &Path, name: &str) {
     daemon(dir, &words).expect(0);
 }
 
-/// A node that runs. It is killed whatever happens.
+/// A running node, killed on drop.
 pub(crate) struct Daemon(Child);
 
 impl Daemon {
@@ -52,12 +52,12 @@ impl Daemon {
         Self(node.spawn().unwrap())
     }
 
-    /// Kills it from wherever, so that it is still there to be waited for.
+    /// Kills the process through a shared reference, without reaping it.
     pub(crate) fn kill(&self) {
         self.signal(Signal::KILL);
     }
 
-    /// Ends it in good order.
+    /// Stops the node gracefully.
     pub(crate) fn stop(mut self) {
         self.signal(Signal::TERM);
         assert!(self.0.wait().unwrap().success());

@@ -1,4 +1,4 @@
-//! Evidence against a node of a real network, made with its own key.
+//! Evidence of misbehaviour against a node of a real network, signed with that node's key.
 #![allow(clippy::unwrap_used, reason = "test code: a panic is a finding")]
 
 use std::path::Path;
@@ -13,7 +13,8 @@ use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim
 use quipu_ledger::receipt::{Certification, CertifiedHeader, MembershipAnchor};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
-/// node2 of the network in `folder` has signed that it stored two blocks of one height, and `by` is accused of it.
+/// Returns evidence in which node2 of the network in `folder` signed two different blocks of one height, and which
+/// accuses `by`.
 pub(crate) fn evidence(folder: &Path, network: &str, by: u32) -> Vec<u8> {
     let key = key_file::read(&folder.join("node2/node.key"), None).unwrap();
     let said = [1, 2].map(|block| {
@@ -31,7 +32,7 @@ pub(crate) fn evidence(folder: &Path, network: &str, by: u32) -> Vec<u8> {
     Evidence::of_founder(lie).encode()
 }
 
-/// What a node of that network has left that stopped: node2 and node3 have signed another block than it had.
+/// Returns the halt proof of a node that stopped because node2 and node3 signed a block that conflicts with its own.
 pub(crate) fn overruled(folder: &Path, network: &str) -> Vec<u8> {
     let header = Header {
         version: HEADER_VERSION,

@@ -1,4 +1,4 @@
-//! Runs the program `quipu` as a user would, and reads what it says.
+//! Harness that runs the `quipu` binary and captures its output.
 #![allow(dead_code, reason = "each file takes what it needs")]
 #![allow(
     clippy::unwrap_used,
@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// What a run said.
+/// The exit code and output of a finished command.
 pub(crate) struct Said {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
@@ -63,7 +63,7 @@ pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("not text: {value}")).to_owned()
 }
 
-/// The program, in a folder, without what the environment may say.
+/// Builds a `quipu` command that runs in `dir`, without the environment variables that select a network or key.
 pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
     for name in [

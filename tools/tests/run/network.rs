@@ -1,4 +1,4 @@
-//! A development network in a folder that vanishes; its nodes are stopped whatever happens.
+//! Fixture: a development network in a temporary folder. Its nodes are stopped on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::{Said, command, node_program, said, text};
 
-/// See the module.
+/// The folder of a development network.
 pub(crate) struct Network(tempfile::TempDir);
 
 impl Network {
-    /// So many nodes that run, and one of them leads.
+    /// Starts `nodes` nodes and checks that one of them is the leader.
     pub(crate) fn up(nodes: u32) -> Self {
         let network = Self::none();
         let count = nodes.to_string();
@@ -45,7 +45,7 @@ impl Network {
         self.plain(&[&["--output", "json"], words].concat())
     }
 
-    /// The same as people read it.
+    /// Builds a `quipu` command for this network, with text output.
     pub(crate) fn plain(&self, words: &[&str]) -> Command {
         let mut command = command(self.dir(), words);
         command
@@ -54,7 +54,7 @@ impl Network {
         command
     }
 
-    /// How its nodes are.
+    /// Returns the status of each node.
     pub(crate) fn status(&self) -> Vec<Value> {
         listed(&self.quipu(&["network", "status"]).expect(0).json()).clone()
     }
@@ -85,7 +85,7 @@ impl Drop for Network {
     }
 }
 
-/// The nodes in the answer of a `network` verb.
+/// Returns the nodes in the output of a `network` subcommand.
 pub(crate) fn listed(answer: &Value) -> &Vec<Value> {
     answer["nodes"].as_array().unwrap()
 }

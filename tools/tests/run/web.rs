@@ -1,4 +1,5 @@
-//! A network as programs meet it that speak HTTP, and whether this machine can run them. The last node wants a token.
+//! Fixture: a network for HTTP clients, whose last node requires a token. Also checks that the clients' runtimes are
+//! installed.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,10 @@ use super::text;
 const TOKEN: &str = "open sesame";
 const TOKEN_SHA256: &str = "41ef4bb0b23661e66301aac36066912dac037827b4ae63a7b1165a5aa93ed4eb";
 
-/// See the module.
+/// A running network with the HTTP API enabled.
 pub(crate) struct Web {
     network: Network,
-    /// Where its nodes are, with commas between them.
+    /// The nodes' addresses, separated by commas.
     nodes: String,
 }
 
@@ -91,7 +92,7 @@ pub(crate) fn node_js_is_there(folder: &str) -> bool {
     is_there || missing("Node.js of 20 or later with the packages of its lock files")
 }
 
-/// A browser that needs no screen.
+/// The path of a headless browser, if one is installed.
 pub(crate) fn chromium() -> Option<PathBuf> {
     program("chromium").or_else(|| {
         missing("chromium");

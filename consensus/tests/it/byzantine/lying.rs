@@ -1,6 +1,7 @@
-//! A network in which one member lies: honest nodes on a bus without faults, and one slot from which anything may come.
+//! A fault-free network of honest nodes, plus one Byzantine member that may send any message.
 //!
-//! Whatever it says, nobody halts or breaks a duty; and when it is silent, the others elect and commit.
+//! No honest node may halt or violate its contracts. Once the Byzantine member is silent, the others must elect a
+//! leader and commit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,7 +35,8 @@ pub fn run<R: Rules + Clone>(rules: R, seed: u64) -> RunReport {
     }
 }
 
-/// One of `count` says anything for a while; then the others elect and commit, in a term that is none of the last.
+/// One of `count` members sends arbitrary messages for a while. Afterwards the others must elect a leader and commit,
+/// in a term that is not close to the maximum.
 pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> InvariantResult {
     let mut bus = Bus::new(rules, count, seed);
     if count == 3 {
@@ -71,8 +73,8 @@ pub fn lies_for_a_while<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> In
     }
 }
 
-/// One of `count` lies at one start of each other, and is silent from then on: whoever is started later takes part
-/// again.
+/// One of `count` members lies during one startup of each other member, and is then silent. A node that is restarted
+/// later must become active again.
 pub fn lies_at_each_start<R: Rules + Clone>(rules: R, seed: u64, count: u32) -> InvariantResult {
     let mut bus = Bus::new(rules, count, seed);
     bus.drain();
@@ -99,9 +101,9 @@ struct Bus<R: Rules + Clone> {
     nodes: BTreeMap<Slot, (EngineHost<R>, EngineDisk)>,
     queue: VecDeque<(Slot, ProcessEvent<HostMessage>)>,
     liar: Liar,
-    /// Where the liar is.
+    /// The slot of the Byzantine member.
     lies: Slot,
-    /// The present process of each node, as its hello told the liar.
+    /// The current process of each node, from the hello that it sent to the Byzantine member.
     processes: BTreeMap<Slot, u64>,
     given: u64,
     acknowledged: u64,
@@ -149,7 +151,7 @@ impl<R: Rules + Clone> Bus<R> {
         }
     }
 
-    /// Lets everything happen that is on its way; nothing does any more once something is broken.
+    /// Delivers everything in flight. Stops at the first violation.
     fn drain(&mut self) {
         while let Some((slot, event)) = self.queue.pop_front().filter(|_| self.failed.is_none()) {
             let Some((host, disk)) = self.nodes.get_mut(&slot) else {
@@ -211,7 +213,7 @@ impl<R: Rules + Clone> Bus<R> {
         found.map(|(slot, _)| *slot)
     }
 
-    /// Who leads, where nothing was broken so far.
+    /// Returns the leader, or the violation if there has been one.
     fn leads(&self, when: &str) -> Result<Slot, Violation> {
         if let Some(violation) = &self.failed {
             return Err(violation.clone());
@@ -233,7 +235,7 @@ impl<R: Rules + Clone> Bus<R> {
         self.leads(when).map(|_| ())
     }
 
-    /// The first blocks of a node are not what was written any more.
+    /// Corrupts the first stored blocks of a node.
     fn damage(&mut self, slot: Slot) {
         if let Some((_, disk)) = self.nodes.get_mut(&slot) {
             for height in (1..=3).map(Height) {
@@ -242,7 +244,7 @@ impl<R: Rules + Clone> Bus<R> {
         }
     }
 
-    /// The liar says something to one of the others.
+    /// Sends an arbitrary message from the Byzantine member to one of the others.
     fn lie(&mut self) {
         let count = u64::try_from(self.nodes.len()).unwrap();
         let to = Slot(u32::try_from(1 + self.liar.random.below(count)).unwrap());
@@ -256,14 +258,14 @@ impl<R: Rules + Clone> Bus<R> {
         self.say(to, message);
     }
 
-    /// The liar is quicker than whoever is asked for a damaged block, and has another one for its place.
+    /// Answers a repair request with a wrong block before the honest peer can answer.
     fn offer(&mut self, to: Slot, want: RepairRequest) {
         self.liar.known = EngineHost::<R>::blocks(&self.nodes[&to].1).to_vec();
         let message = self.liar.false_block(want);
         self.say(to, message);
     }
 
-    /// Over every session there ever was, the live one among them.
+    /// Sends the message over every session that has existed, including the live one.
     fn say(&mut self, to: Slot, message: Message<SimulatedBlock>) {
         let message = HostMessage::from(message);
         for session in (1..=self.given).map(SessionId) {

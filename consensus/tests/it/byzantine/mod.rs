@@ -1,5 +1,5 @@
-//! A peer that says anything. Every field of every message is drawn from the values that break arithmetic: 0, small,
-//! the largest.
+//! Generator of arbitrary peer messages. Every field is sampled from values that break arithmetic: zero, small and
+//! maximal.
 
 // A test's module, of which each target uses its part.
 #![allow(
@@ -23,13 +23,13 @@ use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
-/// Draws what a liar says. Half of the ids are of blocks that exist.
+/// Generates the messages of a Byzantine peer. Half of the block ids refer to blocks that exist.
 pub struct Liar {
-    /// Its own chance.
+    /// Its own random source.
     pub random: SimRng,
     /// The chain that it knows of.
     pub known: Vec<SimulatedBlock>,
-    /// From the hello that it heard.
+    /// The nonce of the last hello that it received.
     pub nonce: u64,
 }
 
@@ -53,7 +53,7 @@ impl Liar {
         }
     }
 
-    /// Mostly one that can be; else one of those that end all elections when they are believed.
+    /// Usually a plausible term, otherwise one so large that accepting it would prevent all further elections.
     fn term(&mut self) -> Term {
         if self.random.chance(900) {
             Term(self.random.below(8))
@@ -119,7 +119,7 @@ impl Liar {
         }
     }
 
-    /// Anything at all.
+    /// Returns an arbitrary message.
     pub fn message(&mut self) -> Message<SimulatedBlock> {
         let term = self.term();
         match self.random.below(12) {
@@ -197,7 +197,7 @@ impl Liar {
         }
     }
 
-    /// Another block for the place of a damaged one.
+    /// Returns a repair response with the wrong block.
     pub fn false_block(&self, RepairRequest { height, hash }: RepairRequest) -> Message<SimulatedBlock> {
         let below = height.previous().and_then(|below| usize::try_from(below.get()).ok());
         let parent = below.and_then(|below| self.known.get(below));
@@ -205,7 +205,7 @@ impl Liar {
         Message::Found(RepairResponse { height, hash, block })
     }
 
-    /// An answer to a hello that could be true, but for the number of the start that it remembers: one of the last.
+    /// Returns a reply to a hello that is plausible, except that the remembered start number is close to `u64::MAX`.
     pub fn false_start(&mut self) -> Message<SimulatedBlock> {
         let remembered = Watermark {
             start: u64::MAX.saturating_sub(self.random.below(2)),
@@ -221,8 +221,8 @@ impl Liar {
         })
     }
 
-    /// What a member may say that no rule of a crash-tolerant engine can be held against: neither blocks, nor commits,
-    /// nor acknowledgements, nor votes that it gives.
+    /// Returns a message that a crash-tolerant engine must survive. That excludes blocks, commits, acknowledgements and
+    /// granted votes, which it has to trust.
     pub fn message_of_a_member(&mut self) -> Message<SimulatedBlock> {
         loop {
             match self.message() {

@@ -1,9 +1,9 @@
-//! Keeps how a state is told from another: by a hash over everything that the derived `Debug` of it shows.
+//! State fingerprints for the model checker: a hash of the state's derived `Debug` output.
 //!
-//! `Debug` shows every field, the private ones of the engine too, and a field that is added later is in it by itself:
-//! nothing that influences behaviour can be forgotten. Two numbers are shown relative, because only their distance is
-//! ever looked at: times to the node's clock, and numbers of writes to the last one that was reported.
-//! Invariant: what has equal fingerprints behaves equally, up to collisions of 64 bits.
+//! `Debug` covers every field, including private ones and those added later, so nothing that affects behaviour is
+//! missed. Two kinds of numbers are made relative, because only their differences matter: times (to the node's clock)
+//! and write numbers (to the last completed write). States with equal fingerprints behave equally, up to 64-bit
+//! collisions.
 
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Debug, Write};

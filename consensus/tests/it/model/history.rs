@@ -1,8 +1,8 @@
-//! Keeps what the network has promised so far, and says which invariant a step breaks.
+//! The model checker's safety invariants, and the history that is needed to check them.
 //!
-//! Invariant: the disks are believed, and what left a node; what an engine says of itself is only ever held against
-//! them. The codes are defined in `docs/consensus.md`, "Safety invariants". The history records only what must outlive
-//! the nodes' own memory: past leaders, committed blocks and votes.
+//! Only disks and sent messages are trusted; the state that an engine reports is checked against them. The codes are
+//! defined in `docs/consensus.md`, "Safety invariants". The history records only what must outlive the nodes' own
+//! memory: past leaders, committed blocks and votes.
 
 use quipu_consensus::message::Message;
 use quipu_consensus::quorum;

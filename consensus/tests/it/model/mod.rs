@@ -1,7 +1,7 @@
-//! Every order of events around the product's engine, within bounds: messages in any order, repeated or lost, writes
-//! that are late, silences, a crash at any place of the disk's work and the restart from what was there.
+//! Bounded model checker for the real engine. It explores every order of events: reordered, duplicated and lost
+//! messages, late writes, timeouts, and a crash and restart at any point of the disk's work.
 //!
-//! `QUIPU_MODEL=long` looks further where a setting is too large to be finished.
+//! `QUIPU_MODEL=long` searches further in configurations that are too large to exhaust.
 
 mod fingerprint;
 mod history;

@@ -1,7 +1,7 @@
-//! Keeps the planted bugs that the model must refute, each with the bounds that suffice and the invariant that breaks.
+//! The mutants that the model checker must catch, each with sufficient bounds and the invariant that it violates.
 //!
-//! They are those of `../mutants.rs` whose shortest way to harm lies within small bounds. One type for all: each
-//! type would be a model checker of its own to compile.
+//! They are those of `../mutant` that have a counterexample within small bounds. They share one type, because each type
+//! would compile a separate model checker.
 
 use quipu_consensus::block::Configuration;
 use quipu_consensus::input::PersistSeq;

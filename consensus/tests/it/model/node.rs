@@ -1,8 +1,7 @@
-//! Keeps one node of the model: the product's engine behind its host, a disk with writes under way, a clock.
+//! One node of the model: the real engine with its host, a disk with writes in flight, and a clock.
 //!
-//! Invariants: a node never changes, a step makes another one; equal fingerprints, equal behaviour. What a sync has
-//! reported survives a crash, of the rest a prefix does, any prefix; whoever starts, starts from that, as a process.
-//! Leaves which steps there are to `system`, and what must hold to `history`.
+//! Nodes are immutable: a step returns a new one. Synced writes survive a crash, as does any prefix of the other
+//! writes, and a restarted node begins from that. `system` enumerates the steps, and `history` checks the invariants.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
-//! Keeps what is left out where the network is orderly: messages between two nodes arrive in order and once, though any
-//! may be lost; a disk has done its writes, and peers have met again, before anything happens but a crash.
+//! State-space reduction for an orderly network: messages between two nodes arrive in order and at most once, and
+//! writes and reconnections complete before any event other than a crash.
 //!
-//! Invariant: every run of an orderly network is one of the network as it is, so what breaks here breaks there. It is
-//! for spaces that are to be searched to the last state.
+//! Every run of an orderly network is also a run of the unrestricted one, so any violation found is real. It is used
+//! for state spaces that are searched exhaustively.
 
 use quipu_crypto::id::Slot;
 

@@ -1,9 +1,8 @@
-//! Keeps the network of the model: which steps there are from a state, and what a state is after one.
+//! The model's transition system: the steps that are enabled in a state, and the state after each.
 //!
-//! Invariants: a message that was sent may arrive at any time, in any order, any number of times or never; writes of a
-//! disk are done in order; time passes at each node by itself. A step of a node depends on that node alone, so each is
-//! computed once and remembered.
-//! Leaves what a node does to `node`, and what must hold to `history`.
+//! A sent message may arrive at any time, in any order, any number of times or never. Disk writes complete in order,
+//! and time passes independently at each node. A node's step depends only on that node, so steps are memoised. `node`
+//! implements the steps, and `history` checks the invariants.
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Bugs of changes of membership, and of what voters sign.
+//! Mutants of membership changes and certificate signing.
 
 use quipu_consensus::raft::Rules;
 use quipu_crypto::id::{BlockId, Term};
@@ -18,15 +18,17 @@ mutants! {
     EndsChangesEarly, Ordinary 4, "I11", "m06_a_change_that_is_not_committed_does_not_end": {
         fn ends_change(&self, joint: bool, _committed: bool) -> bool { joint }
     }
-    /// Thesis 4.2.2: whoever is left out stands no more, though only it may have the whole chain.
+    /// Thesis 4.2.2: a node that is being removed no longer campaigns, although it may be the only one with the whole
+    /// chain.
     StandsOnlyAsAVoter, Changing 51, "L1", "m07_who_alone_has_the_end_may_stand": {
         fn stands(&self, votes: bool, _may_still_vote: bool) -> bool { votes }
     }
-    /// M-7: a leader that has left itself out goes on proposing.
+    /// M-7: a leader that has removed itself keeps proposing.
     ProposesAfterItLeft, Ordinary 12, "M-7", "m07_a_leader_that_is_removed_goes_last": {
         fn proposes(&self, _votes: bool) -> bool { true }
     }
-    /// M-7 (CCF#5919): a leader that has left itself out goes before anybody knows that the change is committed.
+    /// M-7 (CCF#5919): a leader that has removed itself leaves before any other node knows that the change is
+    /// committed.
     LeavesTooEarly, Ordinary 20, "I7", "m07_a_leader_that_is_removed_goes_last": {
         fn leaves(&self, _known: bool) -> bool { true }
     }
@@ -36,7 +38,7 @@ mutants! {
             last.is_none_or(|(signed, id)| (view, block.height) > (signed, id.height))
         }
     }
-    /// H-5: signs whatever its leader names.
+    /// H-5: signs any block that its leader asks for.
     SignsAnything, Ordinary 12, "H-5", "h05_after_a_restart_the_same_is_signed_or_nothing": {
         fn signs(&self, _last: Option<(Term, BlockId)>, view: Term, block: BlockId, _stands_on_last: bool) -> bool {
             block.term == view

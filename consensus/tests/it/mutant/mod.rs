@@ -1,9 +1,9 @@
-//! Keeps the planted bugs: each is the product's rules with one decision changed, the seed that kills it first, the
-//! invariant that breaks there, and a scenario that shows it.
+//! Mutants of the engine. Each is the real rules with one decision changed, recorded with the first seed that kills it,
+//! the invariant that it violates there, and a scenario that fails with it.
 //!
-//! Invariant: of the seeds from 1 on none before the recorded one kills it, save where that is far beyond 2,000: then a
-//! long run has found it, and nobody has looked at all before. `cargo xtask mutants` searches anew.
-//! Leaves running them to the test beside it and to `examples/mutants.rs`.
+//! No earlier seed kills a mutant, unless the recorded seed is far above 2,000: a long run found those, and not all
+//! earlier seeds were tried. `cargo xtask mutants` repeats the search. `../mutants.rs` and `examples/mutants.rs` run
+//! the mutants.
 
 #![allow(dead_code, unreachable_pub)] // each target uses its part
 
@@ -22,7 +22,7 @@ use crate::byzantine::lying;
 use crate::network::{RUN_MS, lasting, simulate_for};
 use crate::scenario;
 
-/// Makes a type for each planted bug, and the table of them.
+/// Defines a type for each mutant, and the table `MUTANTS`.
 macro_rules! mutants {
     ($(
         $(#[$doc:meta])*
@@ -54,20 +54,20 @@ mod starts;
 mod storage;
 mod votes;
 
-/// A kind of simulated network: in which one a seed is run.
+/// The fault profile under which a seed is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Network {
-    /// Whatever the seed draws goes wrong, then nothing does.
+    /// Random faults chosen by the seed, followed by a fault-free phase.
     Ordinary,
-    /// The same, but processes die often, and disks forget.
+    /// Like `Ordinary`, but processes crash often and disks lose synced writes.
     Forgetful,
-    /// As an ordinary one, but chains part often, and who joins another one dies half-way.
+    /// Like `Ordinary`, but logs diverge often, and nodes crash while they switch to another branch.
     Parted,
-    /// As an ordinary one, but light ills stay for good.
+    /// Like `Ordinary`, but mild faults persist after healing.
     Ailing,
-    /// As an ordinary one, and the operator changes the members again and again.
+    /// Like `Ordinary`, with repeated membership changes.
     Changing,
-    /// One member says anything at all; nothing else goes wrong.
+    /// One Byzantine member sends arbitrary messages. There are no other faults.
     Lying,
 }
 
@@ -109,16 +109,16 @@ impl Network {
     }
 }
 
-/// A planted bug.
+/// A deliberately wrong variant of the rules, and the tests that detect it.
 pub struct Mutant {
     pub name: &'static str,
-    /// In which kind of network a seed kills it.
+    /// The fault profile under which `seed` kills it.
     pub network: Network,
     /// The first seed that kills it.
     pub seed: u64,
-    /// What breaks there.
+    /// The invariant that it violates with that seed.
     pub invariant: &'static str,
-    /// The scenario that shows it: an expectation of it fails.
+    /// A scenario with an `expect` line that fails with this mutant.
     pub scenario: &'static str,
     rules: Planted,
 }
@@ -144,8 +144,8 @@ impl Mutant {
         scenario::play(self.rules, text)
     }
 
-    /// The scenarios of which an expectation fails with this bug. That the text differs is not enough: a message more
-    /// or less harms nobody.
+    /// Returns the scenarios in which an `expect` line fails with this mutant. A different transcript is not enough,
+    /// because an extra or missing message can be harmless.
     pub fn breaks<'a>(&self, scenarios: &'a BTreeMap<String, String>) -> Vec<&'a str> {
         let broken = scenarios.iter().filter(|(_, text)| self.play(text).is_err());
         broken.map(|(name, _)| name.as_str()).collect()
@@ -169,12 +169,12 @@ pub fn mutants() -> impl Iterator<Item = &'static Mutant> {
 #[derive(Clone, Copy)]
 pub struct Planted(&'static (dyn Rules + Sync));
 
-/// The product's rules, which note of each mutant whether it would ever have decided otherwise.
+/// The real rules, recording for each mutant whether it would ever have decided differently.
 #[derive(Clone, Copy)]
 struct Compared<'a>(&'a [(&'a Mutant, AtomicBool)]);
 
-/// Those that decide otherwise than the product in the network of `seed`: for the others that run is the product's. All
-/// are of one kind of network.
+/// Returns the mutants that decide differently from the real rules in the run of `seed`. For the others, that run is
+/// identical to the real one. All `mutants` must have the same fault profile.
 pub fn differing<'a>(seed: u64, mutants: &[&'a Mutant]) -> Vec<&'a Mutant> {
     let Some(first) = mutants.first() else {
         return Vec::new();
@@ -189,7 +189,7 @@ pub fn differing<'a>(seed: u64, mutants: &[&'a Mutant]) -> Vec<&'a Mutant> {
     differ.map(|(mutant, _)| mutant).collect()
 }
 
-/// Hands every decision on. A rule that is missing here stays the product's, and its mutants survive.
+/// Delegates every method of `Rules`. A method that is missing here keeps its real behaviour, so its mutants survive.
 macro_rules! handed_on {
     ($(fn $name:ident(&self $(, $argument:ident: $kind:ty)*) -> $answer:ty;)*) => {
         impl Rules for Planted {

@@ -1,4 +1,4 @@
-//! Bugs of votes, terms, elections, and of what a leader does to stay one.
+//! Mutants of votes, terms, elections and leadership.
 
 use quipu_consensus::block::Configuration;
 use quipu_consensus::output::VoteRecord;
@@ -41,7 +41,7 @@ mutants! {
     LaterTermSuffices, Ordinary 1, "V-6", "v06_of_one_term_the_shorter_chain_loses": {
         fn up_to_date(&self, candidate: BlockId, own: BlockId) -> bool { candidate.term >= own.term }
     }
-    /// Anybody may lead.
+    /// Votes for a candidate regardless of its log.
     AnyChainWins, Ordinary 1, "V-6", "v06_the_later_term_wins_over_the_longer_chain": {
         fn up_to_date(&self, _candidate: BlockId, _own: BlockId) -> bool { true }
     }
@@ -58,7 +58,7 @@ mutants! {
             agreeing >= configuration.voters.len() / 2
         }
     }
-    /// Nothing is decided unless everybody agrees.
+    /// Requires unanimity instead of a majority.
     AllMustAgree, Ordinary 1, "P-6", "v08_a_deposed_leader_may_ask_again": {
         fn quorum(&self, configuration: &Configuration, agree: &dyn Fn(Slot) -> bool) -> bool {
             configuration.voters.iter().all(|voter| agree(*voter))
@@ -68,19 +68,19 @@ mutants! {
     CountsOwnVoteUnsynced, Ordinary 16, "I1", "r09_alone_a_leader_waits_for_its_own_sync": {
         fn own_vote_counts(&self, _durable: bool) -> bool { true }
     }
-    /// V-10: stands for election without asking, so whoever was cut off comes back with a later term.
+    /// V-10: campaigns without a pre-vote, so a partitioned node returns with a higher term.
     StandsWithoutAsking, Ordinary 51, "L1", "v10_who_comes_back_takes_the_term_of_the_others": {
         fn asks_before_standing(&self) -> bool { false }
     }
-    /// V-7: an old node does not learn the term from refusals.
+    /// V-7: a stale node does not learn the term from rejections.
     IgnoresLaterTerms, Ordinary 11, "L1", "v07_an_old_node_learns_the_term_from_a_refusal": {
         fn heeds_later_term(&self, _seen: Term, _own: Term) -> bool { false }
     }
-    /// V-7: a refused question is answered in the term asked for.
+    /// V-7: a pre-vote rejection carries the requested term instead of the node's own.
     HidesItsTerm, Ordinary 1, "I20", "v07_an_old_node_learns_the_term_from_a_refusal": {
         fn refusal_names(&self, _own: Term, asked: Term) -> Term { asked }
     }
-    /// A leader with nothing new to say is silent.
+    /// An idle leader sends no heartbeats.
     FallsSilent, Ordinary 1, "L5", "v10_who_comes_back_takes_the_term_of_the_others": {
         fn contacts(&self, _due: bool) -> bool { false }
     }
@@ -88,11 +88,11 @@ mutants! {
     NeverGivesUpTransfer, Ordinary 19, "V-12", "v12_a_failed_transfer_is_given_up": {
         fn gives_up_transfer(&self, _expired: bool) -> bool { false }
     }
-    /// V-11: every node waits equally long.
+    /// V-11: election timeouts are not randomised.
     WaitsWithoutChance, Ordinary 13, "L1", "v11_a_storm_of_elections_ends": {
         fn election_wait(&self, least_ms: u64, _drawn_ms: u64) -> u64 { least_ms }
     }
-    /// M-6 (CCF#3837): while joint, a majority of all together decides.
+    /// M-6 (CCF#3837): in joint consensus, a majority of the union of both voter sets decides.
     MajorityOfTheUnion, Ordinary 28, "I1", "m06_while_joint_each_majority_decides": {
         fn quorum(&self, configuration: &Configuration, agree: &dyn Fn(Slot) -> bool) -> bool {
             let all = configuration.voters.union(&configuration.outgoing).copied().collect();
@@ -105,47 +105,47 @@ mutants! {
             quorum::is_majority(&configuration.voters, agree)
         }
     }
-    /// P-2, P-5: a leader that nobody answers goes on leading.
+    /// P-2, P-5: a leader that gets no responses does not step down.
     LeadsUnanswered, Ordinary 14, "L1", "v08_a_deposed_leader_may_ask_again": {
         fn keeps_leading(&self, _answered_by_quorum: bool) -> bool { true }
     }
-    /// Begins a transfer anew whenever it is asked for one.
+    /// Restarts a leadership transfer on every request for one.
     BeginsTransfersAnew, Ailing 6, "V-12", "v12_a_transfer_asked_for_again_and_again_ends": {
         fn begins_transfer(&self, _one_runs: bool) -> bool { true }
     }
-    /// Of those that could not take over, remembers the last one only: goes to and fro between two.
+    /// Remembers only the last failed transfer target, and so alternates between two.
     RemembersOneTarget, Ailing 61, "L1", "v12_transfers_that_fail_try_every_target": {
         fn remembers_targets(&self) -> bool { false }
     }
-    /// Gives way to those who are still catching up.
+    /// A leader steps down because of followers that are still catching up.
     GivesWayToThoseBehind, Ordinary 16, "P-6", "p06_a_leader_waits_for_one_that_catches_up": {
         fn gives_way(&self, waiting_ms: u64, stall_ms: u64, _quorum_gets_on: bool) -> bool { waiting_ms >= stall_ms }
     }
-    /// P8: weighs only what is durable against a candidate's chain, and acknowledges the rest afterwards.
+    /// P8: compares a candidate's log only with its own durable blocks, and acknowledges the rest afterwards.
     WeighsOnlyWhatIsDurable, Ordinary 13, "V-6", "v06_a_voter_weighs_what_is_on_its_way_to_the_disk": {
         fn weighed(&self, _tip: BlockId, durable: BlockId) -> BlockId { durable }
     }
-    /// V-10: votes a live leader away for whoever asks.
+    /// V-10: grants votes although it has a live leader.
     DeposesLiveLeaders, Ordinary 1, "V-10", "v10_a_stranger_with_huge_terms_disturbs_nobody": {
         fn keeps_to_leader(&self, _silence_ms: u64, _election_min_ms: u64, _transfer: bool) -> bool { false }
     }
-    /// V-12: stands for election whenever somebody orders it.
+    /// V-12: campaigns on a `TimeoutNow` from any node.
     ObeysEverybody, Ordinary 81, "V-12", "v12_a_failed_transfer_is_given_up": {
         fn obeys_order(&self, _ordered: Term, _own: Term, _by_leader: bool) -> bool { true }
     }
-    /// D-9: leads on with a disk that never catches up.
+    /// D-9: remains leader with a disk that never catches up.
     KeepsASlowDisk, Ordinary 47, "D-9", "d09_a_leader_with_a_slow_disk_hands_over": {
         fn disk_is_too_slow(&self, _behind_ms: u64, _window_ms: u64) -> bool { false }
     }
-    /// H-1: votes for one that has just shown a contradiction.
+    /// H-1: votes for a node that has just equivocated.
     ForgivesAtOnce, Lying 3, "H-1", "h01_two_blocks_where_one_can_be_are_refused": {
         fn shuns(&self, _suspect: bool) -> bool { false }
     }
-    /// V-10: one peer takes it to the end of all terms.
+    /// V-10: accepts any term, so one peer can exhaust the terms.
     HearsEveryTerm, Lying 1, "L1", "v10_a_term_without_room_is_not_heard": {
         fn hears_term(&self, _asked: Term, _near: Term, _named_by_most: bool) -> bool { true }
     }
-    /// H-1: two false blocks, shown in turn, are new each time.
+    /// H-1: records new evidence each time that two conflicting blocks alternate.
     KeepsEveryLie, Lying 1, "H-1", "h01_contradictions_in_turn_are_kept_once_a_penalty": {
         fn keeps_evidence(&self, same: bool, _punished: bool) -> bool { !same }
     }

@@ -1,7 +1,6 @@
-//! Keeps the command line of a hunt for seeds that break an invariant, for any participant: `cargo xtask simulate`.
+//! Command line of the search for seeds that violate an invariant (`cargo xtask simulate`), shared by both simulators.
 //!
-//! Invariant: whatever ends the hunt, the summary of what was run so far is in the file that was named for it, at most
-//! a minute old.
+//! However the search ends, the summary file is at most a minute out of date.
 
 // A developer's tool speaks to its terminal, tells the time and stops where it fails.
 #![allow(dead_code, unreachable_pub, clippy::print_stdout, clippy::print_stderr)]
@@ -16,18 +15,18 @@ use quipu_consensus::simulator::run::RunReport;
 
 use super::runner::{Totals, run_seeds};
 
-/// What the command line asks for.
+/// The parsed command line.
 struct Wanted {
     first: u64,
     seeds: Option<u64>,
     seconds: u64,
-    /// One seed in this many has frail disks; for zero, none has.
+    /// One seed in this many has disks that lose synced writes. Zero means none.
     frail_disks: u64,
-    /// One seed in this many has an operator who changes the members; for zero, only those of the tests have.
+    /// One seed in this many has membership changes. With zero, only the seeds that have them in the tests do.
     changes: u64,
-    /// One seed in this many keeps light ills when it is healed; for zero, none does.
+    /// One seed in this many keeps mild faults after healing. Zero means none.
     ailing: u64,
-    /// One seed in this many has chains that part often; for zero, none has.
+    /// One seed in this many has logs that diverge often. Zero means none.
     parted: u64,
     minutes: Option<u64>,
     trace: Option<u64>,
@@ -72,24 +71,24 @@ impl Wanted {
     }
 }
 
-/// A run to make.
+/// The options of one run.
 pub struct Wish {
     pub seed: u64,
     /// Its length, simulated ms.
     pub ms: u64,
-    /// Whether processes die often and disks forget often in it.
+    /// Whether processes crash often and disks lose synced writes.
     pub frail_disks: bool,
     /// Whether an operator changes the members.
     pub changes: bool,
-    /// Whether light ills stay when it is healed.
+    /// Whether mild faults persist after healing.
     pub ailing: bool,
-    /// Whether chains part often in it.
+    /// Whether logs diverge often.
     pub parted: bool,
     /// Whether a readable trace is kept.
     pub trace: bool,
 }
 
-/// Runs what the command line asks for. `name` is the participant's, for the command that replays a seed.
+/// Parses the command line and runs the seeds. `name` is the `--participant` value in the printed replay command.
 pub fn hunt(name: &str, run: &(dyn Fn(Wish) -> RunReport + Sync)) -> ExitCode {
     let wanted = Wanted::from(std::env::args().skip(1));
     let one_in = |many: u64, seed: u64| many > 0 && seed % many == 3 % many;

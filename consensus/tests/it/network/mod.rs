@@ -1,4 +1,4 @@
-//! The simulated network that the tests run: its settings and its members, for any rules.
+//! Settings and memberships of the simulated networks, for the real rules and for mutants.
 
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)] // each test target uses its part
 
@@ -37,12 +37,12 @@ pub fn voters(count: u32) -> Configuration {
 /// How long a run of the tests is, simulated ms.
 pub const RUN_MS: u64 = 60_000;
 
-/// A run of `ms` in all.
+/// Returns the options for a run of `ms` simulated milliseconds.
 pub fn lasting(ms: u64) -> RunOptions {
     RunOptions::lasting(ms, SETTINGS.hello_wait_ms, SETTINGS.election_max_ms)
 }
 
-/// Who votes in the network of `seed`: everybody in most; in some it is joint all along, or two only listen.
+/// The membership for `seed`. Usually all nodes vote; some networks stay in joint consensus or have two learners.
 pub fn members(seed: u64) -> Configuration {
     let slots = |first: u32, last: u32| (first..=last).map(Slot).collect();
     match seed % 32 {
@@ -65,7 +65,7 @@ pub fn members(seed: u64) -> Configuration {
     }
 }
 
-/// How many nodes there are beside the members of `seed`: in some networks the operator changes the members.
+/// The number of non-member nodes for `seed`, which membership changes can add.
 const fn spare_nodes(seed: u64) -> u32 {
     match seed % 16 {
         4 => 2,

@@ -1,6 +1,4 @@
-//! Runs many seeds on all cores, and adds up what came of them.
-//!
-//! Invariant: what is added up does not depend on which core ran which seed.
+//! Parallel runner for many seeds. The totals do not depend on which core ran which seed.
 
 #![allow(dead_code, unreachable_pub, clippy::arithmetic_side_effects)] // sums of tests
 
@@ -12,7 +10,7 @@ use quipu_consensus::simulator::checkers::{Violation, describe_invariant};
 use quipu_consensus::simulator::coverage::Coverage;
 use quipu_consensus::simulator::run::RunReport;
 
-/// What came of all seeds so far.
+/// Statistics over all seeds so far.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub seeds: u64,
@@ -22,9 +20,9 @@ pub struct Totals {
     pub elections: usize,
     pub acknowledged: u64,
     pub reads: u64,
-    /// The most that waited in one process of any run, and in which.
+    /// The largest backlog in any process, and the seed of that run.
     pub backlog: (u64, u64),
-    /// The longest that a healed network took to have a leader, and in which run.
+    /// The longest time that a healed network took to elect a leader, and the seed of that run.
     pub leader_after_ms: (u64, u64),
     pub coverage: Coverage,
 }
@@ -46,7 +44,7 @@ impl Totals {
         }
     }
 
-    /// One line.
+    /// Formats the totals as one line.
     pub fn line(&self) -> String {
         format!(
             "{} seeds, {:.1} simulated hours, {} violations, {} blocks, {} elections, {} acknowledgements, {} reads",

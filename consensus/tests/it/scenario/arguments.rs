@@ -1,4 +1,4 @@
-//! The words of a line after its command.
+//! Parser for the arguments of a scenario command.
 
 use std::collections::BTreeSet;
 

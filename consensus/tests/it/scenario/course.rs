@@ -1,6 +1,6 @@
-//! Time that passes by itself: `run MS`. Every process that is not paused ticks every 10 ms, everything on its way
-//! arrives where links are not cut, every disk that is not slow syncs. Of all that only roles, terms, commits and
-//! answers to clients are written down, each with the time since the command.
+//! The `run MS` command, which advances time. Processes that are not paused tick every 10 ms, messages arrive unless
+//! their link is cut, and disks sync unless they are slow. The transcript records only roles, terms, commits and
+//! responses to clients, each with the time since the command.
 
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::process::ProcessEvent;
@@ -29,7 +29,7 @@ impl<R: Rules + Clone> Script<R> {
         self.running_since = None;
     }
 
-    /// What stands in the transcript of a `run` too.
+    /// Records a line that appears in the transcript even during a `run`.
     pub(super) fn mark(&mut self, text: &str) {
         match self.running_since {
             _ if self.quiet => {}

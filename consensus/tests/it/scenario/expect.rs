@@ -1,4 +1,4 @@
-//! What a scenario demands of its nodes: `expect` lines hold whatever is rewritten.
+//! The `expect` command: assertions that must hold even when the transcript is regenerated.
 
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::process::SimProcess;
@@ -18,7 +18,7 @@ impl<R: Rules + Clone> Script<R> {
         }
     }
 
-    /// expect N ...: of that node; expect any, expect none: of one at least, of none.
+    /// `expect N ...` checks node N, `expect any ...` at least one node, and `expect none ...` that no node matches.
     pub(super) fn expected(&self, arguments: &Arguments<'_>) -> Result<(), String> {
         let all = || self.nodes.keys().map(|slot| self.expect(*slot, arguments));
         match arguments.plain[0] {

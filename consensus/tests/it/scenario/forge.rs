@@ -1,4 +1,4 @@
-//! Messages and notes that a scenario makes by hand, be they true or not.
+//! Commands that construct messages and watermarks by hand, including false ones.
 
 use quipu_consensus::message::{
     Append, AppendAck, AppendRejection, ExecutionReport, Message, RepairResponse, TimeoutNow, VoteRequest,
@@ -33,7 +33,7 @@ impl<R: Rules + Clone> Script<R> {
         self.chain(arguments.value("chain").unwrap_or(""))
     }
 
-    /// note N term=T chain=C upto=H: in that term its chain ended there.
+    /// `note N term=T chain=C upto=H`: sets N's own watermark to block H of chain C, in term T.
     pub(super) fn note(&mut self, arguments: &Arguments<'_>) -> Result<(), String> {
         let chain = self.spoken(arguments);
         let upto = arguments.number("upto").map(|upto| usize::try_from(upto).unwrap());

@@ -1,7 +1,7 @@
-//! The language of the scenarios: a network that does only what its script says, and writes down what it did.
+//! Interpreter of scenario files: a network that does only what its script says, and records a transcript.
 //!
-//! A line is a command; an indented line is what followed, kept in the file as it must be. `QUIPU_UPDATE=1` rewrites
-//! them; `expect` lines are never rewritten. The commands are listed at `Script::command`.
+//! Each line is a command, and the indented lines after it are its expected output. `QUIPU_UPDATE=1` regenerates the
+//! output, but never the `expect` lines. The commands are listed at `Script::command`.
 
 #![allow(
     clippy::unwrap_used,
@@ -53,7 +53,7 @@ struct Node<R: Rules + Clone> {
     processes: u64,
 }
 
-/// Draws the number of a process, so that a text can name its nonce.
+/// A random source that returns the process number, so that a scenario can refer to its nonce.
 struct Number(u64);
 
 impl Entropy for Number {
@@ -70,7 +70,7 @@ pub struct Script<R: Rules + Clone> {
     /// Messages on their way, in order.
     wire: Vec<(Slot, Slot, SessionId, HostMessage)>,
     cut: BTreeSet<(Slot, Slot)>,
-    /// Ways on which contacts pass and blocks do not.
+    /// Directions in which heartbeats pass and blocks do not.
     stuck: BTreeSet<(Slot, Slot)>,
     sessions: BTreeMap<(Slot, Slot), SessionId>,
     kept: BTreeMap<String, (Slot, Slot, SessionId, HostMessage)>,
@@ -82,7 +82,7 @@ pub struct Script<R: Rules + Clone> {
     /// Processes that stand still: what comes to them waits.
     paused: BTreeSet<Slot>,
     said: Vec<String>,
-    /// What followed the last command that was no `expect`.
+    /// The output of the last command other than `expect`.
     followed: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ pub fn scenarios() -> BTreeMap<String, String> {
     files().into_iter().map(read).collect()
 }
 
-/// Runs a scenario: the script with what followed, or the line that does not hold.
+/// Runs a scenario. Returns the script with its output, or the line that failed.
 pub fn play<R: Rules + Clone>(rules: R, text: &str) -> Result<String, String> {
     let mut script = Script {
         setup: EngineSetup {

@@ -1,4 +1,4 @@
-//! How a transcript writes messages and writes: short, heights and terms, no hashes.
+//! Short text forms of messages and writes for transcripts: heights and terms, without hashes.
 
 use quipu_consensus::message::Message;
 use quipu_consensus::output::LogOperation;

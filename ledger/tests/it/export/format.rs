@@ -1,4 +1,4 @@
-//! The format: what a copy gives reads back, and nothing else is taken for an export.
+//! The export format: an export reads back, and other input is rejected.
 
 use proptest::collection::vec;
 use proptest::prelude::*;

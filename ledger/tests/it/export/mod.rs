@@ -1,4 +1,4 @@
-//! Exports: what a copy gives, what a reader takes, and what it proves.
+//! Tests of chain exports: writing, reading and verifying.
 #![cfg(feature = "store")]
 
 mod format;

@@ -1,4 +1,4 @@
-//! What an export proves: as much as the copy that it is of, and nothing once a byte of it was changed.
+//! Verification of exports: an export proves as much as its source store, and fails if any byte is changed.
 
 use std::io::{self, Read};
 use std::path::Path;

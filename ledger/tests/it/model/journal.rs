@@ -1,6 +1,6 @@
-//! A naive state journal: after each block, the whole state is walked and compared with the walk before.
+//! Reference model of the state journal: after each block, the whole state is compared with the previous one.
 //!
-//! Invariant: shares no code with the real one beyond hashing; `FORMAT.md`, section 20, is what both follow.
+//! It follows `FORMAT.md`, section 20, and shares only the hashing with the real implementation.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quipu_ledger::operation::Version;
 use serde_bytes::ByteBuf;
 
 type Key = Option<ByteBuf>;
-/// Version, hash of the value, next key, since when it is the next one.
+/// A key's version, value hash, next key, and the height since which that has been the next key.
 type Said = (Version, Option<Hash>, Key, Height);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

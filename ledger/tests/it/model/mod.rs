@@ -1,7 +1,7 @@
-//! A naive ledger: maps that are cloned for each transaction. What the real execution and store are compared with.
+//! Reference model of the ledger, with which execution and the store are compared: maps that are cloned for each
+//! transaction.
 //!
-//! Invariant: shares no code with `execute` beyond the types, and forgets nothing: a duplicate is an id that was ever
-//! seen before it expired.
+//! It shares only types with `execute`, and never prunes: a duplicate is any id that was seen before it expired.
 #![allow(dead_code, missing_docs, unreachable_pub)] // each test target uses its own part
 
 mod journal;
@@ -56,7 +56,7 @@ impl Model {
         *self.executed.last().unwrap()
     }
 
-    /// What the replay memory holds: all that expires after the last ten-second mark.
+    /// The expected replay-protection set: everything that expires after the last ten-second mark.
     pub fn recent(&self) -> Vec<(TimeMs, TransactionId)> {
         let mark = self.time.0 / 10_000 * 10_000;
         let mut recent: Vec<_> = self

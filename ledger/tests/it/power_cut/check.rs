@@ -1,7 +1,7 @@
-//! Opens what a power cut has left behind, and compares it with what must be there.
+//! Checks of the store that a power cut leaves behind.
 //!
-//! Invariant: knows nothing of how the image came about; which states are lawful at which boundary is asked of the
-//! caller afterwards, so that equal images are opened once.
+//! The check does not know how the disk image was produced. The caller decides afterwards which states are valid at
+//! which boundary, so equal images are opened only once.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,9 +1,9 @@
-//! Every kind of damage to every file of a store: what is read afterwards is right, or named as damaged.
+//! Every kind of corruption of every file of a store: reads return correct data or report the corruption.
 //!
-//! Only the write-ahead log can lose something in silence: where it is damaged it ends, and where the one in use is
-//! missing it is empty. The store then opens as it was after the last operation before the damage, as if the power had
-//! been cut then: nothing behind it is read, for it would stand on what is missing. That the store holds less than was
-//! acknowledged is noticed one level up, by whoever remembers how far it had come.
+//! Only the write-ahead log can lose data silently: it ends at the first corrupt record, and counts as empty if the
+//! current file is missing. The store then opens in the state before the corruption, as after a power cut. Later
+//! records are not read, because they depend on the missing ones. The node detects the loss of acknowledged writes with
+//! its watermark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,11 +1,11 @@
-//! What a directory holds after a power cut, rebuilt from what was done to it.
+//! File system model that computes the contents of a directory after a power cut.
 //!
-//! What is assumed of a file system is what POSIX promises and no more: the data of a file is safe up to the writes
-//! that were done when its last `fsync` or `fdatasync` began, a name (made, changed, removed) when an `fsync` of the
-//! directory began after it. ext4 and XFS promise more (their journals keep the order of all changes of names, and
-//! syncing a file saves its name); these stricter worlds are among the images too. `sync_file_range` saves nothing.
-//! One promise more is taken for granted, as RocksDB does: a synced MANIFEST has its name. CURRENT is made to name it
-//! before the directory is synced, and without it no store opens.
+//! It assumes only what POSIX guarantees. A file's data is durable up to the writes that had completed when its last
+//! `fsync` or `fdatasync` began. A created, renamed or removed name is durable once an `fsync` of the directory began
+//! after it. ext4 and XFS guarantee more (their journals order all directory changes, and syncing a file persists its
+//! name), and the images include those cases too. `sync_file_range` makes nothing durable. Like RocksDB, the model
+//! makes one further assumption: a synced MANIFEST has its name. CURRENT refers to it before the directory is synced,
+//! and no store opens without it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,4 +1,5 @@
-//! The images of every boundary: each different one is opened once, and judged for every boundary that it belongs to.
+//! The disk images of all boundaries. Each distinct image is opened once, and checked for every boundary at which it
+//! can occur.
 
 use std::collections::BTreeMap;
 use std::fs;

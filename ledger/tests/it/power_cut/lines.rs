@@ -1,8 +1,8 @@
-//! Cuts what `strace` prints into the beginnings and ends of calls, and leaves out the ends that cannot be believed.
+//! Parser that splits `strace` output into system call entries and exits, and drops unreliable exits.
 //!
-//! strace cannot ask a thread that a kill has taken away. As the answer to its last call it then prints `?`, an error
-//! that there is not, or the number of another thread's call (seen with 6.1), and it may make up a call after that.
-//! Invariant: from the kill on, the last call of each thread has no end. Leaves what calls mean to `trace`.
+//! strace cannot inspect a killed thread. As the result of its last call it prints `?`, a nonexistent error, or the
+//! number of another thread's call (seen with 6.1), and it may invent a further call. So after the kill, the last call
+//! of each thread is treated as unfinished. `trace` interprets the calls.
 
 use std::collections::BTreeSet;
 

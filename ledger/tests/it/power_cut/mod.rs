@@ -1,11 +1,11 @@
 //! A power cut at every write and every sync of two hundred operations on a real store.
 //!
-//! A process runs the script under `strace`; from the trace the directory is rebuilt as a cut at each boundary would
-//! leave it, in several worlds (see [`disk::Cut`]), and each image is opened and gone on with. The process lives three
-//! times: it is killed twice, and what the second life leaves has a torn end, so that recovery is cut short as well.
+//! A process runs the script under `strace`. From the trace, the directory is rebuilt as a power cut at each boundary
+//! would leave it, in several variants (see [`disk::Cut`]). Each image is opened and written to again. The process runs
+//! three times: it is killed twice, and the second run leaves a torn tail, so that recovery is interrupted as well.
 //!
-//! `QUIPU_POWER_CUT_EVERY=1` tears and scatters at every boundary (default: every so many), `QUIPU_POWER_CUT_SEED`
-//! draws other tears. A failure keeps the image that it was found in.
+//! `QUIPU_POWER_CUT_EVERY=1` tests torn and scattered writes at every boundary instead of a sample, and
+//! `QUIPU_POWER_CUT_SEED` selects other torn writes. A failing image is kept.
 #![cfg(feature = "store")]
 
 use crate::model;

@@ -1,7 +1,7 @@
-//! Two hundred operations on a store as a node performs them, and what the log must hold after each.
+//! Two hundred store operations as a node performs them, and the expected log after each.
 //!
-//! Invariant: drawn from a fixed seed, so that the process that runs them and the one that checks agree on every byte;
-//! only what is durable is committed, only what is committed is executed, nothing committed is cut off.
+//! They come from a fixed seed, so the traced process and the checker agree on every byte. Only durable blocks are
+//! committed, only committed blocks are executed, and no committed block is truncated.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Reads what `strace` saw a process do to one directory, and does the same to a [`Disk`].
+//! Replay of a process's traced system calls on a [`Disk`].
 //!
-//! Invariant: a call that could change the directory in a way that is not understood here is an error, not ignored.
-//! A change counts from the end of its call, a sync saves what had ended when it began. Of a call that was under way
-//! when the process was killed, the directory itself tells whether it was still carried out.
+//! An unknown call that could change the directory is an error. A change takes effect when its call returns, and a sync
+//! covers the calls that had returned when it began. For a call in progress at the kill, the real directory shows
+//! whether it took effect.
 
 use std::collections::BTreeMap;
 use std::fs;

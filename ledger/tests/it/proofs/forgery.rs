@@ -1,4 +1,4 @@
-//! Who wants a light client to believe what a key never held, or that it holds nothing.
+//! Forged state proofs: a value that the key never had, or a false absence.
 
 use quipu_ledger::proof::{EntryValidity, StateProof, StateProofError, StateQuery};
 use quipu_ledger::receipt::{ReceiptError, VerifyPolicy};

@@ -1,4 +1,4 @@
-//! State proofs: at every height, what a map with history says, and nothing else, can be proven.
+//! State proofs: at every height, exactly the contents of a reference map can be proven.
 #![cfg(feature = "store")]
 
 use crate::chain;

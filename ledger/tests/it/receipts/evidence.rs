@@ -1,4 +1,4 @@
-//! Who can be shown to have lied, and who cannot: an honest node, whatever its peers do to it.
+//! Evidence of misbehaviour: it convicts a Byzantine node, and never an honest one, whatever its peers do.
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};

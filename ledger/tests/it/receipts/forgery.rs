@@ -1,6 +1,5 @@
-//! Who wants a light client to believe what never was. Each forger has what he could have: the whole chain, keys of his
-//! own, the key of one voter, requests that were approved and never carried out, and every signature that honest nodes
-//! ever gave.
+//! Forged receipts. The attacker has the whole chain, keys of its own, the key of one voter, requests that were
+//! approved but never applied, and every signature that honest nodes have made.
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle::InclusionProof;

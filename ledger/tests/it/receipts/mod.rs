@@ -1,4 +1,4 @@
-//! Receipts and evidence: what a light client believes, and what nobody can make it believe.
+//! Verification of receipts and evidence by a light client.
 #![cfg(feature = "store")]
 
 use crate::chain;

@@ -1,5 +1,5 @@
-//! Who has a whole data directory and the keys of a minority writes it anew: every hash, every root and every result is
-//! right again, and the signatures are his where he has the key. What an auditor is told to be certified is the truth.
+//! A data directory rewritten by an attacker with a minority of the keys. All hashes, roots and results are consistent,
+//! and blocks are signed where the attacker has the key. Verification must report only the true chain as certified.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! From the founders to those who vote today: how short the way is, and who tries to lead a reader astray on it.
+//! Voter transitions from the genesis to the current voters: the length of the proof, and forgeries of it.
 
 use quipu_crypto::id::{Height, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;

@@ -1,4 +1,4 @@
-//! Those that lie: whatever they send is found out, named, and replaced by what others send.
+//! State sync with Byzantine peers: invalid data is detected, attributed to its sender, and fetched from another peer.
 
 use std::fmt::Debug;
 

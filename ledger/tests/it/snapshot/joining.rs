@@ -1,4 +1,4 @@
-//! Those that tell the truth: a new node, one that was away, and one that is killed meanwhile end with the same chain.
+//! State sync with honest peers: a new node, a lagging node and an interrupted node all end with the same chain.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A store is filled from others: by those that tell the truth, by those that do not, and through every interruption.
+//! State sync of a store from honest and Byzantine peers, with interruptions.
 #![cfg(feature = "store")]
 
 use crate::chain;

@@ -1,4 +1,4 @@
-//! Those that have removed old transactions: another node can still be made of them, and what they keep is sound.
+//! Pruned stores: they still serve state sync, and their remaining data verifies.
 
 use quipu_ledger::store::StoreError;
 

@@ -1,6 +1,5 @@
-//! A world state in maps, for execution without a store.
-//!
-//! Invariant: changed by effects alone, each of which fits what it finds.
+//! In-memory state for execution without a store. It changes only through effects, each of which must match the current
+//! state.
 #![allow(dead_code, missing_docs, unreachable_pub)] // each test target uses its own part
 
 use std::collections::{BTreeMap, BTreeSet};

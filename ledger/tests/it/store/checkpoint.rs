@@ -1,4 +1,4 @@
-//! Copies that are made while the store is written: each is a whole store, and can be made that of another node.
+//! Checkpoints taken during writes: each is a complete store, and can be assigned to another node.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;

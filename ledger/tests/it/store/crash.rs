@@ -1,4 +1,4 @@
-//! Crashes of a real process: what was acknowledged is there, and what is derived fits together, after every kill -9.
+//! Crashes of a real process: after every kill -9, acknowledged writes are present and derived data is consistent.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Damaged records: whatever is changed, missing or swapped in the log is an error that names the height.
+//! Corrupt log records: any changed, missing or swapped record is an error that reports the height.
 
 use std::path::Path;
 

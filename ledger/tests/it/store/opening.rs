@@ -1,4 +1,4 @@
-//! Making and opening: each obstacle has its own answer, and reading only leaves no trace.
+//! Creating and opening a store: each failure has its own error, and a read-only open changes nothing.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Reads: pages of scans, views that stand still, histories.
+//! Reads: paged scans, consistent views and key histories.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};

@@ -1,4 +1,4 @@
-//! The bytes of records: what is written is read back, and nothing else is taken for it.
+//! Record encodings: they round-trip, and other bytes are rejected.
 
 use proptest::prelude::*;
 use quipu_crypto::hash::Hash;

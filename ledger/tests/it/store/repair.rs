@@ -1,5 +1,5 @@
-//! Damaged blocks are written back by their hash, whatever was damaged; a block of another hash never is; a log that
-//! ends in damaged records is cut behind what is executed.
+//! Block repair: a corrupt block is replaced only by a block with the same hash, and a corrupt tail is truncated above
+//! the executed height.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Who is let in, who is not, and what those are told who are not.
+//! The acceptor: which connections are accepted, and the reason given to those that are rejected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

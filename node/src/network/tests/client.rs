@@ -1,4 +1,5 @@
-//! A client and real nodes on loopback: many calls at a time, failover, refusal, exactly one fate of a submission.
+//! The client against nodes on loopback: concurrent requests, failover, rejections, and exactly one outcome per
+//! submission.
 
 mod ranges;
 

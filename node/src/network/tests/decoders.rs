@@ -1,4 +1,5 @@
-//! Whatever bytes come: no panic, no more memory than has arrived, and nothing is read that would not be written so.
+//! Wire decoders on arbitrary bytes: no panic, no allocation beyond the received bytes, and only canonical encodings
+//! accepted.
 
 use proptest::prelude::*;
 use quipu_client::protocol::metrics::{

@@ -1,5 +1,5 @@
-//! A node is brought up by two others, of whom the first one that it asks is in the wrong hands. No manner of that one
-//! ends the join, holds it up for long, fills the disk, or has the honest one blamed.
+//! State sync from two peers, the first of which is Byzantine. It must not be able to abort or stall the sync, fill the
+//! disk, or get the honest peer banned.
 
 use std::cell::Cell;
 

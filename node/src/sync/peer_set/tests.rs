@@ -1,5 +1,4 @@
-//! A world for whoever needs others' help: peers that answer from a real chain, each in its own manner; hours that pass
-//! at once; and a disk of any size.
+//! Simulated environment for sync tests: scripted peers that serve a real chain, virtual time, and a disk of any size.
 
 pub(crate) mod chain;
 
@@ -20,24 +19,24 @@ use quipu_ledger::store::{Store, StoreError};
 use super::{SyncEnvironment, SyncPeers};
 use crate::network::tests::{key, network_id};
 
-/// What a peer makes of an honest answer, and how long that takes. None where it is silent.
+/// A peer's behaviour: maps the honest response to the one that it sends (`None` for silence) and a delay.
 pub(crate) type Manner<'w> = Box<dyn Fn(&SyncRequest, ResponseBody) -> (Option<ResponseBody>, Duration) + 'w>;
 
 pub(crate) fn honest<'w>() -> Manner<'w> {
     Box::new(|_, answer| (Some(answer), Duration::ZERO))
 }
 
-/// See the module.
+/// The simulated peers, clock and disk.
 pub(crate) struct World<'w> {
-    /// What honest nodes have.
+    /// The store of the honest peers.
     store: &'w Store,
-    /// The founders from the second on: how they behave.
+    /// The behaviour of each founding node except the first.
     peers: Vec<Manner<'w>>,
-    /// Those who say that they lead.
+    /// The peers that claim to be the leader.
     pub(crate) leaders: Vec<Slot>,
-    /// Nobody is reached before so much time has passed.
+    /// No peer is reachable until this much time has passed.
     pub(crate) silent_for: Duration,
-    /// Where things arrive.
+    /// The download directory.
     place: PathBuf,
     begun: Instant,
     passed: Cell<Duration>,
@@ -62,7 +61,7 @@ impl<'w> World<'w> {
         }
     }
 
-    /// How long it took so far.
+    /// The virtual time that has elapsed.
     pub(crate) fn took(&self) -> Duration {
         self.passed.get()
     }
@@ -138,20 +137,20 @@ impl SyncEnvironment for &World<'_> {
     fn close(self) {}
 }
 
-/// Bytes of chunks in a folder of what has arrived.
+/// The total size of the chunks in a download directory.
 pub(crate) fn arrived(dir: &Path) -> u64 {
     let chunks = std::fs::read_dir(dir.join("chunks")).unwrap();
     chunks.map(|chunk| chunk.unwrap().metadata().unwrap().len()).sum()
 }
 
-/// Who is not asked any more.
+/// Returns the banned peers.
 pub(crate) fn left_out<O>(suppliers: &SyncPeers<O>) -> Vec<Slot> {
     let peers = suppliers.peers.iter();
     let left_out = peers.filter(|peer| suppliers.banned.contains(&peer.key));
     left_out.map(|peer| peer.slot).collect()
 }
 
-/// What a node tells that has executed so much.
+/// Returns the status of a node that has executed up to `executed`.
 pub(crate) fn status(slot: Slot, executed: ExecutionCommitment, leader: Option<Slot>) -> NodeStatus {
     NodeStatus {
         network: network_id(),

@@ -1,7 +1,8 @@
-//! Keeps the clients of the lab: concurrent, each with its own seeded chance, all they see recorded for the checker.
+//! Client workload of the chaos tests: concurrent, seeded workers whose operations are recorded for the history
+//! checker.
 //!
-//! Few keys and unique values, so that clients meet: writes, swaps of what was read, counters, pairs written at once,
-//! reads and scans at nodes drawn at random, and lookups of transactions whose answer was lost.
+//! Few keys make workers contend, and unique values identify each write. The operations are puts, compare-and-swaps,
+//! counters, atomic pairs, reads and scans at random nodes, and lookups of transactions whose response was lost.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,25 +23,25 @@ use tokio::task::JoinHandle;
 use super::{CLIENT_SITES, Lab};
 use crate::history::{Act, Fate, Recorded, Wanted};
 
-/// Connections at each place of clients.
+/// Connections per client site.
 const CLIENTS_A_SITE: usize = 2;
-/// Workers that share one.
+/// Workers per connection.
 const WORKERS_A_CLIENT: usize = 4;
-/// A transaction is good for so long; then its fate is certain.
+/// A transaction expires after this time, and its outcome is then certain.
 const LIFETIME_MS: u64 = 20_000;
-/// How long a client tries.
+/// The timeout of a request.
 const PATIENCE: Duration = Duration::from_secs(6);
 const KEYS: u64 = 6;
-/// So many transactions are submitted to two nodes at the same time.
+/// The share of transactions that are submitted to two nodes at once.
 const TWICE_PERMILLE: u64 = 100;
-/// So many of the last ones may be submitted again.
+/// The number of recent transactions that may be resubmitted.
 const EARLIER: usize = 16;
 
 /// What all workers share.
 pub(crate) struct Shared {
     begun: Instant,
     stop: AtomicBool,
-    /// Nobody will tell the fate of what is open.
+    /// Set when the outcome of unresolved transactions can no longer be learned.
     hopeless: AtomicBool,
     /// Transactions acknowledged.
     pub(crate) acknowledged: AtomicU64,
@@ -52,17 +53,17 @@ pub(crate) struct Shared {
     habits: Habits,
 }
 
-/// How clients behave.
+/// Parameters of the workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Habits {
     /// Pause of a worker between two operations, ms on average.
     pub(crate) pause_ms: u64,
-    /// How many of its reads a worker wants answered by one node alone.
+    /// The share of reads that are sent to one specific node, without failover.
     pub(crate) picky_permille: u64,
 }
 
 impl Shared {
-    /// Now, as histories tell it.
+    /// The current time on the history's clock.
     pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.begun.elapsed().as_nanos()).unwrap()
     }
@@ -116,13 +117,13 @@ impl Load {
         Self { shared, workers }
     }
 
-    /// Ends the load of a network that is of no use any more, and gives what was seen.
+    /// Stops the workload without resolving open transactions, and returns the history.
     pub(crate) fn abandon(self, lab: &Lab) -> Vec<Recorded> {
         self.shared.hopeless.store(true, Ordering::Relaxed);
         self.finish(lab)
     }
 
-    /// Ends the load once the fate of every transaction is known, and gives what was seen.
+    /// Stops the workload once every transaction's outcome is known, and returns the history.
     pub(crate) fn finish(self, lab: &Lab) -> Vec<Recorded> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
@@ -139,9 +140,9 @@ struct Worker {
     client: Client,
     random: SimRng,
     shared: Arc<Shared>,
-    /// Begin, id, expiry of what may or may not have been executed.
+    /// Start time, id and expiry of the transactions whose outcome is unknown.
     unresolved: Vec<(u64, TransactionId, TimeMs)>,
-    /// What it submitted lately, with the begin.
+    /// Recently submitted transactions, with their start times.
     earlier: VecDeque<(u64, SignedTransaction)>,
     recorded: Vec<Recorded>,
 }
@@ -226,7 +227,7 @@ impl Worker {
         self.shared.nodes[index as usize]
     }
 
-    /// Reads, and writes only if nobody has written since.
+    /// Reads a key and updates it with a compare-and-swap.
     async fn swap(&mut self) {
         let key = self.register();
         let fresh = self.random.chance(700);
@@ -320,7 +321,7 @@ impl Worker {
         self.record(None, begin, Act::Write { id, fate });
     }
 
-    /// Submits once more, to a node drawn at random, what it submitted before: it must take effect once all the same.
+    /// Resubmits an earlier transaction to a random node. It must still take effect only once.
     async fn submit_again(&mut self) {
         let drawn = self.random.below(EARLIER as u64) as usize;
         let Some((begin, transaction)) = self.earlier.get(drawn).cloned() else {
@@ -332,7 +333,8 @@ impl Worker {
         self.executed(Some(node), begin, transaction.id(), answer.as_ref());
     }
 
-    /// A refusal says nothing of what was submitted twice: the node may not know of the first.
+    /// Records the outcome of a transaction that was submitted twice. A rejection proves nothing, because the node may
+    /// not know of the first submission.
     fn executed(&mut self, node: Option<Slot>, begin: u64, id: TransactionId, answer: Option<&ResponseBody>) {
         if let Some(ResponseBody::Executed(receipt)) = answer {
             assert_eq!(receipt.id, id, "the receipt of another");
@@ -341,7 +343,7 @@ impl Worker {
         }
     }
 
-    /// Asks for one whose answer was lost; `last` for all of them.
+    /// Looks up one transaction whose response was lost, or all of them if `last` is set.
     async fn look_up(&mut self, last: bool) {
         let asked = if last { self.unresolved.len() } else { 1 };
         for (begin, id, expires_at) in self
@@ -411,7 +413,7 @@ impl Worker {
         }
     }
 
-    /// Asks a node drawn at random, or whichever answers.
+    /// Sends a request to a random node, or to any node that responds.
     async fn ask(&mut self, call: RequestBody) -> (Option<Slot>, u64, Option<ResponseBody>) {
         let node = self.node();
         let node = self.random.chance(self.shared.habits.picky_permille).then_some(node);

@@ -1,22 +1,22 @@
-//! Keeps the addresses of the lab where namespaces are not permitted: everything is on the loopback, and what stands
-//! between the nodes is that they do not know each other's own addresses.
+//! Address plan for machines on which network namespaces are not permitted. Everything runs on loopback, and traffic
+//! passes through the switch because no node knows another's real address.
 //!
-//! Every node listens at an address of its own and is known to the others by another, which the switch holds; each site
-//! of clients knows the nodes by addresses of its own again. So the switch sees from where and to where each datagram
-//! goes, as it does between namespaces. A node is told by the address that it listens at, from which it also dials.
+//! Each node listens on a private address and is known to its peers by a public one, which the switch owns. Each client
+//! site has its own addresses for the nodes, too. The switch therefore sees the source and destination of every
+//! datagram, as it does with namespaces. It identifies a node by its listening address, from which the node also dials.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use super::CLIENT_SITES;
 
-/// See the module.
+/// The private and public addresses of the nodes.
 #[derive(Debug)]
 pub(crate) struct Loopback {
     /// Where each node listens.
     own: Vec<SocketAddr>,
-    /// Where the other nodes send what is for it.
+    /// The address of each node for its peers.
     public: Vec<SocketAddr>,
-    /// Where each site of clients, the one that is never cut off among them, sends what is for it.
+    /// The addresses of the nodes for each client site, including the site that is never partitioned.
     doors: Vec<Vec<SocketAddr>>,
 }
 

@@ -1,4 +1,4 @@
-//! Changes who votes while faults go on, as administrators do: a node only listens for a while, then it votes again.
+//! Membership changes during faults: a voter is demoted to learner, and later promoted again.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,8 @@ use crate::change_request;
 const WAIT: Duration = Duration::from_secs(1);
 
 impl Lab {
-    /// Asks once that nobody but `listener` only listens. Whether all is so, or under way.
+    /// Requests once that `listener` is the only learner. Returns whether that is already so, or the change was
+    /// accepted.
     pub(crate) fn ask_who_votes(&self, looker: &Client, listener: Option<usize>) -> bool {
         let listener = listener.map(|node| self.processes.genesis.membership().nodes[node].slot);
         let client = looker.clone();
@@ -66,7 +67,7 @@ impl Lab {
     }
 }
 
-/// The block whose membership is in force, where a node answers soon.
+/// Returns the block with the current membership, if a node responds in time.
 async fn in_force(client: &Client) -> Option<Block> {
     match client.call(RequestBody::Membership, WAIT).await {
         Ok(ResponseBody::Block { block: Some(bytes), .. }) => Some(Block::decode(&bytes).unwrap()),

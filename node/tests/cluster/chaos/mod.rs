@@ -1,9 +1,9 @@
-//! Keeps a network of real nodes in network namespaces of their own, and everything that can be done to it.
+//! Fault-injection cluster: real nodes, each in its own network namespace.
 //!
-//! The nodes' datagrams pass through a [`switch::Switch`] in this process. Where namespaces are not permitted (or
-//! `QUIPU_LAB_LOOPBACK` is set) the nodes share the loopback, with the same faults between them. Where libfaketime is
-//! not installed clocks are left alone, and the test counts as skipped.
-//! Leaves which fault when to `nemesis`, and what clients do to `load`.
+//! The nodes' datagrams pass through a [`switch::Switch`] in this process. If namespaces are not permitted (or
+//! `QUIPU_LAB_LOOPBACK` is set), the nodes share the loopback interface, with the same faults. Without libfaketime,
+//! clock faults are omitted and the test counts as skipped. `nemesis` schedules the faults, and `load` runs the
+//! clients.
 #![allow(dead_code, reason = "each test takes what it needs")]
 
 pub(crate) mod load;
@@ -28,10 +28,10 @@ use tokio::runtime::Runtime;
 
 use crate::processes::{Processes, program};
 
-/// Places of clients that can be cut off.
+/// The number of client sites that can be partitioned.
 pub(crate) const CLIENT_SITES: usize = 2;
 
-/// See the module. Dropped in this order: clients, nodes, switch, namespaces.
+/// The cluster under test. Dropped in this order: clients, nodes, switch, namespaces.
 pub(crate) struct Lab {
     /// A runtime in the namespace of each client site; the last one is never cut off.
     runtimes: Vec<Runtime>,
@@ -132,7 +132,7 @@ impl Lab {
         &self.runtimes[site]
     }
 
-    /// Runs to the end at the place that is never cut off.
+    /// Runs a task to completion at the site that is never partitioned.
     pub(crate) fn aside<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> T {
         let runtime = &self.runtimes[CLIENT_SITES];
         runtime.block_on(runtime.spawn(task)).unwrap()
@@ -146,7 +146,7 @@ impl Lab {
         })
     }
 
-    /// A client that waits only shortly, at the place that is never cut off: for looking on.
+    /// Returns an observer: a client with short timeouts, at the site that is never partitioned.
     pub(crate) fn looker(&self) -> Client {
         let settings = ClientSettings {
             connect_timeout: Duration::from_millis(400),
@@ -156,7 +156,7 @@ impl Lab {
         self.client(CLIENT_SITES, settings)
     }
 
-    /// What each node says of itself, where it answers soon.
+    /// Returns the status of each node that responds in time.
     pub(crate) fn statuses(&self, looker: &Client) -> Vec<Option<NodeStatus>> {
         let asked: Vec<_> = self
             .processes
@@ -186,7 +186,7 @@ impl Lab {
         })
     }
 
-    /// Waits until a node says of itself what is wanted.
+    /// Waits until a node's status satisfies a condition.
     pub(crate) fn wait_for_status(
         &self,
         looker: &Client,
@@ -262,7 +262,7 @@ impl Lab {
         }
     }
 
-    /// Everything runs, is connected, and tells the right time.
+    /// Restarts or resumes all nodes, and removes all network and clock faults.
     pub(crate) fn heal(&mut self) {
         for node in 0..self.nodes() {
             self.resume(node);
@@ -274,7 +274,7 @@ impl Lab {
         self.switch.heal();
     }
 
-    /// Ends the runtimes of the clients and the nodes, so that the copies can be read.
+    /// Stops the clients and the nodes, so that the stores can be read.
     pub(crate) fn finish(&mut self, looker: &Client) {
         let client = looker.clone();
         let membership: Vec<_> = self
@@ -318,10 +318,11 @@ fn ground(nodes: usize, sites: usize) -> Ground {
     }
 }
 
-/// What to put before a program: its own file of the offset, read again each second; only the wall clock is moved, no
-/// timer.
+/// Returns a command prefix that runs a program under libfaketime, with an offset file that is reread every second.
+/// Only the wall clock is affected, not timers.
 ///
-/// It leaves shared memory behind when its process is killed: where a process has its own mounts, that goes with them.
+/// libfaketime leaks shared memory when its process is killed. With `own_mounts`, that memory is freed with the
+/// process's mounts.
 fn wrong_clock(library: &Path, file: &Path, own_mounts: bool) -> Vec<String> {
     let mounts = "mount -t tmpfs tmpfs /dev/shm && exec env \"$@\"";
     let begin: &[&str] = if own_mounts {

@@ -1,7 +1,7 @@
-//! Keeps which fault is done when: drawn from a seed, so that the same seed does the same again.
+//! Fault schedule of the chaos tests, reproducible from a seed.
 //!
-//! A round does one to three faults, holds them, and heals all or a part. Some rounds harm a minority only and demand
-//! that the others go on; after every few rounds everything is healed and progress is demanded.
+//! A round injects one to three faults, holds them, and heals some or all. Some rounds affect only a minority and
+//! require the majority to make progress. Every few rounds, everything is healed and progress is required.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -16,11 +16,11 @@ use super::load::Load;
 use super::switch::Link;
 use super::{CLIENT_SITES, Lab};
 
-/// Progress is demanded within this; loose, machines are noisy.
+/// The deadline for progress. It is generous because test machines are noisy.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(45);
-/// A run that meets every fault.
+/// A run of this length must cover every kind of fault.
 const LONG: Duration = Duration::from_secs(170);
-/// So many acknowledgements are progress.
+/// The number of acknowledgements that counts as progress.
 const PROGRESS: u64 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +70,7 @@ const CUT: Link = Link {
     jitter_ms: 0,
 };
 
-/// See the module.
+/// Injects random faults into a [`Lab`].
 pub(crate) struct Nemesis<'a> {
     pub(crate) lab: &'a mut Lab,
     pub(crate) load: &'a Load,
@@ -78,7 +78,7 @@ pub(crate) struct Nemesis<'a> {
     pub(crate) random: SimRng,
     done: BTreeMap<Fault, u64>,
     healed: Vec<Duration>,
-    /// Changes of who votes that have begun.
+    /// The number of membership changes that have begun.
     changed: u64,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Faults for so long; in the end everything is healed and goes on.
+    /// Injects faults for `time`, then heals everything and requires progress.
     pub(crate) fn rage(&mut self, time: Duration) {
         let begin = Instant::now();
         let mut round = 0_u64;
@@ -166,7 +166,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Faults of the network.
+    /// Injects a network fault.
     fn disturb(&mut self, fault: Fault) {
         let nodes = self.lab.nodes();
         match fault {
@@ -248,7 +248,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Everything is well but for a minority, whoever it is; the others must go on.
+    /// Injects faults into a minority only, and requires the majority to make progress.
     fn harm_a_minority(&mut self) {
         self.lab.heal();
         self.lab.let_all_vote(&self.looker);
@@ -309,7 +309,7 @@ impl<'a> Nemesis<'a> {
         self.healed.push(begin.elapsed());
     }
 
-    /// Tells what was done; in a long run each kind of fault must have come.
+    /// Prints the injected faults. In a long run, asserts that every kind occurred.
     pub(crate) fn report(&self, raged: Duration) {
         println!("faults: {:?}", self.done);
         let missing: Vec<&Fault> = FAULTS.iter().filter(|fault| !self.done.contains_key(fault)).collect();

@@ -1,7 +1,7 @@
-//! Keeps network namespaces: one a site, each with all addresses of the lab on its loopback and no other device.
+//! Network namespaces: one per site, each with all of the cluster's addresses on its loopback and no other device.
 //!
-//! Invariant: they carry the id of this process in their names; they end with the lab, and what a killed run has left
-//! is removed by the next one, its processes with it.
+//! Their names contain this process's id. They are removed with the cluster, and the next run removes the namespaces
+//! and processes that a killed run has left.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -62,7 +62,7 @@ impl Drop for Spaces {
     }
 }
 
-/// Removes what runs have left that are no more.
+/// Removes the namespaces of test runs that no longer exist.
 fn sweep() {
     let Ok(listed) = std::fs::read_dir("/run/netns") else {
         return;

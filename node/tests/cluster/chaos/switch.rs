@@ -1,9 +1,8 @@
-//! Keeps the network between the sites: each datagram is taken where it was sent and put out where it was meant to go.
+//! Userspace switch that forwards datagrams between sites and injects network faults.
 //!
-//! In every namespace this process holds sockets at the addresses of the others, so that a node sees real peers: what
-//! it sends to B's address comes to B from the address that sent it. Without namespaces the nodes know each other by
-//! addresses that are the switch's. Each direction of each pair has rules of its own: cut, loss, delay with jitter
-//! (which reorders) and duplication.
+//! In every namespace, this process binds sockets to the addresses of the other sites, so a node sees its peers at
+//! their real addresses. Without namespaces, the nodes know each other by addresses that the switch owns. Each
+//! direction of each link has its own faults: partition, loss, delay with jitter (which reorders), and duplication.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -21,7 +20,7 @@ use super::netns::Spaces;
 
 /// Port of every node.
 const PORT: u16 = 7000;
-/// Addresses begin here: kept for benchmarks of networks, so no real one is hidden.
+/// The first address. The range is reserved for network benchmarks, so it hides no real host.
 const FIRST: [u8; 4] = [198, 18, 0, 10];
 
 /// Where a node listens; of a client's site only the address counts.
@@ -38,7 +37,7 @@ fn site_of(address: SocketAddr) -> Option<usize> {
     Some(last.into())
 }
 
-/// What happens to datagrams in one direction.
+/// The faults of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) cut: bool,
@@ -48,7 +47,7 @@ pub(crate) struct Link {
     pub(crate) jitter_ms: u64,
 }
 
-/// What has happened to datagrams.
+/// Counters of forwarded and faulted datagrams.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) passed: AtomicU64,
@@ -58,21 +57,21 @@ pub(crate) struct Counts {
     pub(crate) delayed: AtomicU64,
 }
 
-/// See the module.
+/// The running switch.
 pub(crate) struct Switch {
     shared: Arc<Shared>,
     /// Ends all tasks when dropped.
     _runtime: Runtime,
 }
 
-/// On what the network stands.
+/// How the sites are isolated: by namespaces, or by addresses on loopback.
 #[derive(Clone)]
 pub(crate) enum Ground {
     Spaces(Arc<Spaces>),
     Loopback(Arc<Loopback>),
 }
 
-/// A socket of the switch, by what comes to it.
+/// A socket of the switch, identified by the traffic that it receives.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Port {
     /// What a site sends to an address, in the site's namespace.
@@ -89,7 +88,7 @@ enum Port {
     },
 }
 
-/// The way of a datagram.
+/// The route of a datagram.
 struct Way {
     from: usize,
     to: usize,
@@ -213,7 +212,7 @@ impl Shared {
         }
     }
 
-    /// Where a datagram goes that came to `port` from `sender`; none from a stranger.
+    /// Routes a datagram that `sender` sent to `port`. Returns `None` for an unknown sender.
     fn way(&self, port: Port, sender: SocketAddr) -> Option<Way> {
         let way = |from, to, out, address| Way { from, to, out, address };
         let loopback = match &self.ground {
@@ -250,7 +249,7 @@ impl Shared {
         Some(way)
     }
 
-    /// Carries what comes to a port.
+    /// Forwards the datagrams that arrive at a port.
     async fn carry(self: Arc<Self>, port: Port, socket: Arc<UdpSocket>) {
         let mut buffer = vec![0; 65_536];
         loop {

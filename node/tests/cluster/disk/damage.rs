@@ -1,5 +1,5 @@
-//! A bit rots in a stored block of one node: it is found, by the scrubber or by a reader, and written back from a peer;
-//! the executor waits for such a block; what is damaged at the end of the chain is cut and fetched again.
+//! Corruption of a stored block: the scrubber or a reader detects it, and it is repaired from a peer. The executor
+//! waits for the repair, and a corrupt tail is truncated and fetched again.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

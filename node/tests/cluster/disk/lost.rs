@@ -1,5 +1,5 @@
-//! A node whose disk holds less than it promised takes no part in deciding until it has caught up; where nobody can
-//! bring it back, it does not start; a directory that is not the membership's gets no answer.
+//! Amnesia: a node whose disk has lost acknowledged writes is inactive until it has caught up, and refuses to start if
+//! no peer can restore them. Peers reject a data directory other than the one in the membership.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

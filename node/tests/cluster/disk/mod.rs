@@ -1,5 +1,5 @@
-//! What a disk does to real processes: an old copy is put back, the end of the chain is lost, a bit rots, the disk
-//! fills up, a read, a write or a sync fails.
+//! Disk faults on real nodes: a restored old copy, a lost log tail, corruption, a full disk, and failed reads, writes
+//! and syncs.
 
 use crate::processes;
 

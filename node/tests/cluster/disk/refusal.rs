@@ -1,4 +1,4 @@
-//! Disks that answer a call of the system with an error, as `strace` makes them do it: a read at the start, a sync.
+//! I/O errors injected with `strace`: a failed read at startup, and a failed fsync.
 
 use std::process::Command;
 use std::time::Duration;

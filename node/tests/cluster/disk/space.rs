@@ -1,5 +1,5 @@
-//! Disks that fill up: the leader hands over before a write can fail, clients are told, and all goes on once there is
-//! room; a write that fails all the same ends the process.
+//! Full disks: the leader transfers leadership before a write can fail, clients get an error, and the node resumes once
+//! there is free space. A write that does fail halts the node.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,9 @@
-//! Keeps the judgement over a history: linearizable, each transaction at most once, nothing acknowledged lost.
+//! History checker: operations are linearizable, each transaction takes effect at most once, and no acknowledged write
+//! is lost.
 //!
-//! The chain gives every write its place, so the order need not be searched for: the chain is replayed with a model of
-//! its own, and each client's view is held against it. O(n log n) in the operations. Leaves the copies to `copies`.
+//! The chain orders all writes, so no search for an order is needed. The chain is replayed on an independent model, and
+//! each client's observations are compared with it, in O(n log n) for n operations. `forks` compares the nodes' chains
+//! with each other.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -11,12 +13,12 @@ use quipu_ledger::result::{Outcome, Reason};
 
 use super::{Act, Fate, Placed, Recorded, Wanted};
 
-/// What must not be.
+/// An anomaly in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Violation {
     /// The same transaction took effect a second time.
     Doubled(TransactionId),
-    /// A result is not what follows from the chain before it.
+    /// A result differs from the one that the model computes.
     Unjustified {
         at: Version,
         recorded: Outcome,
@@ -26,25 +28,25 @@ pub(crate) enum Violation {
     Invented(TransactionId),
     /// Acknowledged, and not in the chain.
     Lost(Recorded),
-    /// Acknowledged with another place or result than the chain has.
+    /// Acknowledged with a different position or result than the chain has.
     Misplaced {
         write: Recorded,
         placed: (Version, Outcome),
     },
-    /// Said to be in no block, and is in one.
+    /// Reported as never to be executed, but present in the chain.
     CameAfterAll {
         write: Recorded,
         placed: (Version, Outcome),
     },
-    /// A write that began after something of a height was `known`, and is placed at or before it.
+    /// A write that began after the operation `known` had observed a height, but is ordered at or before that height.
     OutOfOrder {
         write: Recorded,
         placed: Height,
         known: Recorded,
     },
-    /// A read of a state from before what was `known` when it began.
+    /// A read of a state older than the one that `known` had observed before the read began.
     Stale { read: Recorded, known: Recorded },
-    /// A read of what is not the state at its height; none where the chain does not reach there.
+    /// A read that differs from the state at its height. `truth` is `None` if the chain is shorter than that.
     WrongRead { read: Recorded, truth: Option<Found> },
 }
 
@@ -54,7 +56,7 @@ pub(crate) type Found = Vec<(Vec<u8>, Vec<u8>, Version)>;
 type State = BTreeMap<Vec<u8>, (Vec<u8>, Version)>;
 type Places = HashMap<TransactionId, (Version, Outcome)>;
 
-/// Everything that is wrong with `history`, where `chain` is what came of it and `tip` its last height.
+/// Returns all violations in `history`, given the resulting `chain` and its last height `tip`.
 pub(crate) fn check(chain: &[Placed], tip: Height, history: &[Recorded]) -> Vec<Violation> {
     let mut found = Vec::new();
     let places = replay(chain, tip, history, &mut found);
@@ -183,7 +185,7 @@ fn compare(state: &State, read: &Recorded, found: &mut Vec<Violation>) {
     }
 }
 
-/// The height that somebody knows of who has seen this.
+/// The height that an operation has observed.
 pub(super) fn height_of(act: &Act) -> Height {
     match act {
         Act::Read { height, .. } => *height,
@@ -195,9 +197,10 @@ pub(super) fn height_of(act: &Act) -> Height {
     }
 }
 
-/// What was called after something was known stands after it: a transaction in a later block, a read in no older state.
+/// Checks real-time order. An operation that begins after a height was observed must come after it: a transaction in a
+/// later block, a read in a state at least as new.
 ///
-/// An unresolved transaction that is in the chain was called as well, so it is held to the same.
+/// This also applies to an unresolved transaction that is in the chain.
 fn order(places: &Places, history: &[Recorded], found: &mut Vec<Violation>) {
     let mut by_end: Vec<&Recorded> = history.iter().collect();
     by_end.sort_by_key(|recorded| recorded.end);

@@ -1,11 +1,11 @@
-//! Keeps how copies are held against each other: where two of them part, and which operations stand there.
+//! Comparison of two nodes' chains: where they diverge, and which operations are there.
 
 use quipu_crypto::id::Height;
 
 use super::{Act, Copy, Placed, Recorded};
 
-/// Where two copies part, as far as both go: another transaction or result in one place, or another state after one
-/// height. None where one is the beginning of the other.
+/// Describes the first difference in a transaction, result or state. Returns `None` if one chain is a prefix of the
+/// other.
 pub(crate) fn fork(one: &Copy, other: &Copy, history: &[Recorded]) -> Option<String> {
     let (here, there) = (&one.node, &other.node);
     let both = one.tip.min(other.tip);

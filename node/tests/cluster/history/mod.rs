@@ -1,6 +1,6 @@
-//! Keeps what clients saw of a network, and the chain that came of it, for the [`checker`].
+//! The recorded client operations and the resulting chain, as input for the [`checker`].
 //!
-//! Invariant: times are of one clock, that of the process in which all clients run.
+//! All times come from one clock, because all clients run in this process.
 
 pub(crate) mod checker;
 pub(crate) mod forks;
@@ -20,7 +20,7 @@ use quipu_ledger::store::Store;
 pub(crate) struct Recorded {
     /// The connection that it came through.
     pub(crate) client: usize,
-    /// The node that was to answer it, where one alone was asked.
+    /// The node that it was sent to, if it was sent to a specific one.
     pub(crate) node: Option<Slot>,
     /// When it was called, ns.
     pub(crate) begin: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Recorded {
     pub(crate) act: Act,
 }
 
-/// What was done, and what came of it.
+/// An operation and its result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     /// A transaction.
@@ -53,7 +53,7 @@ pub(crate) enum Wanted {
     Prefix(Vec<u8>),
 }
 
-/// What a client knows of its transaction.
+/// The outcome of a transaction, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Acknowledged(Version, Outcome),
@@ -73,20 +73,20 @@ pub(crate) struct Placed {
     pub(crate) outcome: Outcome,
 }
 
-/// What a node has made of the chain.
+/// One node's chain and execution results.
 #[derive(Clone, Debug)]
 pub(crate) struct Copy {
-    /// The node, as people count them.
+    /// The node's number for display.
     pub(crate) node: usize,
     /// All transactions, in their order.
     pub(crate) placed: Vec<Placed>,
     /// The last height.
     pub(crate) tip: Height,
-    /// What it found at each height.
+    /// The execution commitment at each height.
     pub(crate) executed: BTreeMap<u64, ExecutionCommitment>,
 }
 
-/// The copy of a stopped node.
+/// Reads the chain of a stopped node.
 pub(crate) fn copy(node: usize, data: &Path) -> Copy {
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::open_read_only(data, scratch.path()).unwrap();

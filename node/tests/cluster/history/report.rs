@@ -1,4 +1,4 @@
-//! Keeps how a violation is told: who did what, when, at which node, and what it contradicts.
+//! Text form of a violation: the operation, its client, time and node, and what it contradicts.
 
 use std::fmt;
 

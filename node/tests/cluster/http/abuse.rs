@@ -1,4 +1,5 @@
-//! Whoever sends nonsense, too much, too slowly, or does not read, loses its own connection and nothing else.
+//! Misbehaving HTTP clients: one that sends malformed or oversized requests, sends slowly or does not read loses only
+//! its own connection.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

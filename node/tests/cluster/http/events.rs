@@ -1,4 +1,4 @@
-//! Whoever follows the chain sees all of it once, however often the line breaks, and only what it wants.
+//! Event streams: a subscriber receives each matching event exactly once, across reconnections.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

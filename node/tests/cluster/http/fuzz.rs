@@ -1,5 +1,4 @@
-//! A program that knows only the description of the API asks it thousands of things, most of them wrong: no answer is a
-//! server's error, and none is of a kind that the description does not have.
+//! Fuzzing from the OpenAPI description: no response is a server error or is missing from the description.
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
-//! The HTTP API of real nodes, as callers meet it: what it serves, whom it refuses, how the chain is followed, and that
-//! whoever misbehaves harms nobody else.
+//! The HTTP API of real nodes: routes, access control, event streams and isolation of misbehaving clients.
 
 mod abuse;
 mod access;

@@ -1,4 +1,4 @@
-//! What every route serves, and how it says no.
+//! The responses and errors of every route.
 
 use std::time::Duration;
 

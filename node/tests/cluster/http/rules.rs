@@ -1,4 +1,4 @@
-//! Who may call: names, origins, tokens, TLS, and what is refused before the node starts.
+//! Access control: host names, origins, tokens, TLS, and configurations that are rejected at startup.
 
 use std::net::TcpStream;
 use std::path::Path;

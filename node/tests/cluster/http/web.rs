@@ -1,4 +1,4 @@
-//! Keeps a client of HTTP that can also misbehave: it writes what it is told, byte by byte.
+//! A minimal HTTP client that writes raw bytes, so that tests can also send invalid requests.
 
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

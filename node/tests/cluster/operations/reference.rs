@@ -1,4 +1,4 @@
-//! The references in `docs/` say what the code does: each is written from the code, and compared with the file here.
+//! The reference pages in `docs/`: each is generated from the code and compared with the committed file.
 //!
 //! After a change: `cargo test -p quipu-node --release --test cluster reference -- --ignored` regenerates them.
 

@@ -1,4 +1,4 @@
-//! What systemd is told: that the node takes part, that it lives as long as its loop turns, and that it stops.
+//! systemd notifications: readiness, watchdog pings while the event loop runs, and stopping.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};

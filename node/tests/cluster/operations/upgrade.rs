@@ -1,4 +1,5 @@
-//! A node whose store another version wrote is not started, loses nothing, and its operator hears what to do.
+//! A store written by an incompatible version: the node refuses to start, loses no data, and tells the operator what to
+//! do.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Keeps how the copies of a stopped network are compared: equal record for record, and each verified from genesis.
+//! Checks of a stopped network's stores: they are equal record for record, and each verifies from the genesis.
 
 use quipu_crypto::hash::Hash;
 use quipu_ledger::store::Store;
@@ -7,8 +7,8 @@ use quipu_ledger::{codec, verify};
 
 use super::Processes;
 
-/// Blocks, results, state, history, index and replay memory are equal record for record. What a node keeps for itself
-/// is not compared: its promises, and those certificates beside the chain that it has heard of.
+/// Asserts that blocks, results, state, history, index and replay-protection set are equal record for record.
+/// Node-local data is not compared: votes, watermarks, and certificates stored outside the chain.
 pub(crate) fn compare(network: &Processes) {
     let scratch = tempfile::tempdir().unwrap();
     let open = |node: usize| {
@@ -37,7 +37,8 @@ pub(crate) fn compare(network: &Processes) {
 
 type Record = (Box<[u8]>, Box<[u8]>);
 
-/// A record as a node has it that came by a snapshot: of some heights nobody could tell it what stands for the state.
+/// Clears the state digest and root in `own` if they are missing in `theirs`. A node that joined by state sync lacks
+/// them for some heights.
 fn as_told(family: Family, own: Record, theirs: Option<&Record>) -> Record {
     let read = |record: &Record| decode_results_record(&record.1).unwrap();
     if family == Family::Results && theirs.is_some_and(|theirs| read(theirs).executed.state_digest == Hash::ZERO) {
@@ -48,7 +49,7 @@ fn as_told(family: Family, own: Record, theirs: Option<&Record>) -> Record {
     own
 }
 
-/// Every copy is the chain of the genesis, checked by itself.
+/// Verifies each store independently against the genesis.
 pub(crate) fn verify(network: &Processes) {
     for node in 0..network.count() {
         let block = network.genesis.block();

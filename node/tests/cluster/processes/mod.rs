@@ -1,4 +1,4 @@
-//! A network of real `quipu-node` processes on loopback, made by the real ceremony, ended with the test.
+//! Fixture: real `quipu-node` processes on loopback, created by the genesis ceremony and stopped with the test.
 #![allow(dead_code, reason = "each test takes what it needs")]
 
 pub(crate) mod copies;
@@ -23,7 +23,7 @@ use quipu_node::config::node_dir::InitOptions;
 use quipu_node::{clock, config};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The program under test: `QUIPU_NODE_PROGRAM` names another build of it than the one beside the tests.
+/// The binary under test. `QUIPU_NODE_PROGRAM` overrides the one that was built with the tests.
 pub(crate) fn program() -> String {
     std::env::var("QUIPU_NODE_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quipu-node").to_owned())
 }
@@ -34,13 +34,13 @@ pub(crate) struct Processes {
     pub(crate) client_key: SecretKey,
     root: tempfile::TempDir,
     children: Vec<Option<Child>>,
-    /// Whether a test lies in the name of a node. Otherwise nobody may be accused, whatever happened.
+    /// Whether the test misbehaves with a node's key. If not, no node may be accused.
     pub(crate) lies: bool,
     /// Begins the command line of a node.
     command: Program,
 }
 
-/// The program of a node, perhaps wrapped in others that become it.
+/// Builds the command for a node, possibly behind wrappers that `exec` it.
 type Program = Box<dyn Fn(usize) -> Command>;
 
 impl Processes {
@@ -58,7 +58,7 @@ impl Processes {
         Self::make_tuned(homes.collect(), command, place, tune, None)
     }
 
-    /// Makes a network whose transactions are forgotten after `lifetime_ms`.
+    /// Creates a network in which the maximum transaction lifetime is `lifetime_ms`.
     pub(crate) fn make_forgetful(count: usize, lifetime_ms: u64, tune: impl Fn(&mut config::ConfigFile)) -> Self {
         let homes = (0..count).map(|_| free_address()).map(|address| (address, address));
         let command = Box::new(|_| Command::new(program()));
@@ -225,15 +225,15 @@ impl Processes {
         (0..self.count()).for_each(|node| self.stop(node));
     }
 
-    /// Stops all so that their copies end alike: while one of them stops the others stand still, so that nobody is
-    /// elected meanwhile, whose first block some would have and others not.
+    /// Stops all nodes so that their chains end at the same block. The others are paused while each one stops, because
+    /// a new leader's opening block would reach only some of them.
     pub(crate) fn stop_all_alike(&mut self) {
         let running: Vec<usize> = (0..self.count()).filter(|node| self.runs(*node)).collect();
         running.iter().for_each(|node| self.signal(*node, Signal::STOP));
         running.into_iter().for_each(|node| self.stop(node));
     }
 
-    /// Ends all in whatever state they are, those that can in good order.
+    /// Stops all nodes in any state, gracefully if possible.
     pub(crate) fn end_all(&mut self) {
         for child in &mut self.children {
             let Some(mut child) = child.take() else { continue };
@@ -256,7 +256,7 @@ impl Processes {
         child.try_wait().unwrap().is_some()
     }
 
-    /// Waits until a node ends by itself, and answers with whether it called that a success.
+    /// Waits until a node exits by itself, and returns whether its exit status was success.
     pub(crate) fn ends(&mut self, node: usize) -> bool {
         let mut child = self.children[node].take().unwrap();
         let begin = Instant::now();
@@ -273,7 +273,7 @@ impl Processes {
         }
     }
 
-    /// Where a node says that it stands, once that is as wanted.
+    /// Waits until a node's status satisfies a condition, and returns it.
     pub(crate) async fn status_of(
         &self,
         client: &Client,
@@ -425,8 +425,8 @@ pub(crate) fn body(key: &SecretKey, network: NetworkId, name: &str, value: &str)
     }
 }
 
-/// An address that nobody has, and never the same twice. Its port is below those that the system gives to clients: a
-/// node that was stopped finds it free again.
+/// Returns an unused address, never the same one twice. Its port is below the ephemeral range, so it is still free when
+/// a stopped node restarts.
 pub(crate) fn free_address() -> SocketAddr {
     static DRAWN: LazyLock<AtomicU16> =
         LazyLock::new(|| AtomicU16::new(u16::from_le_bytes(quipu_crypto::random::bytes().unwrap())));

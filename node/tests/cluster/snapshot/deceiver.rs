@@ -1,5 +1,5 @@
-//! A node in the wrong hands: it has the key and the address of an honest one, answers as that would, and lies once it
-//! is asked for a snapshot.
+//! A Byzantine sync peer. It has an honest node's key and address and responds like that node, but serves invalid
+//! snapshot data.
 
 use std::future::Future;
 use std::pin::Pin;

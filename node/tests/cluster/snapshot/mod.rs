@@ -1,5 +1,5 @@
-//! Nodes that did not see the whole chain: one joins by a snapshot while writes go on, whatever kills it meanwhile, and
-//! has all of the chain in the end; what a deceiver sends is refused, and comes from another node.
+//! State sync of real nodes: a node joins during writes, survives being killed, and backfills the whole chain. Invalid
+//! data from a peer is rejected and fetched from another.
 
 use crate::change_request;
 mod deceiver;

@@ -1,5 +1,5 @@
-//! Commit certificates in a network of whole replicas: one forms of whatever is committed, everybody learns of it, the
-//! next block carries it, and nobody is fooled by a forged one.
+//! Commit certificates in a cluster of replicas: committed blocks are certified, every node learns the certificate, the
+//! next block carries it, and forged ones are rejected.
 
 use std::sync::Arc;
 

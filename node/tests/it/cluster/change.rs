@@ -1,4 +1,4 @@
-//! A cluster's administrator removes nodes, and a test stops the network between two messages of it.
+//! Helpers that remove a node from the cluster, and pause message delivery at the end of the change.
 
 use quipu_ledger::membership::MembershipRecord;
 

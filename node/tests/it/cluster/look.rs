@@ -1,4 +1,4 @@
-//! What tests see of the nodes of a cluster; nothing here changes them.
+//! Read-only accessors and assertions for the nodes of a cluster.
 
 use super::*;
 
@@ -50,7 +50,7 @@ impl Cluster {
             .unwrap()
     }
 
-    /// All running nodes have the same chain and the same quadruple.
+    /// Asserts that all running nodes have the same chain and execution commitment.
     pub(crate) fn assert_converged(&self) {
         let ends: BTreeMap<usize, _> = (0..self.members.len())
             .filter_map(|node| {
@@ -66,12 +66,12 @@ impl Cluster {
         &self.members[node].running.as_ref().unwrap().store
     }
 
-    /// What a node has executed, and found there.
+    /// A node's latest execution commitment.
     pub(crate) fn executed(&self, node: usize) -> ExecutionCommitment {
         self.members[node].running.as_ref().unwrap().replica.executed()
     }
 
-    /// Up to where a node knows a certificate.
+    /// The highest height for which a node knows a certificate.
     pub(crate) fn certified(&self, node: usize) -> Height {
         self.members[node].running.as_ref().unwrap().replica.certified()
     }

@@ -1,4 +1,4 @@
-//! A network of replicas over real stores in one thread: every action is performed at once or queued here.
+//! Harness: a single-threaded cluster of replicas on real stores. Each action is performed immediately or queued.
 
 mod change;
 mod look;
@@ -57,7 +57,7 @@ struct Running {
     replica: Replica,
     inspector: MessageValidator,
     store: Store,
-    /// The stored chain, as the inspector sees it.
+    /// The stored chain, as the message validator reads it.
     stored: CorruptionReporter,
     executor: Executor,
     durable: Option<PersistSeq>,
@@ -71,9 +71,9 @@ struct Running {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Doors {
     Open,
-    /// There is no room for them.
+    /// Rejects them because its ingress queue is full.
     Full,
-    /// They get lost.
+    /// Drops them silently.
     Deaf,
 }
 
@@ -95,28 +95,28 @@ pub(crate) struct Cluster {
     now: u64,
     session: u64,
     sessions: BTreeMap<(usize, usize), SessionId>,
-    /// On which ways nothing arrives, from whom to whom.
+    /// The partitioned directions, as (sender, receiver).
     cut: BTreeSet<(usize, usize)>,
     tickets: u64,
-    /// How often a node asked its leader for the height of reads.
+    /// The number of ReadIndex requests that followers have sent.
     pub(crate) questions: usize,
     /// Every signature for a certificate that ever left a node: whose, of which term and height, and what it signed.
     pub(crate) signed: BTreeMap<(usize, Term, Height), Hash>,
-    /// Who stops because a majority has signed against what it has committed, and why.
+    /// The nodes that halted because a certified block conflicts with one that they committed.
     pub(crate) contradicted: Vec<(usize, CertifiedFork)>,
-    /// Whether a test lies in the name of a node. Otherwise nobody may suspect anybody.
+    /// Whether the test misbehaves with a node's key. If not, no node may suspect another.
     pub(crate) lies: bool,
-    /// Who has proven that of whom.
+    /// Verified evidence, with the node that found it.
     pub(crate) accused: Vec<(usize, VerifiedEvidence)>,
-    /// Who finds another state than it should.
+    /// The nodes that compute a wrong state.
     pub(crate) wrong: BTreeSet<usize>,
-    /// Who stops because of that.
+    /// The nodes that halted because their state diverged.
     pub(crate) diverged: Vec<(usize, Divergence)>,
-    /// Who has refused a leader for the result that it named.
+    /// The nodes that rejected a leader because of its execution commitment, with that leader.
     pub(crate) distrusted: Vec<(usize, Slot)>,
     /// How far each node's wall clock is ahead, ms.
     pub(crate) clocks_ahead: BTreeMap<usize, i64>,
-    /// Of every node.
+    /// How every node treats forwarded transactions.
     pub(crate) doors: Doors,
     entropy: Seeded,
 }
@@ -127,7 +127,7 @@ impl Cluster {
         Self::of(Founding::new(count as u8))
     }
 
-    /// The network that was founded so.
+    /// Starts a cluster from this genesis.
     pub(crate) fn of(founding: Founding) -> Self {
         let Founding { genesis, keys, client } = founding;
         let count = keys.len();
@@ -240,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a node without a word; what it had not yet written is lost.
+    /// Crashes a node. Its pending writes are lost.
     pub(crate) fn kill(&mut self, node: usize) {
         self.members[node].running = None;
         let slot = self.slot(node);
@@ -258,18 +258,18 @@ impl Cluster {
         self.cut.insert((from, to));
     }
 
-    /// Everything arrives again.
+    /// Heals all partitions.
     pub(crate) fn mend(&mut self) {
         self.cut.clear();
     }
 
-    /// A node is told to stop: it hands over what it leads.
+    /// Begins a graceful shutdown, in which a leader transfers its leadership.
     pub(crate) fn stop(&mut self, node: usize) {
         self.handle(node, Event::Stop);
         self.deliver();
     }
 
-    /// Whether `to` answers an append of `from` by saying that it has what that shows.
+    /// Whether `to` acknowledges an append from `from`.
     pub(crate) fn accepts(&mut self, from: usize, to: usize, append: Append<ChainBlock>) -> bool {
         let session = self.sessions[&(from.min(to), from.max(to))];
         let (from, message) = (self.slot(from), Message::Append(append));
@@ -304,7 +304,7 @@ impl Cluster {
         self.deliver();
     }
 
-    /// A node looks at more blocks than it remembers, none of them on its chain.
+    /// Makes a node validate enough blocks from other branches to overflow its validator's cache.
     pub(crate) fn crowd_inspector(&mut self, node: usize) {
         let genesis = ChainTip::genesis(&self.genesis.block()).unwrap();
         let slot = self.slot(node);
@@ -385,8 +385,8 @@ impl Cluster {
         ticket
     }
 
-    /// An answer to each of a node's first questions comes late, over a session with `peer` that ended long ago: that
-    /// was another process, with questions of the same numbers.
+    /// Delivers stale responses to a node's first ReadIndex requests, over an ended session with `peer`. They were
+    /// meant for an earlier process that used the same request numbers.
     pub(crate) fn answer_reads_of_an_earlier_process(&mut self, node: usize, peer: usize) {
         for number in 0..10 {
             let answer = Event::ReadHeight {
@@ -554,8 +554,8 @@ impl Cluster {
         }
     }
 
-    /// A frame leaves. One with a signature finds the block and the record of it in the store, and no node signs two
-    /// blocks of one place, whatever happened to it in between (P8, H-5).
+    /// Sends a frame. For a signature, asserts that the block and the signing record are stored, and that the node has
+    /// never signed a different block of that term and height (P8, H-5).
     fn send(&mut self, node: usize, to: Slot, session: SessionId, frame: bytes::Bytes) {
         let sent = codec::decode(&frame, MAX_PEER_FRAME_BYTES).unwrap();
         self.questions += usize::from(matches!(sent, PeerFrame::ReadIndex { .. }));
@@ -573,7 +573,7 @@ impl Cluster {
         self.wires.push_back((node, to, session, frame));
     }
 
-    /// What `to` makes of a frame that `from` sends, before its replica sees it.
+    /// Validates a frame from `from` at `to`, without passing it to the replica.
     pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> FrameRoute {
         let (slot, session) = (self.slot(from), self.sessions[&(from.min(to), from.max(to))]);
         let running = self.members[to].running.as_mut().unwrap();
@@ -592,7 +592,7 @@ impl Cluster {
         self.accused.extend(guilty.map(|guilty| (node, guilty)));
     }
 
-    /// A node looks whether a majority has certified by now what shows a false result to be one.
+    /// Makes a node recheck its pending evidence of wrong results against the certificates that it now has.
     pub(crate) fn look_again(&mut self, node: usize) {
         let running = self.members[node].running.as_mut().unwrap();
         let found = running.evidence.recheck_pending().unwrap();
@@ -615,7 +615,7 @@ impl Cluster {
         }
     }
 
-    /// The same, and its replica takes what passes.
+    /// Like [`Self::shown`], and passes a valid frame to the replica.
     pub(crate) fn told(&mut self, from: usize, to: usize, frame: PeerFrame) {
         match self.shown(from, to, frame) {
             FrameRoute::On(event) => self.handle(to, event),

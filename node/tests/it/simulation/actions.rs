@@ -1,7 +1,7 @@
-//! Keeps what a simulated node does with the actions of its replica: writes, frames, work for its threads, answers.
-//! On the way it holds them to what the replica owes: no blocks onto a full disk, nothing named that was not executed.
+//! Execution of a simulated replica's actions, in order: writes, frames, work for its threads, and responses.
 //!
-//! Invariant: actions are carried out in the order in which they were given.
+//! It also checks that the replica writes no blocks to a full disk, and accepts no execution commitment that it has not
+//! computed.
 
 use quipu_ledger::rules::Ancestors;
 
@@ -118,8 +118,8 @@ impl Host {
         clients.record.certified(self.node.slot, certificate, network, &members)
     }
 
-    /// A block enters the log: what it names as executed this node has executed itself, or a majority has, with this
-    /// node among it, where it is this node that names it first.
+    /// Checks a block that enters the log. If it advances the execution commitment, this node must have executed that
+    /// height, and so must a majority while the genesis membership is in force.
     fn name(&mut self, header: &Header) -> InvariantResult {
         let (slot, names) = (self.node.slot, header.executed.height);
         let parent = self.named.get(&self.tip).copied().unwrap_or_default();
@@ -184,7 +184,7 @@ impl Host {
     }
 }
 
-/// What a frame promises, as the oracle counts it.
+/// Returns the durable state that a frame implies, for the oracle.
 fn claim_of(frame: &PeerFrame) -> DurabilityClaim {
     match frame {
         PeerFrame::Engine(message) => DurabilityClaim::of(message),

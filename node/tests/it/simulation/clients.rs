@@ -1,7 +1,7 @@
-//! Keeps the clients: what they sign, whom they send it to, when they lose patience, and what they were told.
+//! Simulated clients: their transactions, retries and responses.
 //!
-//! Invariant: clients live outside of every process. One whose node dies asks another; one that waits for long asks
-//! another as well, so the same transaction comes in at several nodes; every call is answered in the end.
+//! Clients survive node crashes. A client retries at another node if its node crashes or is slow, so one transaction
+//! can arrive at several nodes. Every request must eventually be answered.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,23 +20,23 @@ use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 /// How long a call may wait in a network in which nothing goes wrong.
 const PATIENCE_MS: u64 = 4_000;
-/// How many blocks later at most a height is named as executed where nothing goes wrong.
+/// Without faults, a header commits to a height's execution within this many blocks.
 const NAMED_WITHIN: u64 = 20;
-/// And is certified.
+/// Without faults, a height is certified within this many blocks.
 const CERTIFIED_WITHIN: u64 = 40;
-/// How often impatient clients are looked for.
+/// The interval at which client timeouts are checked.
 const LOOK_MS: u64 = 40;
 
 /// What a client expects of its transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wish {
-    /// To be executed, or to be told that it came too late.
+    /// It is executed, or rejected as expired.
     Sound,
-    /// To be refused at the door.
+    /// It is rejected at admission.
     Unsound,
 }
 
-/// A transaction and where it stands with its client.
+/// A transaction and its client's retry state.
 struct Request {
     bytes: Vec<u8>,
     transaction: SignedTransaction,
@@ -74,7 +74,7 @@ pub(crate) struct Clients {
     given: u64,
     looked: u64,
     inboxes: BTreeMap<Slot, Vec<Delivery>>,
-    /// Whether nodes remember so few blocks that a signature of one may come too late to be checked.
+    /// Whether the validators' caches are so small that a block's signature may arrive too late to be checked.
     pub(crate) forgetful: bool,
     /// When each node last did anything.
     seen: BTreeMap<Slot, u64>,
@@ -109,14 +109,14 @@ impl Clients {
         }
     }
 
-    /// A process of this node begins: whoever waited for the one before hears that it is gone.
+    /// Records that a node has restarted, and fails the requests that waited at its previous process.
     pub(crate) fn started(&mut self, slot: Slot) {
         self.inboxes.remove(&slot);
         let lost: Vec<u64> = self.of(slot).collect();
         lost.iter().for_each(|call| self.end(*call));
     }
 
-    /// A process of this node does something.
+    /// Records that a node is alive.
     pub(crate) fn seen(&mut self, slot: Slot) {
         self.seen.insert(slot, self.now);
     }
@@ -154,7 +154,7 @@ impl Clients {
         self.call(slot, None)
     }
 
-    /// Time passes: the impatient and those whose node died ask again, elsewhere.
+    /// Advances time. Clients that timed out or whose node crashed retry at another node.
     pub(crate) fn clock(&mut self, now: u64, healed: bool) {
         self.now = now;
         self.healed = healed;
@@ -247,7 +247,7 @@ impl Clients {
         Ok(())
     }
 
-    /// When the run is over: nobody waits for long at a node that lives, and nobody has been left behind.
+    /// Checks at the end of a run that no request is overdue at a live node, and that no node lags behind.
     pub(crate) fn at_the_end(&self) -> InvariantResult {
         let lives = |slot: &Slot| self.seen.get(slot).is_some_and(|seen| seen + 500 > self.now);
         for (number, call) in &self.calls {
@@ -387,7 +387,7 @@ impl Clients {
         (transaction, bytes, wish)
     }
 
-    /// Few keys, so that transactions meet.
+    /// Samples one of a few keys, so that transactions conflict.
     fn key(&mut self) -> Vec<u8> {
         format!("key {}", self.random.below(12)).into_bytes()
     }

@@ -1,6 +1,7 @@
-//! Keeps what follows from the chain, as the store keeps it: state, replay memory, index and quadruples.
+//! In-memory model of the store's derived data: state, replay-protection set, transaction index and execution
+//! commitments.
 //!
-//! Invariant: it is a function of the blocks executed so far. The rules are those of `ledger::execute`.
+//! It is a function of the blocks executed so far, computed by `quipu_ledger::execute`.
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +112,7 @@ impl Derived {
         results
     }
 
-    /// Stands for every byte of the state and of the replay memory.
+    /// A hash of the whole state and replay-protection set.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (key, stored) in &self.state {

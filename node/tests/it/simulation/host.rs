@@ -1,8 +1,8 @@
-//! Keeps one node as a process of the simulated world: the whole replica, and a thread each for inspection, admission,
-//! execution and old blocks, all of which answer later.
+//! One node as a simulated process: the whole replica, with simulated threads for message validation, admission,
+//! execution and log reads.
 //!
-//! Invariant: it joins the parts as `run`, `inspect_peers`, `admit` and `executor` do, and decides nothing. Leaves the
-//! gate before the network, and what is durable, to the world.
+//! The host connects these parts as the real event loop and its threads do, and makes no decisions. The simulator
+//! provides the durability barrier and tracks what is durable.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -55,7 +55,7 @@ use super::record::violation;
 use super::worker::Worker;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
-/// Of the administrator's key, as `founding` draws it.
+/// The seed of the administrator's key in the `genesis` fixture.
 const ADMINISTRATOR: [u8; 32] = [201; 32];
 
 /// With [`Dose::clock_jumps`], a clock is wrong for the last `JUMP_MS` of every `JUMP_PERIOD_MS`.
@@ -63,27 +63,27 @@ const JUMP_PERIOD_MS: u64 = 5_000;
 const JUMP_MS: u64 = 3_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// How slow the threads of a node are, and how unsteady: drawn anew by each seed.
+/// Thread delays and clock errors of the nodes, sampled for each seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Dose {
-    /// Longest that the inspection of a message takes, ms; and so on.
+    /// The maximum time to validate a message, in ms. The following fields are the same for the other threads.
     pub(crate) inspect_ms: u64,
     pub(crate) admit_ms: u64,
     pub(crate) execute_ms: u64,
     pub(crate) fetch_ms: u64,
-    /// Blocks of a thousand at which the executor stands still for long.
+    /// Per mille of blocks at which the executor stalls.
     pub(crate) stall: u64,
-    /// Events of a thousand after which the loop has more to take before it lets things flow.
+    /// Per mille of events after which the loop takes further events before it flushes the replica's output.
     pub(crate) busy: u64,
-    /// Blocks of a thousand after which what is derived is written.
+    /// Per mille of blocks after which derived data is written to disk.
     pub(crate) flush: u64,
     /// How far wall clocks are off, ms.
     pub(crate) wall_ms: u64,
-    /// How far that of one node is off until the network is healed, ms; it may be behind.
+    /// The error of one node's wall clock until the network is healed, in ms. It may be negative.
     pub(crate) wrong_ms: i64,
     /// Whether, until the network is healed, one wall clock after the other is a day ahead for a few seconds.
     pub(crate) clock_jumps: bool,
-    /// How many blocks the inspection remembers.
+    /// The number of blocks in the message validator's cache.
     pub(crate) remembered: usize,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Setup {
     pub(crate) clients: Rc<RefCell<Clients>>,
 }
 
-/// A frame on its way, and what it promises.
+/// A frame in flight, and the durable state that it implies.
 #[derive(Clone)]
 pub(crate) struct Frame {
     frame: Rc<PeerFrame>,
@@ -128,13 +128,13 @@ enum FromPeer {
     Frame(SessionId, Rc<PeerFrame>),
 }
 
-/// A transaction at the door.
+/// A transaction in the ingress queue.
 struct Admission {
     bytes: Vec<u8>,
     origin: Origin,
 }
 
-/// What admission says of one.
+/// The result of admission for one transaction.
 enum Admitted {
     In(Origin, VerifiedTransaction),
     Out(Origin, ResponseBody),
@@ -148,7 +148,7 @@ struct Fetch {
     max_bytes: u64,
 }
 
-/// A write under way: as the world numbers it, and as the replica does where it is the replica's.
+/// A write in flight, with the simulator's sequence number and, if the replica requested it, the replica's.
 struct Writing {
     number: PersistSeq,
     seq: Option<PersistSeq>,
@@ -166,21 +166,21 @@ pub(crate) struct Host {
     replica: Replica,
     inspector: MessageValidator,
     verified: Arc<SignatureCache>,
-    /// What the inspector has not heard yet.
+    /// Tip updates that the message validator has not received yet.
     chain_news: VecDeque<TipUpdate>,
     derived: Derived,
     inspecting: Worker<(Slot, FromPeer), Vec<Event>>,
     admitting: Worker<Vec<Admission>, Vec<Admitted>>,
     executing: Worker<(Height, Option<Block>), ExecutedBlock>,
     fetching: Worker<Fetch, Event>,
-    /// At the door.
+    /// The ingress queue.
     door: VecDeque<Admission>,
     actions: Vec<Action>,
     writes: VecDeque<Writing>,
     written: u64,
-    /// What each block of the log names as executed.
+    /// For each block of the log, the height of its execution commitment.
     named: BTreeMap<Height, Height>,
-    /// The end of the log that is durable, and the end with what is on its way.
+    /// The durable tip of the log, and the tip including writes in flight.
     durable: Height,
     tip: Height,
     committed: Height,
@@ -189,7 +189,7 @@ pub(crate) struct Host {
     disk_full: bool,
     /// The next height that the scrubber looks at.
     scrub: Height,
-    /// Calls that read: what the world names them, and when they began.
+    /// Pending reads, with the simulator's id and their start time.
     reads: BTreeMap<u64, (u64, u64)>,
     /// Those that had waited for too long at the last tick.
     overdue: BTreeSet<u64>,
@@ -369,8 +369,8 @@ impl Host {
         Ok(())
     }
 
-    /// What the administrator asks for who wants these voters, as this node knows the network. Everybody else goes on
-    /// without a vote: whoever leaves a ledger never comes back in its slot.
+    /// Returns the administrator's request for these voters, based on this node's membership. All other nodes become
+    /// learners, because a removed node can never return to its slot.
     fn request(&self, disk: &Image, next: &Configuration) -> SignedRequest {
         let Ok(last) = StartupStorage::header(disk, disk.tip().height);
         let Ok(in_force) = disk.block(last.unwrap().membership);
@@ -396,7 +396,7 @@ impl Host {
         SignedRequest { request, approvals }
     }
 
-    /// A read is over in its time, whatever the node has to wait for: a tick gives up on it, and the next sees that.
+    /// Checks that reads time out: a read that is overdue at one tick must be gone at the next.
     fn look_for_overdue(&mut self) -> InvariantResult {
         let late = |since: u64| self.now.saturating_sub(since) >= READ_WAIT_MS;
         let late: BTreeSet<u64> = self
@@ -429,7 +429,7 @@ impl Host {
         self.report(entropy, disk, self.scrub, effects);
     }
 
-    /// Tells the replica where the block at `height` cannot be read; whether that is so.
+    /// Reports the block at `height` to the replica if it is unreadable, and returns whether it is.
     fn report(&mut self, entropy: &mut dyn Entropy, disk: &Image, height: Height, effects: &mut Effects) -> bool {
         let Some((height, hash)) = disk.unreadable(height) else {
             return false;
@@ -512,7 +512,7 @@ impl Host {
         }
     }
 
-    /// Tells the world what has been committed since the last time.
+    /// Reports newly committed blocks to the simulator.
     fn committed_more(&mut self, effects: &mut Effects) -> bool {
         let commit = self.replica.status().commit;
         let more = commit.height > self.committed;
@@ -523,7 +523,7 @@ impl Host {
         more
     }
 
-    /// Writes what is derived, as a database does when its memory is full.
+    /// Writes the derived data, like a memtable flush.
     fn flush(&mut self, effects: &mut Effects) {
         assert!(
             self.derived.digest_is_right(),
@@ -553,7 +553,7 @@ fn key_of(founding: &Founding, slot: Slot) -> SecretKey {
         .clone()
 }
 
-/// The clock of a node's machine: near the true one, whatever its ticks do.
+/// A node's wall clock. It follows the true time, independently of the node's ticks.
 fn wall(setup: &Setup, slot: Slot) -> TimeMs {
     let clients = setup.clients.borrow();
     let mut now = BEGIN_MS + clients.now;

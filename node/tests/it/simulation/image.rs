@@ -1,7 +1,7 @@
-//! Keeps what the simulated disk of a node holds: the log and the promises, and beside them what was derived.
+//! Contents of a simulated node's disk: the log, votes, watermarks and derived data.
 //!
-//! Invariant (P6): what is derived never reaches beyond the log on the same disk. It is written now and then and as a
-//! whole, so a crash takes it far back, as it does with a database that writes it without a log of its own.
+//! Derived data never extends beyond the log on the same disk (P6). It is written occasionally and atomically, so a
+//! crash can roll it far back, as in a database that writes it without a WAL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,10 +36,10 @@ pub(crate) struct Image {
     pub(crate) vote: VoteRecord,
     hint: Height,
     pub(crate) promises: BTreeMap<Slot, Watermark>,
-    /// What stands beside the log.
+    /// The node's own watermark, which is stored outside the log.
     pub(crate) watermark: Option<Watermark>,
     blocks: Vec<Block>,
-    /// Blocks that are not those that belong there.
+    /// The heights of corrupt blocks.
     rotten: BTreeSet<Height>,
     /// One that cannot be read at present.
     unreadable: Option<Height>,
@@ -160,8 +160,8 @@ impl Image {
         self.rotten.split_off(&from);
     }
 
-    /// The disk does what no write asked for. What is derived is on it with all that it was derived from, so the log
-    /// does not end below that.
+    /// Applies a disk fault. The log is never shortened below the derived data, which is flushed together with its
+    /// blocks.
     pub(crate) fn damage(&mut self, damage: DiskFault, at: Height) -> bool {
         let there = at > Height::ZERO && at <= self.tip().height;
         match damage {
@@ -191,7 +191,7 @@ impl Image {
         }
     }
 
-    /// What a start does with what it cannot read above what is committed: it is cut, and missed.
+    /// Truncates unreadable uncommitted blocks as a startup does, and records them as lost.
     pub(crate) fn cut_unreadable_end(&mut self) {
         let settled = self.hint.max(self.derived.last.height);
         if let Some(from) = self.rotten.range(settled.next()..).next().copied() {
@@ -233,7 +233,7 @@ impl Image {
         self.blocks.push(block.clone());
     }
 
-    /// What each block names as executed.
+    /// For each block, the height of its execution commitment.
     pub(crate) fn named(&self) -> BTreeMap<Height, Height> {
         let headers = self.blocks.iter().map(Block::header);
         headers.map(|header| (header.height, header.executed.height)).collect()

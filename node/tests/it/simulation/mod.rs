@@ -1,7 +1,7 @@
-//! Seeded runs of whole replicas over the real rules: real keys, blocks, admission and execution, on simulated disks
-//! and a simulated network. Many seeds, no violation; the same seed twice, the same run.
+//! Seeded simulations of whole replicas, with real keys, blocks, admission and execution on simulated disks and
+//! network. No seed may violate an invariant, and runs must be deterministic.
 //!
-//! `QUIPU_SEEDS` sets how many seeds, `QUIPU_FIRST_SEED` where to begin; a failure names its seed and prints its trace.
+//! `QUIPU_SEEDS` sets the number of seeds and `QUIPU_FIRST_SEED` the first one. A failure prints its seed and trace.
 
 mod clients;
 mod derived;
@@ -24,8 +24,8 @@ use runner::run_seeds;
 /// Seeds of the full tier. With at least this many, every fault must have struck.
 const SEEDS: u64 = 200;
 
-/// Clients do not fill a window with one block here, two blocks in one place take a liar, and whoever loses its vote
-/// goes on as a learner.
+/// Coverage marks that this simulation cannot reach: no single block fills the window, conflicting blocks need a
+/// Byzantine node, and a removed voter stays as a learner.
 const IMPOSSIBLE_SIGHTS: &[CoverageMark] = &[
     CoverageMark::Evidence,
     CoverageMark::LargeBlock,

@@ -1,4 +1,4 @@
-//! Keeps what a seed draws for a network of whole replicas, and runs it.
+//! Per-seed configuration and execution of a simulated network of replicas.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -16,15 +16,15 @@ use super::clients::Clients;
 use super::host::{Dose, Host, Setup, text_of};
 use crate::genesis::{Founding, slot_of};
 
-/// What came of a run.
+/// The result of a run.
 pub(crate) struct Outcome {
-    /// Acknowledged is what a client was answered with.
+    /// The simulator's report. A write counts as acknowledged once a client has its response.
     pub(crate) report: RunReport,
     pub(crate) refusals: u64,
     pub(crate) compared: u64,
 }
 
-/// Small windows, so that their ends are met within seconds.
+/// Small windows, so that their limits are reached within seconds.
 const SMALL: EngineSettings = EngineSettings {
     append_bytes: 4_000,
     window_bytes: 16_000,
@@ -73,8 +73,8 @@ fn dose(random: &mut SimRng, seed: u64) -> Dose {
     dose
 }
 
-/// Runs the network of `seed` for `ms` in all: mostly three nodes, sometimes five or one; `chosen` changes what
-/// is not as usual.
+/// Runs the network of `seed` for `ms`, usually with three nodes and sometimes with five or one. `chosen` overrides the
+/// options.
 pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(RunOptions) -> RunOptions) -> Outcome {
     let mut random = SimRng::new(seed ^ 0x5eed);
     let founding = Rc::new(Founding::new(match seed % 8 {
@@ -119,7 +119,7 @@ pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(RunOptions) -
     }
 }
 
-/// A disk that cannot be: what the checks of an image say.
+/// Turns a panic in the disk image's consistency checks into a report.
 fn panicked(seed: u64, panic: &(dyn Any + Send)) -> RunReport {
     RunReport {
         seed,

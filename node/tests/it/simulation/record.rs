@@ -1,8 +1,7 @@
-//! Keeps what all replicas of a run ever executed and answered, and what must hold of it.
+//! Invariants over everything that the replicas of a run have executed and answered.
 //!
-//! I13 an answer is what execution finds there, I14 a transaction runs once, I16 what has a certificate is final, I19
-//! equal heights have equal states byte for byte. The oracle of the simulator holds chains, votes and commits; this
-//! holds what follows from them.
+//! I13: a response matches the execution result. I14: a transaction runs once. I16: a certified block is final. I19:
+//! equal heights have identical states. The simulator's oracle checks chains, votes and commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +20,11 @@ use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use super::derived::Derived;
 use crate::genesis::BEGIN_MS;
 
-/// How far the time of a committed block may be ahead of the true one: so far may it be ahead of a follower's, and that
-/// one be wrong.
+/// How far a committed block's time may be ahead of the true time: the allowed lead over a follower's clock, plus that
+/// clock's error.
 const FURTHEST_AHEAD_MS: u64 = MAX_TIME_AHEAD_MS + 1_000;
 
-/// What was found at a height by whoever executed it first.
+/// The result of the first execution of a height.
 struct Found {
     id: BlockId,
     executed: ExecutionCommitment,
@@ -39,17 +38,17 @@ pub(crate) struct Record {
     heights: BTreeMap<Height, Found>,
     /// What has a valid certificate.
     certified: BTreeMap<Height, Hash>,
-    /// Where each transaction stands first.
+    /// The first occurrence of each transaction in the chain.
     first: BTreeMap<TransactionId, TransactionStatus>,
     /// Where each transaction ran.
     ran: BTreeMap<TransactionId, Version>,
-    /// Whose clients were told that it never will run.
+    /// The transactions that were reported as never to be executed.
     never: BTreeSet<TransactionId>,
-    /// How far each node has come.
+    /// The executed height of each node.
     pub(crate) executed: BTreeMap<Slot, Height>,
-    /// How far each node ever came, over all of its lives.
+    /// The greatest executed height of each node, across restarts.
     pub(crate) reached: BTreeMap<Slot, Height>,
-    /// The last height with transactions, and the greatest height that an executed block names.
+    /// The last height with transactions, and the greatest height that an executed block commits to.
     pub(crate) transactions: Height,
     pub(crate) named: Height,
     /// Blocks that were executed again, after a crash or by another node.
@@ -132,7 +131,7 @@ impl Record {
         Ok(())
     }
 
-    /// A node believes a certificate: it is valid, and nothing else is ever executed there.
+    /// Checks a certificate that a node accepted: it is valid, and no other block is ever executed at its height.
     pub(crate) fn certified(
         &mut self,
         slot: Slot,

@@ -1,12 +1,12 @@
-//! Keeps the threads of a simulated node beside the replica: inspection, admission, execution and old blocks. Each
-//! takes what waits for it when it is idle, and is done with it later.
+//! The simulated worker threads of a node: message validation, admission, execution and log reads. An idle thread takes
+//! its next item and completes it after a delay.
 //!
-//! Invariant: they do what `inspect_peers`, `admit` and `executor` do, in the same order.
+//! They perform the same steps as the real threads, in the same order.
 
 use super::*;
 
 impl Host {
-    /// One thing that a thread is done with.
+    /// Handles one completed item, and returns whether there was one.
     pub(super) fn complete(&mut self, entropy: &mut dyn Entropy) -> Result<bool, Violation> {
         if let Some(passed) = self.inspecting.done(self.now) {
             passed.into_iter().for_each(|event| self.tell(entropy, event));
@@ -82,7 +82,7 @@ impl Host {
         Ok(())
     }
 
-    /// When a thread is done with what it begins now.
+    /// Samples the completion time of work that begins now.
     fn until(&self, entropy: &mut dyn Entropy, longest: u64, effects: &mut Effects) -> u64 {
         let longest = if self.setup.clients.borrow().healed {
             longest.min(2)

@@ -1,15 +1,14 @@
-//! Keeps a thread of the node as the replica sees it: it takes one thing after the other, and each takes a while.
+//! A simulated thread that processes items in order, each with a delay.
 //!
-//! Invariant: what comes out comes in the order in which it went in. What a thing sees, it sees when it is begun; what
-//! came of it is known when it is done.
+//! An item's result is computed from the state when it begins, and becomes visible when it completes.
 
 use std::collections::VecDeque;
 
-/// A thread that makes an `O` of each `I`.
+/// A thread that turns each `I` into an `O`.
 #[derive(Debug)]
 pub(crate) struct Worker<I, O> {
     waiting: VecDeque<I>,
-    /// What it is at, and until when.
+    /// The completion time and result of the current item.
     busy: Option<(u64, O)>,
 }
 
@@ -25,7 +24,7 @@ impl<I, O> Worker<I, O> {
         self.waiting.push_back(item);
     }
 
-    /// The next thing, where it may be begun; then [`Self::begin`] must follow.
+    /// Takes the next item if the thread is idle. [`Self::begin`] must follow.
     pub(crate) fn next(&mut self) -> Option<I> {
         if self.busy.is_some() {
             return None;
@@ -43,7 +42,7 @@ impl<I, O> Worker<I, O> {
         self.busy = Some((until, outcome));
     }
 
-    /// What came of it, once it is done.
+    /// Returns the current item's result if it has completed.
     pub(crate) fn done(&mut self, now: u64) -> Option<O> {
         if self.busy.as_ref().is_none_or(|(until, _)| *until > now) {
             return None;

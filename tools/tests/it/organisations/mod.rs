@@ -1,4 +1,4 @@
-//! A network of organisations, each with a node and keys of its own, on this machine.
+//! Fixture: a local network of organisations, each with its own node and keys.
 #![allow(dead_code, reason = "each file takes what it needs")]
 #![allow(
     clippy::unwrap_used,
@@ -15,10 +15,10 @@ use serde_json::Value;
 use crate::run::daemon::{self, Daemon};
 use crate::run::{Said, command, said};
 
-/// How long anything may take that must happen.
+/// The timeout for anything that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Nodes that run on this machine, each in the folder of its name, and whom to ask.
+/// Local nodes, each in a folder named after it, and the seed nodes through which commands reach them.
 pub(crate) struct Network {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) running: BTreeMap<String, Daemon>,
@@ -27,12 +27,12 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Founded by these organisations, with a node each; two of them must approve a change.
+    /// Creates a network with one node per organisation. Two organisations must approve a change.
     pub(crate) fn found(organisations: &[&str]) -> Self {
         Self::found_with(organisations, &[])
     }
 
-    /// The same, where `genesis new` hears these words as well.
+    /// Like [`Self::found`], with additional arguments for `genesis new`.
     pub(crate) fn found_with(organisations: &[&str], words: &[&str]) -> Self {
         let mut network = Self {
             dir: tempfile::tempdir().unwrap(),
@@ -104,13 +104,13 @@ impl Network {
         self.running.remove(name).unwrap().stop();
     }
 
-    /// The machine is gone, and its disk.
+    /// Simulates the loss of a machine and its disk.
     pub(crate) fn destroy(&mut self, name: &str) {
         drop(self.running.remove(name).unwrap());
         std::fs::remove_dir_all(self.path(name)).unwrap();
     }
 
-    /// Asks again until the answer is a success.
+    /// Retries a command until it succeeds.
     pub(crate) fn until(&self, words: &[&str]) -> Value {
         let begun = Instant::now();
         loop {
@@ -129,7 +129,7 @@ impl Network {
         self.until(&[words, &approving].concat())
     }
 
-    /// Ends everything and verifies each copy from the genesis alone.
+    /// Stops all nodes and verifies each store against the genesis alone.
     pub(crate) fn verify(&mut self, names: &[&str]) -> Vec<Value> {
         let running: Vec<String> = self.running.keys().cloned().collect();
         running.iter().for_each(|name| self.stop(name));
@@ -143,7 +143,7 @@ impl Network {
 }
 
 impl Network {
-    /// All of them are honest, whatever happened to them.
+    /// Asserts that no node has recorded evidence of misbehaviour.
     fn assert_nobody_accused(&self) {
         let nodes = std::fs::read_dir(self.dir.path())
             .unwrap()

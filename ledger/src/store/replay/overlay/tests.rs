@@ -1,4 +1,4 @@
-//! What waits in memory against a plain map, with the database below it.
+//! The in-memory overlay over a database, compared with a plain map.
 
 use std::collections::BTreeMap;
 

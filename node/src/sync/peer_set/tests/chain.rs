@@ -1,5 +1,5 @@
-//! A chain as three founders would have made it: longer than transactions are remembered, executed, each block
-//! certified.
+//! Fixture: an executed chain of three nodes, with every block certified, that spans more than the replay-protection
+//! window.
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -15,17 +15,17 @@ use tempfile::TempDir;
 
 use crate::network::tests::key;
 
-/// The last block. The headers of the two below it name the result of the same one.
+/// The last block. The two headers below it have the same execution commitment.
 pub(crate) const LAST: Height = Height(101);
 /// The founders.
 const NODES: [u32; 3] = [1, 2, 3];
 /// The key of the member who writes.
 const WRITER: u32 = 100;
 
-/// See the module.
+/// The chain, and a store that holds it.
 pub(crate) struct Chain {
     pub(crate) blocks: Vec<Block>,
-    /// With all of it.
+    /// A store with the whole chain.
     pub(crate) store: Store,
     _dir: TempDir,
 }
@@ -82,7 +82,7 @@ impl Chain {
         }
     }
 
-    /// The store of a node that has the first blocks of it.
+    /// Creates the store of a node that has the blocks up to `last`.
     pub(crate) fn begun(&self, data: &std::path::Path, last: Height) -> Store {
         let store = store(data, &self.blocks[0]);
         let mut executor = Executor::open(&store).unwrap();
