@@ -472,7 +472,7 @@ fn one_that_says_it_is_far_ahead_has_nobody_begin_again() {
     runtime.block_on(deceiver.end());
     for node in 1..3 {
         assert!(
-            !network.logged(node).contains("restarting for state sync"),
+            !network.logged(node).contains("; restarting "),
             "{}",
             network.tail(node)
         );
