@@ -35,7 +35,7 @@ pub(crate) enum Lie {
     Ahead,
 }
 
-/// See the module.
+/// A running Byzantine sync peer.
 pub(crate) struct Deceiver {
     network: Network,
 }
