@@ -1,21 +1,22 @@
-//! Searches the seeds and the scenarios that kill each planted bug: `cargo xtask mutants [--name PART,PART] [--seeds N]
+//! Search for the seeds and scenarios that kill each mutant: `cargo xtask mutants [--name PART,PART] [--seeds N]
 //! [--record]`.
 //!
-//! Prints a line for each: the first seed of N that kills it, the invariant, every scenario that breaks. Fails where
-//! one survives, or where what is recorded in `tests/it/planted` is not what was found; `--record` writes it there.
+//! Prints one line per mutant: the first of N seeds that kills it, the violated invariant, and every scenario that
+//! fails. Exits with an error if a mutant survives, or if the result differs from the one recorded in
+//! `tests/it/mutant`. `--record` updates that record.
 
 // A developer's tool speaks to its terminal and stops where it fails.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used)]
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
-#[path = "../tests/it/liar/mod.rs"]
-mod liar;
+#[path = "../tests/it/byzantine/mod.rs"]
+mod byzantine;
+#[path = "../tests/it/mutant/mod.rs"]
+mod mutant;
 #[path = "../tests/it/network/mod.rs"]
 mod network;
-#[path = "../tests/it/planted/mod.rs"]
-mod planted;
-#[path = "../tests/it/script/mod.rs"]
-mod script;
+#[path = "../tests/it/scenario/mod.rs"]
+mod scenario;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,10 +25,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
-use planted::{Mutant, Network, differing, mutants};
+use mutant::{Mutant, Network, differing, mutants};
 use quipu_consensus::simulator::checkers::Violation;
 
-/// What the command line asks for.
+/// The parsed command line.
 struct Wanted {
     name: String,
     seeds: u64,
@@ -35,7 +36,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Whether one of the parts asked for is in its name.
+    /// Whether the mutant's name contains one of the `--name` filters.
     fn names(&self, mutant: &Mutant) -> bool {
         self.name.split(',').any(|part| mutant.name.contains(part))
     }
@@ -65,7 +66,7 @@ fn wanted() -> Wanted {
 
 /// Writes the seed and the invariant that were found into the table of the mutant.
 fn record(mutant: &Mutant, seed: u64, invariant: &str) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/planted");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/mutant");
     let place = format!("    {}, {:?}", mutant.name, mutant.network);
     let recorded = format!("{place} {}, \"{}\", ", mutant.seed, mutant.invariant);
     let found = format!("{place} {seed}, \"{invariant}\", ");
@@ -78,11 +79,11 @@ fn record(mutant: &Mutant, seed: u64, invariant: &str) {
     }
 }
 
-/// The first seed that kills a mutant, and what breaks there.
+/// The first seed that kills a mutant, and the violation that it causes.
 type Killed = Option<(u64, Violation)>;
 
-/// The first of so many seeds that kills each mutant. A seed in which a mutant decides nothing otherwise than the
-/// product is not run for it.
+/// Finds, for each mutant, the first of `seeds` seeds that kills it. A seed is skipped for a mutant that makes the same
+/// decisions in it as the real rules.
 fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     let found: Vec<Mutex<Killed>> = chosen.iter().map(|_| Mutex::new(None)).collect();
     let (next, said) = (AtomicU64::new(1), AtomicUsize::new(0));
@@ -141,7 +142,7 @@ fn search(chosen: &[&'static Mutant], seeds: u64) -> Vec<Killed> {
     pairs.map(|(killed, mutant)| killed.or_else(|| known(mutant))).collect()
 }
 
-/// Prints what kills the mutant; whether all is as recorded.
+/// Prints what kills the mutant, and returns whether that matches the record.
 fn report(mutant: &Mutant, killed: Killed, wanted: &Wanted, scenarios: &BTreeMap<String, String>) -> bool {
     let broken = mutant.breaks(scenarios);
     let recorded = killed
@@ -169,7 +170,7 @@ fn report(mutant: &Mutant, killed: Killed, wanted: &Wanted, scenarios: &BTreeMap
 
 fn main() -> ExitCode {
     let wanted = wanted();
-    let scenarios = script::scenarios();
+    let scenarios = scenario::scenarios();
     let chosen: Vec<&Mutant> = mutants().filter(|mutant| wanted.names(mutant)).collect();
     let found = search(&chosen, wanted.seeds);
     println!(

@@ -1,16 +1,16 @@
-//! Runs seeds of the simulated network with the bare engine in every node: `cargo xtask simulate`, which says more.
+//! Simulator with only the Raft engine in each node. Run it with `cargo xtask simulate`, which documents the options.
 
 #[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::process::ExitCode;
 
-use network::{hunt, lasting, simulate_for};
+use network::{cli, lasting, simulate_for};
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::run::RunOptions;
 
 fn main() -> ExitCode {
-    hunt::hunt("engine", &|wish| {
+    cli::hunt("engine", &|wish| {
         let options = RunOptions {
             frail_disks: wish.frail_disks,
             ailing: wish.ailing,

@@ -1,5 +1,5 @@
-//! Whatever a peer says, an engine neither panics, nor halts, nor cuts what is committed; and when one member of a
-//! network stops lying, the others go on.
+//! Arbitrary peer messages: the engine must not panic, halt or truncate committed blocks, and the network must make
+//! progress once a Byzantine member is silent.
 
 use quipu_consensus::engine::EngineSettings;
 use quipu_consensus::input::{Entropy, SessionId, Tick};
@@ -10,8 +10,8 @@ use quipu_consensus::simulator::process::{ProcessEvent, SimEffect, SimProcess};
 use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use crate::liar::Liar;
-use crate::liar::lying::{lies_at_each_start, lies_for_a_while};
+use crate::byzantine::Liar;
+use crate::byzantine::lying::{lies_at_each_start, lies_for_a_while};
 use crate::network::{SETTINGS, voters};
 
 type Host = EngineHost<RaftRules>;

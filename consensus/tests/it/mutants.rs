@@ -1,12 +1,13 @@
-//! The planted bugs: each is killed by its recorded seed and by its scenario; the product's rules pass the same seed.
+//! Mutation tests: each mutant is killed by its recorded seed and by its scenario, and the real rules pass the same
+//! seed.
 //!
-//! `cargo xtask mutants` searches the seeds anew.
+//! `cargo xtask mutants` repeats the search for the seeds.
 
-use crate::script;
+use crate::scenario;
 
 use std::collections::BTreeSet;
 
-use crate::planted::mutants;
+use crate::mutant::mutants;
 
 #[test]
 fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
@@ -36,7 +37,7 @@ fn every_mutant_is_killed_by_its_seed_and_the_product_passes_it() {
 
 #[test]
 fn every_mutant_breaks_its_scenario() {
-    let scenarios = script::scenarios();
+    let scenarios = scenario::scenarios();
     let survivors: Vec<String> = mutants()
         .filter(|mutant| mutant.play(&scenarios[mutant.scenario]).is_ok())
         .map(|mutant| format!("{} survives {}", mutant.name, mutant.scenario))

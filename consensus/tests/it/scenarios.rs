@@ -1,10 +1,9 @@
-//! Runs the scenarios of `docs/consensus.md`, "Scenarios". Each is a text file named after the required behaviour.
+//! The scenarios of `docs/consensus.md`, "Scenarios". Each is a text file named after the required behaviour.
 //!
-//! `QUIPU_UPDATE=1` rewrites what followed each command; `expect` lines hold whatever is rewritten.
-//! `scenarios/INDEX.md` says where each scenario is shown, those that take clients, stores or connections in other
-//! crates.
+//! `QUIPU_UPDATE=1` regenerates the output of each command, but not the `expect` lines. `scenarios/INDEX.md` lists the
+//! tests for each scenario, including those in other crates that need clients, stores or connections.
 
-use crate::script;
+use crate::scenario;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,9 +15,9 @@ use quipu_consensus::raft::RaftRules;
 fn every_scenario_goes_as_its_transcript_says() {
     let update = std::env::var("QUIPU_UPDATE").is_ok();
     let mut wrong = Vec::new();
-    for (name, file) in script::files() {
+    for (name, file) in scenario::files() {
         let text = fs::read_to_string(&file).unwrap();
-        match script::play(RaftRules, &text) {
+        match scenario::play(RaftRules, &text) {
             Err(why) => wrong.push(format!("{name}: {why}")),
             Ok(played) if update => fs::write(&file, played).unwrap(),
             Ok(played) if played != text => {
@@ -68,7 +67,7 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
                     .join(format!("{file}.rs"));
                 fs::read_to_string(path).is_ok_and(|text| text.contains(&format!("fn {test}(")))
             }
-            None => script::files().contains_key(name),
+            None => scenario::files().contains_key(name),
         };
         if !there {
             wrong.push(format!("there is no {name}"));
@@ -81,7 +80,7 @@ fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
 fn the_index_names_every_scenario_and_nothing_that_is_not_there() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut wrong = Vec::new();
-    let (mut missing, mut texts) = (ids(), script::files());
+    let (mut missing, mut texts) = (ids(), scenario::files());
     for line in fs::read_to_string(folder.join("scenarios/INDEX.md")).unwrap().lines() {
         let mut cells = line.split('|').map(str::trim).skip(1);
         let (Some(id), Some(shown)) = (cells.next(), cells.next()) else {

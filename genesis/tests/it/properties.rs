@@ -1,9 +1,9 @@
-//! Properties of the genesis file: nothing in it makes a reader panic, everything in it enters the network id, and its
-//! order does not.
+//! Property tests of the genesis file: parsing never panics, and the network id depends on every value but not on their
+//! order.
 
 use std::collections::BTreeSet;
 
-use crate::house::{namespace, node, public, signed, unsigned};
+use crate::fixture::{namespace, node, public, signed, unsigned};
 use proptest::prelude::*;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_genesis::ceremony::{assemble, check};

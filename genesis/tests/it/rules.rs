@@ -1,6 +1,6 @@
-//! Every rule of a sound definition, broken alone: one edit of a sound document, one finding.
+//! Genesis validation: for each rule, one edit of a valid document produces exactly one diagnostic.
 
-use crate::house::{namespace, public, unsigned};
+use crate::fixture::{namespace, public, unsigned};
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::GenesisDocument;

@@ -1,4 +1,5 @@
-//! Backups: each way in which one can be wrong is found, and named by its file; a sound one can be copied.
+//! Backup verification: each kind of corruption is detected and reported with its file, and a valid backup can be
+//! copied.
 #![cfg(feature = "store")]
 
 use std::fs;
@@ -9,7 +10,7 @@ use quipu_ledger::backup::{self, BackupError, BackupManifest, FileMismatch, MANI
 use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyOptions};
 
-use crate::network::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
+use crate::fixture::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 
 struct Backup {
     dir: tempfile::TempDir,

@@ -1,5 +1,5 @@
-//! The one rule of what a commit certificate proves, held against plain counting, whoever signs in whichever majority;
-//! and every way of forging one, each of which spoils it whatever else is good.
+//! Commit certificates: the quorum rule compared with naive counting for any set of signers, and every kind of forgery,
+//! each of which invalidates the whole certificate.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::rules::ChainTip;
 
-use crate::network::*;
+use crate::fixture::*;
 
 /// Most slots of a membership here.
 const SLOTS: u32 = 6;

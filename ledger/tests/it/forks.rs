@@ -1,4 +1,4 @@
-//! Two chains of one network beside each other: where they part, and whom that proves to have lied.
+//! Comparison of two chains of one network: where they diverge, and which nodes that proves to have equivocated.
 #![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Slot, Term};
@@ -10,9 +10,9 @@ use quipu_ledger::verify::{
     self, AuditFinding, BlockSource, Comparison, Level, OpenedCopy, RawBlock, VerifyOptions, VerifyReport,
 };
 
-use crate::network::filled::{CERTIFIED, EXECUTED, TIP};
-use crate::network::raw::{copy_of, original};
-use crate::network::*;
+use crate::fixture::filled::{CERTIFIED, EXECUTED, TIP};
+use crate::fixture::raw::{copy_of, original};
+use crate::fixture::*;
 
 /// A chain in memory.
 #[derive(Clone)]

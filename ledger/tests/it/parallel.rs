@@ -1,12 +1,12 @@
-//! Execution by many threads against execution in order: the same effects, byte for byte, whatever is contended.
+//! Parallel execution compared with sequential execution: the effects are identical under any contention.
 
 use model::{BlockPlan, TransactionPlan};
 use proptest::prelude::*;
 use quipu_ledger::execute::{Parallelism, execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
+use crate::fixture::{delete, put, require};
 use crate::model;
-use crate::network::{delete, put, require};
 use crate::state::Maps;
 
 /// Threads that are made for each job.

@@ -1,4 +1,4 @@
-//! The rules seen to accept a small chain, and to refuse each way of breaking it with the code that names it.
+//! Chain validation: a small valid chain is accepted, and each kind of invalid block is rejected with its error code.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -15,7 +15,7 @@ use quipu_ledger::rules::{self, BlockValidationError, ChainTip, ProposerSignatur
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
 
-use crate::network::*;
+use crate::fixture::*;
 
 /// A chain of three nodes with block 0 and node 0's opening block.
 fn opened() -> ChainTip {

@@ -1,4 +1,4 @@
-//! Chains that come as blocks alone, in order, from anything that has them: verified as a copy is, and made into one.
+//! Chains read as a plain sequence of blocks: they are verified like a store, and can be imported into one.
 #![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Incarnation};
@@ -6,9 +6,9 @@ use quipu_ledger::block::Block;
 use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, AuditFinding, BlockSource, FindingLocation, RawBlock, VerifyOptions, VerifyReport};
 
-use crate::network::filled::{CERTIFIED, TIP};
-use crate::network::raw::original;
-use crate::network::*;
+use crate::fixture::filled::{CERTIFIED, TIP};
+use crate::fixture::raw::original;
+use crate::fixture::*;
 
 /// Blocks as they come from somewhere, changed on their way where `change` says so.
 struct Stream {

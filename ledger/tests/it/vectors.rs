@@ -1,4 +1,5 @@
-//! `vectors.json`: every encoding and hash of `FORMAT.md` by example. The test makes the examples anew and compares.
+//! `vectors.json`: an example of every encoding and hash in `FORMAT.md`. The test regenerates the examples and compares
+//! them with the file.
 //!
 //! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it vectors` writes the file: only for a new format.
 #![cfg(feature = "store")]
@@ -30,7 +31,7 @@ use quipu_ledger::vote::{EngineId, VoteStatement};
 use serde_json::{Value, json};
 
 use crate::chain::{Chain, by, with_newcomer};
-use crate::network::*;
+use crate::fixture::*;
 use crate::{lies, python};
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {

@@ -1,7 +1,8 @@
-//! Real processes in network namespaces under every fault that can be done to them: what clients see is linearizable,
-//! each transaction is in the chain at most once, nothing acknowledged is lost, and all copies are equal.
+//! Chaos tests of real nodes: under all injected faults, histories are linearizable, each transaction is in the chain
+//! at most once, no acknowledged write is lost, and all stores are equal.
 //!
-//! `QUIPU_CHAOS_SECONDS` says for how long, `QUIPU_CHAOS_SEED` which faults, `QUIPU_CHAOS_NODES` how many nodes.
+//! `QUIPU_CHAOS_SECONDS` sets the duration, `QUIPU_CHAOS_SEED` the fault schedule, and `QUIPU_CHAOS_NODES` the number
+//! of nodes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -15,10 +16,10 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;
 use quipu_testkit::{by_tier, first_seed, number};
 
+use crate::chaos::Lab;
+use crate::chaos::load::{Habits, Load};
+use crate::chaos::nemesis::Nemesis;
 use crate::history;
-use crate::lab::Lab;
-use crate::lab::load::{Habits, Load};
-use crate::lab::nemesis::Nemesis;
 use crate::processes::copies;
 
 /// What the clients do where nothing else is wanted.

@@ -1,4 +1,4 @@
-//! The admitter at the door of a real store: a peer that forwards what its sender has not signed loses its lanes.
+//! Admission on a real store: a peer that forwards transactions with invalid signatures loses its ingress sub-queues.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use quipu_node::telemetry::latency::PipelineLatencies;
 use quipu_node::telemetry::status::SharedStatus;
 use quipu_node::validation::signature_cache::SignatureCache;
 
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 fn signed(founding: &Founding, sender: &SecretKey, nonce: u8) -> SignedTransaction {
     let body = TransactionBody {

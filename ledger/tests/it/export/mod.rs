@@ -1,13 +1,13 @@
-//! Exports: what a copy gives, what a reader takes, and what it proves.
+//! Tests of chain exports: writing, reading and verifying.
 #![cfg(feature = "store")]
 
 mod format;
-use crate::network;
+use crate::fixture;
 mod proof;
 
 use std::sync::OnceLock;
 
-use network::*;
+use fixture::*;
 use quipu_crypto::id::Term;
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;

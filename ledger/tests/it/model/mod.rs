@@ -1,7 +1,7 @@
-//! A naive ledger: maps that are cloned for each transaction. What the real execution and store are compared with.
+//! Reference model of the ledger, with which execution and the store are compared: maps that are cloned for each
+//! transaction.
 //!
-//! Invariant: shares no code with `execute` beyond the types, and forgets nothing: a duplicate is an id that was ever
-//! seen before it expired.
+//! It shares only types with `execute`, and never prunes: a duplicate is any id that was seen before it expired.
 #![allow(dead_code, missing_docs, unreachable_pub)] // each test target uses its own part
 
 mod journal;
@@ -20,7 +20,7 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_bytes::Bytes;
 
-use crate::network;
+use crate::fixture;
 
 type Key = (String, Vec<u8>);
 
@@ -56,7 +56,7 @@ impl Model {
         *self.executed.last().unwrap()
     }
 
-    /// What the replay memory holds: all that expires after the last ten-second mark.
+    /// The expected replay-protection set: everything that expires after the last ten-second mark.
     pub fn recent(&self) -> Vec<(TimeMs, TransactionId)> {
         let mark = self.time.0 / 10_000 * 10_000;
         let mut recent: Vec<_> = self
@@ -272,30 +272,30 @@ pub fn plans(blocks: std::ops::Range<usize>) -> impl Strategy<Value = Vec<BlockP
 
 /// Makes the chain of a plan, block 0 and the first opening included.
 pub fn chain(plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
-    chain_in(HEADER_VERSION, network::membership(1), plans)
+    chain_in(HEADER_VERSION, fixture::membership(1), plans)
 }
 
 /// The same in that format, and with that membership of one voter.
 pub fn chain_in(format: u8, membership: Membership, plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
-    let genesis = network::genesis_in(format, 7, membership.clone());
+    let genesis = fixture::genesis_in(format, 7, membership.clone());
     let mut tip = ChainTip::genesis(&genesis).unwrap();
-    let opening = network::opening(&tip, Term(1), 0, &[0]);
+    let opening = fixture::opening(&tip, Term(1), 0, &[0]);
     tip = tip.check(&opening).unwrap();
     let mut blocks = vec![genesis, opening];
     let mut made: Vec<SignedTransaction> = Vec::new();
     for plan in plans {
         let header = tip.header();
         if plan.opening {
-            blocks.push(network::opening(&tip, header.term.next(), 0, &[0]));
+            blocks.push(fixture::opening(&tip, header.term.next(), 0, &[0]));
         } else {
             let time = header.time.plus(plan.pause_ms);
             let transactions = plan
                 .transactions
                 .iter()
                 .filter_map(|plan| make(plan, &tip, time, &mut made));
-            let body = network::transactions_of(transactions.collect());
+            let body = fixture::transactions_of(transactions.collect());
             let header = tip.next(header.term, time, Slot(0), header.executed, &body);
-            blocks.push(rules::seal(header, body, &network::node_key(0)).unwrap());
+            blocks.push(rules::seal(header, body, &fixture::node_key(0)).unwrap());
         }
         tip = tip.check(blocks.last().unwrap()).unwrap();
     }
@@ -318,7 +318,7 @@ fn make(
         } => {
             let expires_at = TimeMs(time.0.checked_add_signed(*lifetime_ms).unwrap());
             let number = u64::try_from(made.len()).unwrap();
-            let transaction = network::transaction(tip.network(), *sender, number, expires_at, operations.clone());
+            let transaction = fixture::transaction(tip.network(), *sender, number, expires_at, operations.clone());
             made.push(transaction.clone());
             Some(transaction)
         }

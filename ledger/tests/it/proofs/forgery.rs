@@ -1,11 +1,11 @@
-//! Who wants a light client to believe what a key never held, or that it holds nothing.
+//! Forged state proofs: a value that the key never had, or a false absence.
 
 use quipu_ledger::proof::{EntryValidity, StateProof, StateProofError, StateQuery};
 use quipu_ledger::receipt::{ReceiptError, VerifyPolicy};
 use quipu_ledger::state::StateKey;
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 use super::{asked, namespace};
 
 /// Some keys, of which one was written twice and one deleted, under a certificate.

@@ -1,4 +1,4 @@
-//! Who can be shown to have lied, and who cannot: an honest node, whatever its peers do to it.
+//! Evidence of misbehaviour: it convicts a Byzantine node, and never an honest one, whatever its peers do.
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
@@ -11,8 +11,8 @@ use quipu_ledger::receipt::VoterSetTransition;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::chain::*;
+use super::fixture::*;
 use super::lies::*;
-use super::network::*;
 
 /// What everybody who has the genesis finds, from the bytes of a file.
 fn judged(chain: &Chain, evidence: &Evidence) -> Result<VerifiedEvidence, EvidenceError> {

@@ -1,6 +1,5 @@
-//! Who wants a light client to believe what never was. Each forger has what he could have: the whole chain, keys of his
-//! own, the key of one voter, requests that were approved and never carried out, and every signature that honest nodes
-//! ever gave.
+//! Forged receipts. The attacker has the whole chain, keys of its own, the key of one voter, requests that were
+//! approved but never applied, and every signature that honest nodes have made.
 
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle::InclusionProof;
@@ -14,7 +13,7 @@ use quipu_ledger::receipt::{
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 
 use super::chain::*;
-use super::network::*;
+use super::fixture::*;
 
 fn judged(chain: &Chain, receipt: &Receipt) -> Result<(), ReceiptError> {
     receipt.verify(&chain.genesis, &VerifyPolicy::default()).map(|_| ())

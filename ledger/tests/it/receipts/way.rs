@@ -1,4 +1,4 @@
-//! From the founders to those who vote today: how short the way is, and who tries to lead a reader astray on it.
+//! Voter transitions from the genesis to the current voters: the length of the proof, and forgeries of it.
 
 use quipu_crypto::id::{Height, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
@@ -11,8 +11,8 @@ use quipu_ledger::{codec, rules};
 
 use super::NEWEST;
 use super::chain::*;
+use super::fixture::*;
 use super::lies::stored;
-use super::network::*;
 
 fn judged(chain: &Chain, receipt: &Receipt) -> Result<usize, ReceiptError> {
     let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default())?;

@@ -1,4 +1,4 @@
-//! Reads: pages of scans, views that stand still, histories.
+//! Reads: paged scans, consistent views and key histories.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
@@ -6,8 +6,8 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::{Executor, Store};
 
 use super::{append, create};
+use crate::fixture::{delete, put};
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::{delete, put};
 
 fn namespace(name: &str) -> Namespace {
     Namespace::new(name).unwrap()

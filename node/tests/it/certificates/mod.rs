@@ -1,5 +1,5 @@
-//! Commit certificates in a network of whole replicas: one forms of whatever is committed, everybody learns of it, the
-//! next block carries it, and nobody is fooled by a forged one.
+//! Commit certificates in a cluster of replicas: committed blocks are certified, every node learns the certificate, the
+//! next block carries it, and forged ones are rejected.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use quipu_node::protocol::peer::PeerFrame;
 use quipu_node::validation::CommitSignature;
 
 use crate::cluster::Cluster;
-use crate::founding::Founding;
+use crate::genesis::Founding;
 
 /// The signature of `key` for the block that `tip` ends with, as `signer` sends it.
 fn signed(tip: &ChainTip, key: &SecretKey) -> PeerFrame {

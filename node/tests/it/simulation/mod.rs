@@ -1,31 +1,31 @@
-//! Seeded runs of whole replicas over the real rules: real keys, blocks, admission and execution, on simulated disks
-//! and a simulated network. Many seeds, no violation; the same seed twice, the same run.
+//! Seeded simulations of whole replicas, with real keys, blocks, admission and execution on simulated disks and
+//! network. No seed may violate an invariant, and runs must be deterministic.
 //!
-//! `QUIPU_SEEDS` sets how many seeds, `QUIPU_FIRST_SEED` where to begin; a failure names its seed and prints its trace.
+//! `QUIPU_SEEDS` sets the number of seeds and `QUIPU_FIRST_SEED` the first one. A failure prints its seed and trace.
 
 mod clients;
 mod derived;
-#[path = "../../../../consensus/tests/it/network/fleet.rs"]
-mod fleet;
 mod host;
 mod image;
 mod network;
 mod record;
+#[path = "../../../../consensus/tests/it/network/runner.rs"]
+mod runner;
 mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use fleet::run_seeds;
 use network::{Outcome, simulate_for};
 use quipu_consensus::simulator::coverage::CoverageMark;
 use quipu_consensus::simulator::run::RunOptions;
 use quipu_testkit::{by_tier, first_seed, number};
+use runner::run_seeds;
 
 /// Seeds of the full tier. With at least this many, every fault must have struck.
 const SEEDS: u64 = 200;
 
-/// Clients do not fill a window with one block here, two blocks in one place take a liar, and whoever loses its vote
-/// goes on as a learner.
+/// Coverage marks that this simulation cannot reach: no single block fills the window, conflicting blocks need a
+/// Byzantine node, and a removed voter stays as a learner.
 const IMPOSSIBLE_SIGHTS: &[CoverageMark] = &[
     CoverageMark::Evidence,
     CoverageMark::LargeBlock,
