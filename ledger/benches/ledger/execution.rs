@@ -14,8 +14,8 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
 use quipu_ledger::store::ExecutionPool;
 
+use crate::fixture;
 use crate::measure::{foreground_cpu_time, median};
-use crate::network;
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug)]
@@ -104,9 +104,9 @@ fn block(workload: Workload, size: u64, tip: &ChainTip) -> (Block, MemoryState) 
     let expires_at = tip.header().time.plus(30_000);
     let make = |number: u64| {
         let operations = operations(workload, number);
-        network::transaction(tip.network(), 0, number, expires_at, operations)
+        fixture::transaction(tip.network(), 0, number, expires_at, operations)
     };
-    let block = network::next(tip, network::transactions_of((0..size).map(make).collect()));
+    let block = fixture::next(tip, fixture::transactions_of((0..size).map(make).collect()));
     let mut memory = MemoryState::default();
     for operation in block.transactions().iter().flat_map(|tx| &tx.body().operations) {
         let stored = StoredValue {
@@ -138,9 +138,9 @@ impl Timings {
 }
 
 pub(crate) fn run(rounds: usize, threads: usize) {
-    let membership = network::membership(1);
-    let tip = ChainTip::genesis(&network::genesis(1, membership.clone())).unwrap();
-    let tip = tip.check(&network::opening(&tip, Term(1), 0, &[0])).unwrap();
+    let membership = fixture::membership(1);
+    let tip = ChainTip::genesis(&fixture::genesis(1, membership.clone())).unwrap();
+    let tip = tip.check(&fixture::opening(&tip, Term(1), 0, &[0])).unwrap();
     let (one, many) = (ExecutionPool::none(), ExecutionPool::new(threads).unwrap());
     println!("us per transaction: CPU time to decode and to commit, and execution with 1 and {threads} threads");
     println!("workload      size  decode commit |  wall 1   wall {threads}  gain  |  cpu 1   cpu {threads}   cost");

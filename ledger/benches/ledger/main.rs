@@ -22,8 +22,6 @@ mod execution;
 mod measure;
 mod throughput;
 
-use fixture as network;
-
 fn main() {
     // Cargo appends `--bench` to the arguments.
     let mut arguments = std::env::args().skip(1).filter(|argument| argument != "--bench");

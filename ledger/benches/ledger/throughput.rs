@@ -13,8 +13,8 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreOptions};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
+use crate::fixture;
 use crate::measure::{background_cpu_time, bytes_written, foreground_cpu_time, temp_dir};
-use crate::network;
 
 /// About as many 200-byte puts as a busy leader puts into one block.
 const BLOCK: u64 = 500;
@@ -42,12 +42,12 @@ fn transaction(model: &TransactionBody, number: u64, keys: u64) -> SignedTransac
 
 fn next(tip: &ChainTip, keys: u64) -> Block {
     let parent = tip.header();
-    let put = vec![network::put("default", "key", "value")];
-    let model = network::transaction(tip.network(), 0, 0, parent.time.plus(60_000), put);
+    let put = vec![fixture::put("default", "key", "value")];
+    let model = fixture::transaction(tip.network(), 0, 0, parent.time.plus(60_000), put);
     let numbers = (0..BLOCK).map(|index| parent.height.get() * BLOCK + index);
-    let body = network::transactions_of(numbers.map(|number| transaction(model.body(), number, keys)).collect());
+    let body = fixture::transactions_of(numbers.map(|number| transaction(model.body(), number, keys)).collect());
     let header = tip.next(parent.term, parent.time.plus(25), Slot(0), parent.executed, &body);
-    rules::seal(header, body, &network::node_key(0)).unwrap()
+    rules::seal(header, body, &fixture::node_key(0)).unwrap()
 }
 
 /// Runs `work`, and adds its CPU time to `sum`.
@@ -66,7 +66,7 @@ struct Ledger {
 
 impl Ledger {
     fn create(dir: &Path, mebibytes: usize, threads: usize) -> Self {
-        let genesis = network::genesis(1, network::membership(1));
+        let genesis = fixture::genesis(1, fixture::membership(1));
         let settings = StoreOptions {
             write_buffers: mebibytes * 1024 * 1024,
             block_cache: mebibytes * 768 * 1024,
@@ -76,7 +76,7 @@ impl Ledger {
         let store = Store::create_with(dir, network, &genesis, Incarnation::default(), &settings).unwrap();
         let mut executor = Executor::open_with(&store, ExecutionPool::new(threads).unwrap()).unwrap();
         let tip = ChainTip::genesis(&genesis).unwrap();
-        let opening = network::opening(&tip, Term(1), 0, &[0]);
+        let opening = fixture::opening(&tip, Term(1), 0, &[0]);
         store.write_log(&[LogChange::Append(opening.clone())], true).unwrap();
         executor.execute(&opening).unwrap();
         let tip = tip.check(&opening).unwrap();

@@ -12,7 +12,7 @@ use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 use tempfile::TempDir;
 
-use crate::network;
+use crate::fixture;
 
 /// One copy of chain and state.
 pub(crate) struct Ledger {
@@ -26,14 +26,14 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Creates a ledger with the genesis block and the opening block executed, identical in every process.
     pub(crate) fn new() -> Self {
-        let genesis = network::genesis(0, network::membership(3));
+        let genesis = fixture::genesis(0, fixture::membership(3));
         let tip = ChainTip::genesis(&genesis).unwrap();
-        let opening = network::opening(&tip, Term(1), 0, &[0, 1]);
+        let opening = fixture::opening(&tip, Term(1), 0, &[0, 1]);
         let dir = tempfile::tempdir().unwrap();
         let store = Store::create(dir.path(), tip.network(), &genesis, Incarnation([0; 16])).unwrap();
         let mut ledger = Self {
             tip: tip.check(&opening).unwrap(),
-            leader: network::node_key(0),
+            leader: fixture::node_key(0),
             executor: Executor::open(&store).unwrap(),
             store,
             _dir: dir,
@@ -46,9 +46,9 @@ impl Ledger {
     /// A signed put of 200 bytes under a key of its own.
     pub(crate) fn transaction(&self, number: u64) -> Vec<u8> {
         let key = format!("{:016x}", number.reverse_bits());
-        let put = network::put("default", &key, &"v".repeat(200));
+        let put = fixture::put("default", &key, &"v".repeat(200));
         let expires_at = self.tip.header().time.plus(1);
-        let transaction = network::transaction(self.tip.network(), 0, number, expires_at, vec![put]);
+        let transaction = fixture::transaction(self.tip.network(), 0, number, expires_at, vec![put]);
         transaction.bytes().to_vec()
     }
 
@@ -60,7 +60,7 @@ impl Ledger {
             [false]
         );
         assert!(verify_batch(&[transaction.signed_hash()]));
-        let (last, body) = (self.tip.header(), network::transactions_of(vec![transaction]));
+        let (last, body) = (self.tip.header(), fixture::transactions_of(vec![transaction]));
         let header = self.tip.next(last.term, last.time, last.proposer, last.executed, &body);
         let block = rules::seal(header, body, &self.leader).unwrap();
         self.tip = self.tip.extend(&block).unwrap();

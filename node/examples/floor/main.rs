@@ -11,10 +11,10 @@
     clippy::indexing_slicing
 )]
 
-mod ledger;
 #[path = "../../../ledger/tests/it/fixture/mod.rs"]
 #[expect(unexpected_cfgs, reason = "the ledger's features are not known here")]
-mod network;
+mod fixture;
+mod ledger;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsFd as _, OwnedFd};
