@@ -4,6 +4,9 @@
 //! error.
 
 mod docs;
+mod examples;
+#[cfg(test)]
+mod help_tests;
 mod recover;
 mod signals;
 
@@ -22,14 +25,18 @@ use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 
 use self::docs::{Completions, Man};
+use self::examples::WithExamples as _;
 use self::recover::RecoverArgs;
 
 /// The limit on open files that the node requests, for RocksDB table files and connections.
 const OPEN_FILE_LIMIT: u64 = 65_536;
 
 /// Set up and run a node of a Quipu network.
+///
+/// A node keeps its key, its configuration and its copy of the chain in one directory. Create the directory with
+/// `init`, and start the node with `run`. To send transactions or manage the network, use the `quipu` client.
 #[derive(Debug, Parser)]
-#[command(name = "quipu-node", version, about, max_term_width = 100)]
+#[command(name = "quipu-node", version, max_term_width = 100, with_examples())]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

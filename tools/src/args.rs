@@ -11,6 +11,9 @@ use quipu_ledger::operation::Namespace;
 use crate::output::OutputFormat;
 use crate::output::format::{Contacts, read_contacts, read_duration, read_namespace};
 
+/// Set on each option, because `next_help_heading` would also apply to the options declared after this group.
+const GLOBAL_HEADING: &str = "Global options";
+
 /// Options accepted by every subcommand.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GlobalArgs {
@@ -18,6 +21,7 @@ pub(crate) struct GlobalArgs {
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_HEADING,
         value_enum,
         default_value_t,
         env = "QUIPU_OUTPUT",
@@ -28,6 +32,7 @@ pub(crate) struct GlobalArgs {
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_HEADING,
         value_name = "DIR|FILE",
         value_parser = path_parser(),
         env = "QUIPU_NETWORK",
@@ -39,6 +44,7 @@ pub(crate) struct GlobalArgs {
     #[arg(
         long = "contact",
         global = true,
+        help_heading = GLOBAL_HEADING,
         value_name = "KEY@HOST:PORT",
         value_parser = read_contacts,
         env = "QUIPU_CONTACTS",
@@ -47,7 +53,7 @@ pub(crate) struct GlobalArgs {
     pub(crate) contacts: Vec<Contacts>,
     /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
     /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
-    #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
 }
 

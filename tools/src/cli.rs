@@ -3,12 +3,17 @@
 //!
 //! An invalid command line exits with code 2 before anything is done. In JSON mode, the error is a JSON object.
 
+mod examples;
+#[cfg(test)]
+mod help_tests;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use self::examples::WithExamples as _;
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
 use crate::commands::data::{block, get, history, scan, tx, watch};
@@ -27,6 +32,7 @@ const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification f
 /// offline. Commands that contact a network need --network and, except on a development network, a key file.
 #[derive(Debug, Parser)]
 #[command(name = "quipu", version, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
+#[command(with_examples())]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
@@ -70,6 +76,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Namespace(namespace::Namespace),
     /// Show and set the network's parameters, such as the number of approvals that a change needs.
+    ///
+    /// Parameters start with their values in the genesis, and are the same on all nodes. Setting one is a membership
+    /// change, which administrators must approve.
     #[command(subcommand)]
     Parameter(parameter::Parameter),
     /// Show, sign and send requests that need several administrators' approval.
@@ -80,6 +89,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Request(request::Request),
     /// Generate and inspect keys.
+    ///
+    /// Members and administrators are identified by Ed25519 keys. Keep the key file secret, and share only the public
+    /// key. These commands work offline.
     #[command(subcommand)]
     Key(key::Key),
     /// Build a signed genesis from the organisations' public files (the genesis ceremony).
@@ -90,15 +102,27 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Genesis(genesis::Genesis),
     /// Create, send and look up transactions.
+    ///
+    /// A transaction is a list of puts, deletes and conditions that a member signs and the ledger applies atomically.
+    /// If a condition does not hold, the transaction is recorded in the chain but has no effect.
     #[command(subcommand)]
     Tx(tx::Tx),
     /// Get and verify receipts, which prove a transaction to third parties offline.
+    ///
+    /// A receipt is a file with a transaction, its outcome and the voters' signatures. A member fetches it from the
+    /// network, and anyone who has the genesis can verify it.
     #[command(subcommand)]
     Receipt(receipt::Receipt),
     /// Verify evidence that a node has misbehaved.
+    ///
+    /// Evidence is a file with signed statements that a correct node would not have made, such as two conflicting
+    /// blocks. `quipu verify --evidence` writes such files, and anyone who has the genesis can verify them.
     #[command(subcommand)]
     Evidence(evidence::Evidence),
     /// Verify state proofs, which prove a key's value or its absence to third parties.
+    ///
+    /// `quipu get` and `quipu scan` write a proof with --proof and --out. Anyone who has the genesis can verify it
+    /// offline.
     #[command(subcommand)]
     Proof(proof::Proof),
     /// Read the value of a key.
@@ -119,6 +143,9 @@ pub(crate) enum Command {
     /// page on standard error. Exits with code 4 if the key was never written.
     History(history::History),
     /// Inspect blocks.
+    ///
+    /// A block is a batch of transactions, identified by its height in the chain. To follow new blocks, use `quipu
+    /// watch`.
     #[command(subcommand)]
     Block(block::Block),
     /// Stream blocks as they are executed.
@@ -155,13 +182,25 @@ pub(crate) enum Command {
     /// which `quipu backup restore` can turn into a node. Exits with code 3 if verification fails.
     Import(import::Import),
     /// Back up running nodes, verify backups, and restore them as new nodes.
+    ///
+    /// A backup is a directory with a consistent copy of a node's chain and state. It is written on the node's machine,
+    /// so copy it elsewhere. A restored node has a new key, and must be added to the network.
     #[command(subcommand)]
     Backup(backup::Backup),
     /// Measure throughput and latency of signed transactions.
+    ///
+    /// Sends a generated workload to a running network, and reports the commit rate, latency percentiles and the
+    /// resource use of each node. The transactions are real and stay in the chain permanently, under keys that start
+    /// with `bench/`, so use a development or test network.
     Bench(bench::Bench),
     /// Print a shell completion script.
+    ///
+    /// Writes the script to standard output. Save it in your shell's completion directory, or source it from the
+    /// shell's startup file.
     Completions(docs::Completions),
     /// Print the man page of a subcommand, or write all man pages to a directory.
+    ///
+    /// The pages are in roff format and are generated from this help text.
     Man(docs::Man),
 }
 

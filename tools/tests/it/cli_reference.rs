@@ -11,7 +11,10 @@ const INTRODUCTION: &str = "\
 # Command-line reference
 
 `quipu` is the client, audit and administration tool, and `quipu-node` is the node. This page is generated from their
-`--help`. The options listed under [`quipu`](#quipu) apply to all its commands.
+`--help`. The options listed under [`quipu`](#quipu) are global: they apply to all its commands.
+
+Most examples assume that `QUIPU_NETWORK` names a development network, whose keys are used by default. On any other
+network, pass a member's key with `--key`, and approve membership changes with `--administrator`.
 
 Data goes to standard output, and everything else to standard error. With `--output json`, a command prints JSON, and an
 error is an object with a stable `code`. Exit codes are stable too; the wording of messages is not.
@@ -38,14 +41,18 @@ struct Help {
     commands: Vec<Entry>,
     options: Vec<Entry>,
     epilogue: String,
+    examples: String,
 }
 
 fn parse(text: &str) -> Help {
+    let (text, examples) = text.split_once("\nExamples:\n").unwrap();
+    let examples = examples.lines().map(|line| line.strip_prefix("  ").unwrap_or(line));
     let (about, rest) = text.split_once("Usage: ").unwrap();
     let (usage, rest) = rest.split_once("\n\n").unwrap();
     let mut help = Help {
         about: about.trim().to_owned(),
         usage: usage.to_owned(),
+        examples: examples.collect::<Vec<_>>().join("\n"),
         ..Help::default()
     };
     let mut in_commands = false;
@@ -108,6 +115,7 @@ fn describe(page: &mut String, program: &Path, words: &[&str], global: &[Entry])
     if !help.epilogue.is_empty() && !help.epilogue.starts_with("Exit codes") {
         *page += &format!("\n```text\n{}```\n", help.epilogue);
     }
+    *page += &format!("\nExamples:\n\n```sh\n{}\n```\n", help.examples);
     let global = if words.len() == 1 { &help.options } else { global };
     for (command, _) in &help.commands {
         describe(page, program, &[words, &[command]].concat(), global);
