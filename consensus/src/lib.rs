@@ -9,7 +9,45 @@
 //! compares the hash of the previous block. `docs/consensus.md` describes the other differences from the Raft paper,
 //! and defines the codes such as `I20` or `D-10` that appear in comments and simulator failures.
 //!
-//! ## Driving the engine
+//! # Example
+//!
+//! Simulate three voters for 15 seconds, first with faults and then without:
+//!
+//! ```
+//! use quipu_consensus::block::Configuration;
+//! use quipu_consensus::engine::EngineSettings;
+//! use quipu_consensus::raft::RaftRules;
+//! use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup};
+//! use quipu_consensus::simulator::run::{RunOptions, run};
+//! use quipu_crypto::id::Slot;
+//!
+//! let settings = EngineSettings {
+//!     election_min_ms: 150,
+//!     election_max_ms: 300,
+//!     heartbeat_ms: 30,
+//!     stall_ms: 1_500,
+//!     hello_wait_ms: 400,
+//!     append_bytes: 600,
+//!     window_bytes: 2_000,
+//!     uncommitted_bytes: 6_000,
+//!     cache_bytes: 2_000,
+//!     near_blocks: 5,
+//! };
+//! let members = Configuration { voters: (1..=3).map(Slot).collect(), ..Configuration::default() };
+//! let options = RunOptions::lasting(15_000, settings.hello_wait_ms, settings.election_max_ms);
+//! let simulate = |seed| {
+//!     let setup = EngineSetup { settings, rules: RaftRules, configuration: members.clone(), large_one_of: 40 };
+//!     run::<EngineHost<RaftRules>>(setup, members.clone(), seed, options)
+//! };
+//!
+//! let report = simulate(1);
+//! assert!(report.violation.is_none(), "no invariant was violated");
+//! assert!(report.height > 0, "blocks were committed");
+//! assert_eq!(simulate(1).hash, report.hash, "the seed determines every event");
+//! assert_ne!(simulate(2).hash, report.hash);
+//! ```
+//!
+//! # Driving the engine
 //!
 //! The host must do the following:
 //!
@@ -55,7 +93,7 @@
 //! }
 //! ```
 //!
-//! ## How a block commits
+//! # How a block commits
 //!
 //! 1. The leader appends the block, stages the write and sends the block without waiting for its own fsync.
 //! 2. Each follower checks the previous block's hash, truncates any conflicting suffix and stages the write.
@@ -63,7 +101,7 @@
 //! 4. The leader counts the durable copies, including its own.
 //! 5. A block of the leader's term commits when a quorum has it. Followers with waiting clients are notified at once.
 //!
-//! ## How the membership changes
+//! # How the membership changes
 //!
 //! 1. The leader may propose a joint block once it has committed a block of its term and no other change is in
 //!    progress.
@@ -73,7 +111,7 @@
 //! 4. When the joint block is committed and certified, the leader proposes the final block.
 //! 5. Removed nodes are told that the final block is committed. A leader that removed itself steps down last.
 //!
-//! ## Modules
+//! # Modules
 //!
 //! - [`engine`], [`input`], [`output`], [`message`] and [`block`] define the interface between the engine and its host.
 //! - [`raft`] implements the engine. Every safety-critical decision is a method of [`raft::Rules`], so that a test can
@@ -87,7 +125,7 @@
 //! implementations. Each mutant must be caught by a simulator seed and by a scenario, and `cargo xtask mutants`
 //! searches for both.
 //!
-//! ## Left out by design
+//! # Left out by design
 //!
 //! - Leases. A round of heartbeats confirms every linearizable read, so read safety does not depend on clocks.
 //! - Forwarding. A follower only reports that it is not the leader, and the host forwards the request.
@@ -96,7 +134,7 @@
 //!   the followers must check that a joint block is certified before the final block.
 //! - Membership policy. The engine reports whether a learner has caught up, and the host decides who may join.
 //!
-//! ## Known limits
+//! # Known limits
 //!
 //! A starting node waits only for a quorum of its peers, because otherwise no node could start while another is down. A
 //! node restored from an old copy of its disk therefore votes if every peer that remembers its later promises is down,

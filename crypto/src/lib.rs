@@ -5,6 +5,25 @@
 //! for another. Signatures are verified by the ZIP-215 rules, so single and batch verification always agree, and so do
 //! all replicas.
 //!
+//! # Example
+//!
+//! A signature covers both the bytes and their purpose:
+//!
+//! ```
+//! use quipu_crypto::hash::{Context, Hash};
+//! use quipu_crypto::key::SecretKey;
+//! use quipu_crypto::signature;
+//!
+//! let key = SecretKey::generate()?;
+//! let as_transaction = Hash::of(Context::Transaction, &[b"the same bytes"]);
+//! let as_vote = Hash::of(Context::Vote, &[b"the same bytes"]);
+//!
+//! let signed = key.sign(&as_transaction);
+//! assert!(signature::verify(&key.public(), &as_transaction, &signed));
+//! assert!(!signature::verify(&key.public(), &as_vote, &signed));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! # Modules
 //!
 //! | Module | Contents |
@@ -14,8 +33,8 @@
 //! | [`key_file`] | Secret key files, plain or encrypted, and public key files |
 //! | [`signature`] | Signatures, with single and batch verification |
 //! | [`merkle`] | RFC 6962 Merkle trees with inclusion and consistency proofs |
-//! | [`lattice`] | LtHash, a homomorphic hash of a set that changes |
-//! | [`tally`] | A keyed, order-independent checksum for comparing two multisets |
+//! | [`lthash`] | LtHash, a homomorphic hash of a set that changes |
+//! | [`multiset_checksum`] | A keyed, order-independent checksum for comparing two multisets |
 //! | [`random`] | Random bytes for keys, nonces and incarnations |
 //! | [`id`] | Heights, terms, slots, timestamps, and the ids of blocks, transactions and networks |
 //!

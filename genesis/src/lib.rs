@@ -20,6 +20,41 @@
 //!
 //! `docs/founding.md` describes the procedure for operators.
 //!
+//! # Example
+//!
+//! Two organisations create a genesis, which is complete only when both have signed it:
+//!
+//! ```
+//! use quipu_crypto::id::{Incarnation, TimeMs};
+//! use quipu_crypto::key::SecretKey;
+//! use quipu_genesis::{GenesisDocument, NodeFile, OrganisationFile, ceremony};
+//! use quipu_ledger::membership::NodeRole;
+//!
+//! let (acme, bank) = (SecretKey::generate()?, SecretKey::generate()?);
+//! let node = NodeFile {
+//!     name: "acme1".to_owned(),
+//!     key: SecretKey::generate()?.public(),
+//!     incarnation: Incarnation(quipu_crypto::random::bytes()?),
+//!     address: "acme.example:7000".to_owned(),
+//! };
+//! let organisations = [
+//!     OrganisationFile::new("acme", acme.public()).with_node(node, NodeRole::Voter),
+//!     OrganisationFile::new("bank", bank.public()),
+//! ];
+//! let (time, parameters) = (TimeMs(1_700_000_000_000), ceremony::default_parameters(2));
+//! let mut document = ceremony::assemble("trade", time, &organisations, Vec::new(), parameters);
+//!
+//! ceremony::sign(&mut document, "acme", &acme)?;
+//! assert!(ceremony::require_complete(&document).is_err());
+//! ceremony::sign(&mut document, "bank", &bank)?;
+//! let genesis = ceremony::require_complete(&document)?;
+//!
+//! // A comment changes the file, but not the network id.
+//! let commented = GenesisDocument::parse(&format!("# Reviewed.\n{}", document.to_toml()))?;
+//! assert_eq!(ceremony::require_complete(&commented)?.network_id(), genesis.network_id());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! # Rules and defaults
 //!
 //! - Names use the same characters as namespaces, and a public key may appear only once in the file.
@@ -35,10 +70,10 @@
 //! | --- | --- |
 //! | [`document`] | Reading and writing the genesis file |
 //! | [`genesis`] | The canonical form, the network id and block 0 |
-//! | [`parties`] | The public files of nodes and organisations |
+//! | [`party_files`] | The public files of nodes and organisations |
 //! | [`ceremony`] | Assembling, signing, merging and checking a genesis |
 //! | [`development`] | The genesis of a development network |
-//! | [`finding`] | Diagnostics with a location and a suggested fix |
+//! | [`diagnostic`] | Diagnostics with a location and a suggested fix |
 //! | [`text`] | Text forms of times, grants, addresses and names |
 //! | [`file`](mod@file) | Size-limited reads and atomic writes |
 //! | [`limits`] | Size limits and default parameters |

@@ -1,55 +1,111 @@
-//! # quipu-ledger: what was decided, and what is true because of it
+//! Quipu's data: transactions, blocks, their validity rules, execution, storage and offline verification.
 //!
-//! Remembers what was decided, and what is true because of it. Blocks of signed transactions form a chain; executing
-//! the chain in order yields results, a world state, histories and indexes. A world state is not stored truth but a
-//! consequence: replaying the chain from genesis always yields it again. So there is one log, and after a crash the
-//! rest is made anew from it.
+//! Blocks of signed transactions form a hash chain. Executing the chain in order yields the transaction results, the
+//! key-value state, the history of each key and the indexes. All of these are derived data: replaying the chain from
+//! the genesis always reproduces them. There is therefore only one log, and the rest is rebuilt from it after a crash.
 //!
-//! Three questions are kept apart, and each has one module that answers it: may this block follow (`rules`: the chain
-//! alone decides), what does it do (`execute`: the chain and the state before it), and where is it kept (`store`: the
-//! only one that knows RocksDB). Nobody here knows a network, a clock or chance, so replicas and auditors agree.
+//! Three concerns are kept separate:
 //!
-//! | module | keeps |
+//! - [`rules`] decides whether a block may extend the chain. This depends only on the chain.
+//! - [`execute`] computes the effects of a block. They depend only on the chain and the preceding state.
+//! - `store` keeps both in RocksDB.
+//!
+//! The rules and execution use no network, clock or randomness, so all replicas and auditors reach the same result.
+//!
+//! # Example
+//!
+//! A transaction's type shows how far it has been checked:
+//!
+//! ```
+//! use quipu_crypto::hash::Hash;
+//! use quipu_crypto::id::{NetworkId, TimeMs};
+//! use quipu_crypto::key::SecretKey;
+//! use quipu_ledger::operation::{Namespace, Operation};
+//! use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+//!
+//! let key = SecretKey::generate()?;
+//! let put = Operation::Put { namespace: Namespace::new("default")?, key: "owner".into(), value: "alice".into() };
+//! let body = TransactionBody {
+//!     version: TRANSACTION_VERSION,
+//!     network: NetworkId(Hash::from_bytes([7; 32])), // normally the hash of the genesis
+//!     sender: key.public(),
+//!     nonce: quipu_crypto::random::bytes()?,
+//!     expires_at: TimeMs(1_700_000_060_000),
+//!     operations: vec![put],
+//!     memo: Vec::new(),
+//! };
+//! let mut bytes = SignedTransaction::sign(body, &key)?.bytes().to_vec();
+//!
+//! // Decoding checks the encoding and the limits. Verifying the signature yields a `VerifiedTransaction`.
+//! assert!(SignedTransaction::decode(bytes.clone())?.verify().is_ok());
+//!
+//! // With another value, the bytes still decode, but the signature no longer matches.
+//! let at = bytes.windows(5).position(|window| window == b"alice").ok_or("no value")?;
+//! bytes[at..at + 5].copy_from_slice(b"carol");
+//! assert!(SignedTransaction::decode(bytes)?.verify().is_err());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Modules
+//!
+//! | Module | Contents |
 //! | --- | --- |
-//! | [`transaction`], [`operation`] | what a member signs: bytes -> `SignedTransaction` -> `VerifiedTransaction` |
-//! | [`block`], [`vote`], [`certificate`], [`membership`] | what a block holds, by kind, and how it is hashed |
-//! | [`electorate`] | who votes by a membership: what it takes to count signatures |
-//! | [`recovery`] | how a network goes on that has lost its quorum: what its organisations sign |
-//! | [`codec`], [`limits`] | the one strict encoding, and every limit of the data |
-//! | [`receipt`] | what proves one transaction to who has the genesis and nothing else |
-//! | [`evidence`] | what proves to the same reader that a node has lied |
-//! | [`export`] | the whole chain as one file, for whoever keeps, sends or verifies it |
-//! | [`rules`] | whether a block may follow on a [`rules::ChainTip`]; senders' signatures in batch |
-//! | [`execute`], [`state`], [`result`] | what a block does: effects, state digest, results chain, as pure functions |
-//! | [`range`] | the keys that a scan lists, and their order |
-//! | [`journal`], [`proof`] | the tree from which single values can be proven, and those proofs |
-//! | `store` | the chain, its consequences and a node's promises in one RocksDB; feature `store`, on by default |
-//! | `backup` | what makes a copy of a store a backup: its manifest, the check of every file; feature `store` |
-//! | `snapshot` | how a store is filled from others: headers, a state image, the past; feature `store` |
-//! | `verify` | offline verification of a copy, or of blocks from any `Source`: every rule, a replay, every record |
+//! | [`transaction`], [`operation`] | What a member signs: puts, deletes and conditions |
+//! | [`block`] | The kinds of block, their headers and their hashes |
+//! | [`membership`] | Nodes, organisations, members, namespaces and parameters |
+//! | [`vote`], [`certificate`] | Signed election votes and commit certificates |
+//! | [`voter_set`], [`quorum`] | The voters of a membership, and quorum checks over their signatures |
+//! | [`recovery`] | Forced recovery after a permanent loss of quorum |
+//! | [`codec`], [`limits`] | The canonical encoding, and the size and count limits |
+//! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
+//! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
+//! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
+//! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
+//! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
+//! | [`export`] | The file format for a whole chain |
+//! | [`sync`] | The data that nodes exchange during state sync |
+//! | [`range`], [`display`] | The key range of a scan, and safe display of keys and values |
 //!
-//! The way of a transaction through this crate:
+//! The remaining modules need the feature `store`, which is on by default. Without it, RocksDB is not built.
 //!
-//! 1. a client makes it with [`transaction::SignedTransaction::sign`]; a node reads it with `decode` and proves its
-//!    signature with [`transaction::VerifiedTransaction::verify_all`]; [`execute::check_rights`] is early advice;
-//! 2. the leader puts it into a body, [`rules::ChainTip::next`] makes the header, [`rules::seal`] signs the block;
-//! 3. a follower reads the block ([`block::Block::decode`]: well-formed, and bound to its header), asks
-//!    [`rules::ChainTip::check`] and [`rules::signatures::check`], and appends it with `store::Store::write_log`;
-//! 4. when the block is committed, `store::Executor::execute` asks [`execute::execute_by`] for its effects and writes
-//!    them in one batch: state, result, history, index and replay memory, with the height that they belong to. Where
-//!    it has threads (`store::Workers`) and the block names many keys, they share it: keys are loaded in pieces, each
-//!    transaction runs under locks that were queued in block order, and the last one to hold a key's lock puts what
-//!    became of the key into the state digest. A transaction waits only for earlier ones, and what conflicts runs in
-//!    block order: there is no deadlock, nothing is undone, and the outcome is that of running one after the other;
-//! 5. the quadruple [`block::Executed`] goes into a later header, so the chain also says what came of it;
-//! 6. once a majority has signed such a header, `store::Store::receipt` puts together what leads from the transaction
-//!    to their signatures, and [`receipt::Receipt::verify`] judges that without a store;
-//! 7. years later, `verify::run` does 3 to 5 again for a copy that it does not trust, and compares record for record.
+//! | Module | Contents |
+//! | --- | --- |
+//! | `store` | The chain, the derived data and Raft's durable state, in one RocksDB database |
+//! | `prover` | Building receipts, state proofs and evidence from a store |
+//! | `snapshot` | State sync: filling a store with headers, a state snapshot and old blocks from peers |
+//! | `backup` | The manifest of a backup, and the check of its files |
+//! | `transfer` | Export and import between a store and a file |
+//! | `verify` | Offline verification of a store or any `BlockSource`: the rules, a replay and every stored record |
 //!
-//! `FORMAT.md` describes every byte, well enough to write steps 6 and 7 in another language; `vectors.json` has an
-//! example of each, and `tools/verifiers/verify.py` is such a verifier: `tests/independent` lets it check them.
+//! # The path of a transaction
 //!
-//! `docs/architecture.md`, "Design decisions", explains the overall design. Smaller decisions made in this crate:
+//! 1. A client creates it with [`transaction::SignedTransaction::sign`]. A node decodes it and verifies its signature
+//!    with [`transaction::VerifiedTransaction::verify_all`]. [`execute::check_rights`] rejects it early if the sender
+//!    lacks permission, but execution has the final say.
+//! 2. The leader puts it in a block body, builds the header with [`rules::ChainTip::next`] and signs the block with
+//!    [`rules::seal`].
+//! 3. A follower decodes the block with [`block::Block::decode`], which checks that the body is well-formed and matches
+//!    the header. It then calls [`rules::ChainTip::check`] and [`rules::signatures::check`], and appends the block with
+//!    `store::Store::write_log`.
+//! 4. Once the block is committed, `store::Executor::execute` computes its effects with [`execute::execute_with`]. It
+//!    writes the state, results, history, index and replay-protection set in one batch, with the executed height.
+//! 5. A later header includes the [`block::ExecutionCommitment`], so the chain also commits to the result.
+//! 6. Once a majority has signed such a header, `store::Store::receipt` collects the hashes that link the transaction
+//!    to those signatures. [`receipt::Receipt::verify`] checks them without a store.
+//! 7. At any later time, `verify::run` repeats steps 3 to 5 on an untrusted copy and compares every record.
+//!
+//! Step 4 runs in parallel if there is a `store::ExecutionPool` and the block uses many keys. The threads load the keys
+//! in batches, and each transaction runs under key locks that were queued in block order. The last holder of a key's
+//! lock adds the key's change to the state digest. A transaction waits only for earlier ones, so there is no deadlock
+//! or rollback, and the result equals that of serial execution.
+//!
+//! `FORMAT.md` specifies every byte, in enough detail to implement steps 6 and 7 in another language, and
+//! `vectors.json` has test vectors. `tools/verifiers/verify.py` is such an implementation, and `tests/independent`
+//! runs it on those vectors.
+//!
+//! # Design decisions
+//!
+//! `docs/architecture.md` explains the overall design. These smaller decisions belong to this crate:
 //!
 //! - A signature list with one invalid entry is rejected as a whole, so each set of signers has only one valid list.
 //! - The certificate in a block body may certify any earlier block.

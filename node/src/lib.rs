@@ -1,75 +1,118 @@
-//! # quipu-node: a member of the network
+//! A Quipu node: it orders, executes and stores the chain together with its peers, and serves clients.
 //!
-//! Orders, executes and keeps the chain together with its peers, and serves clients. Read [`replica`] first: it decides
-//! everything and performs nothing. [`run`] performs everything and decides nothing: it owns the clock, the threads'
-//! queues and the [`gate`] that holds a message until the write that it speaks of is durable.
+//! This is the library behind the `quipu-node` daemon. Applications use the `quipu-client` crate instead.
 //!
-//! ## The way of a transaction
+//! Start reading at [`replica`], a state machine that makes the ordering decisions and performs no I/O. The
+//! [`event_loop`] feeds it events and carries out its actions, and decides nothing. The simulator can therefore run the
+//! same replica as production. `docs/architecture.md` has a diagram and the list of threads.
 //!
-//! One direction, each step one module, each queue bounded.
+//! # Layers
 //!
-//! | step | who | thread |
+//! A module may import only from the rows below its own.
+//!
+//! | Modules | Responsibility |
+//! | --- | --- |
+//! | `cli` (in the binary) | The daemon's command line |
+//! | [`start`] | Startup: checks the node directory, runs state sync if needed, and spawns the threads |
+//! | [`api`] | The QUIC client service, the HTTP API, and the admin server for health checks and metrics |
+//! | [`event_loop`], [`sync`], [`backup`] | Running the replica; state sync and backfill; online backups and restore |
+//! | [`storage`] | The disk threads: log writer, executor, scrubber, pruner and free-space monitor |
+//! | [`inbox`] | The input channels of the event loop |
+//! | [`replica`] | The Raft engine, block building, certificates, reads and pending requests |
+//! | [`mempool`] | The ingress queue with its backpressure, admission checks, and the leader's pool |
+//! | [`validation`] | Validation of peers' blocks, votes and certificates |
+//! | [`membership`], [`evidence`] | The current membership for other threads; detection and proof of misbehaviour |
+//! | [`network`], [`telemetry`] | QUIC connections to peers and clients; status, latency histograms and logs |
+//! | [`config`] | `node.toml` and the node directory |
+//! | [`limits`] | The limits on queues, memory and time |
+//! | [`protocol`], [`queue`], [`clock`], [`priority`] | Peer messages; bounded queues; clocks; thread priorities |
+//!
+//! # The path of a transaction
+//!
+//! Every queue between two steps is bounded.
+//!
+//! | Step | Module | Thread |
 //! | --- | --- | --- |
-//! | a call comes in on a client's stream | [`network`] (`service`), [`client_service`] | tokio |
-//! | waits in a lane of whoever brings it ([`fair`]), with the way back to it ([`reply`]) | [`mempool::ingress::Door`] | |
-//! | size, network, known id, expiry, rights, signatures in a batch | [`mempool::admission::Admitter`] | admit |
-//! | waits here until its fate is known; forwarded to the leader | [`replica`] (`answer`) | replica |
-//! | waits in its sender's lane; cut when there is room; sealed | [`mempool::pool::Pool`], [`replica`] (`lead`) | replica |
-//! | appended, replicated, committed | `quipu_consensus::raft` | replica |
-//! | at a follower: chain rules, proposer, votes, senders | [`validation::Inspector`] | inspect |
-//! | held until this node has executed what the block names | [`replica`] (`follow`) | replica |
-//! | signed by the voters for a certificate, while the disk syncs | [`replica`] (`certify`) | replica |
-//! | a change of membership, as its administrators ask | [`replica`] (`change`), told by [`members`] | replica |
-//! | one synced batch for all writes that wait | [`log_writer`] | log-writer |
-//! | executed: state, results, history, index, replay memory | [`executor`] | executor |
-//! | answered to whoever waits | [`replica`] (`answer`), [`run`] | replica |
+//! | Received over QUIC or HTTP | [`network`] or [`api::http`], then [`api::service`] | Tokio |
+//! | Queued fairly by sender, or refused under overload | [`mempool::ingress`] | Tokio |
+//! | Checked: size, network, known id, expiry, permissions, signature | [`mempool::admission`] | `admit` |
+//! | Tracked until it has a result, and forwarded to the leader | `replica::forwarding` | `replica` |
+//! | Queued at the leader, and put in a block | [`mempool::pool`], `replica::proposer` | `replica` |
+//! | Appended, replicated and committed | `quipu_consensus::raft` | `replica` |
+//! | Validated at each follower: chain rules, votes and signatures | [`validation`] | `inspect` |
+//! | Deferred until the follower can check the block's execution commitment | `replica::follower` | `replica` |
+//! | Written with one fsync for all queued writes | [`storage::log_writer`] | `log-writer` |
+//! | Executed: state, results, history, index and replay protection | [`storage::executor`] | `executor` |
+//! | Reported to the waiting client | `replica::forwarding`, [`event_loop`] | `replica` |
+//! | Certified by the voters' signatures | `replica::certificates` | `replica` |
 //!
-//! Admission and inspection share out large batches of signatures among the [`checkers`].
+//! Admission and validation share a thread pool for large batches of signatures. [`telemetry::latency`] records the
+//! queueing and processing time of each stage.
 //!
-//! A linearizable read goes to the leader for a height ([`replica`], `read`) and is served by [`client_service`] from
-//! the store once this node has executed it. A peer that is behind gets old blocks through [`storage::executor::fetch`].
+//! For a linearizable read, the node gets a height from the leader (`replica::read_index`), and [`api::service`] reads
+//! the store once this node has executed that height. Membership changes are in `replica::reconfiguration`.
 //!
-//! How long each step takes, and how long transactions wait before it, is counted in [`stages`] as it happens (blocks
-//! on their way through the loop in [`passage`]); [`usage`] has what the process takes of its machine. A client reads
-//! both with `Call::Measures`; operators read them, and whether the node is ready, from [`operations`], and choose its
-//! [`logs`]. [`backup`] copies the store while all this goes on, and makes a new node of a copy.
+//! # Catching up
 //!
-//! Whoever does not speak QUIC is served over HTTP, by [`http`], through the same [`client_service`].
+//! A peer that lags receives old blocks from the fetcher thread in [`storage::executor`]. A node that is new, or that
+//! [`sync::lag_monitor`] finds too far behind for that, runs state sync before it becomes active (`start::state_sync`).
+//! It downloads headers, a state snapshot and the latest blocks from its peers ([`sync::peer_set`],
+//! [`sync::snapshot_server`]). [`sync::backfill`] then fetches the older blocks while the node is running. No peer is
+//! trusted: `quipu_ledger::snapshot` verifies all of this data. If configured, [`storage::pruner`] removes old
+//! transactions.
 //!
-//! ## A node that did not see the whole chain
+//! # Invariants
 //!
-//! One that is new or far behind is brought up before it takes part (`start`, `bring_up`): it asks its peers
-//! ([`suppliers`]) for an image of the state ([`images`]), for headers and for the latest blocks. What happened before,
-//! it fetches while it works already ([`history`]). [`behind`] notices who cannot catch up by blocks any more, and
-//! [`prune`] removes old transactions where the configuration says so. Nobody who sends something is believed:
-//! `quipu_ledger::snapshot` judges all of it.
+//! - executed height <= min(committed height, durable height), and durable height <= appended height.
+//! - No message is sent before the write that it depends on is durable ([`event_loop::durability_barrier`]).
+//! - Only a `VerifiedTransaction` enters the mempool, only committed blocks are executed, and only the executor writes
+//!   the state.
+//! - A block reaches the engine only after every signature in it is verified. Its execution commitment must also equal
+//!   either one that this node has computed or that of the block's parent.
+//! - A commit signature is sent only after the block and the record of signing it are durable, so a node never signs
+//!   two blocks for one height and term. [`validation::MessageValidator`] verifies the signatures of other nodes, and
+//!   `quipu_ledger::certificate::verify` alone defines what a certificate proves.
 //!
-//! ## What holds
+//! # Failures
 //!
-//! - executed <= min(committed, own durable); own durable <= appended.
-//! - No message leaves before the write that it depends on is durable.
-//! - Only a `VerifiedTransaction` enters the pool, only a committed block is executed, only the executor writes state.
-//! - A block enters the engine only when every signature in it was verified and this node has itself found the
-//!   `executed` quadruple that it names, or the block repeats its parent's.
-//! - A signature for a certificate leaves after its block and the record of it are durable, so that no node ever signs
-//!   two blocks of one place. What others sign is verified by the [`validation::Inspector`]; what a certificate proves is
-//!   said by `quipu_ledger::certificate::judge` alone.
-//! - A node goes on through every lie but one: where a majority has signed another block than the one that is committed
-//!   here, it keeps the evidence and stops ([`contradiction`]). So does a node that is wrong itself: a majority has
-//!   certified another result of execution ([`divergence`]). Of every other lie that its sender has signed, it keeps
-//!   evidence that convinces others, and names the liar ([`witness`], [`evidence`]).
-//! - A failed write ends the process: no retry, for nobody knows what a failed sync has left.
-//! - A damaged block is asked for by its hash and written back ([`damage`], [`scrub`]); whoever needs it waits. A
-//!   damaged end of the chain, above what is executed, is cut at start; the [`watermark`] then keeps the node from
-//!   voting until it has caught up. A derived record that cannot be read is never guessed: a client is told so, and
-//!   where the executor needs it the process ends with the name of its family.
-//! - Below a floor of free space a node takes no blocks and does not lead ([`space`]).
+//! - If a quorum has certified a block that conflicts with one committed here, the node saves the evidence and stops
+//!   ([`evidence::fork`]). It does the same if a quorum has certified a different execution result
+//!   ([`evidence::divergence`]). For other signed misbehaviour, it saves evidence that third parties can verify,
+//!   reports the offender and keeps running ([`evidence::equivocation`]).
+//! - A failed write ends the process. It is not retried, because the state of a file after a failed fsync is unknown.
+//! - A corrupt block is fetched from a peer by its hash and rewritten, and its readers wait until then
+//!   ([`storage::corruption`], [`storage::scrubber`]). A corrupt tail above the executed height is truncated at
+//!   startup, and the [`storage::watermark`] then keeps the node from voting until it has caught up.
+//! - An unreadable derived record is never guessed. A client gets an error. If the executor needs the record, the
+//!   process exits and names its column family.
+//! - Below a minimum of free space, the node accepts no blocks and does not lead ([`storage::disk_monitor`]).
 //!
-//! ## What is absent on purpose
+//! # Example
 //!
-//! No async in anything that decides; no lock held across a decision; no retry of a sync; no certificate authority; no
-//! 0-RTT and no session tickets. No block is cut for a certificate. The engine knows nothing of snapshots: they are
-//! over before it begins.
+//! The components that perform no I/O can be driven directly. This is how the event loop keeps a vote from being sent
+//! before it is on disk, so that a crash cannot make the node vote twice:
+//!
+//! ```
+//! use quipu_consensus::input::PersistSeq;
+//! use quipu_node::event_loop::durability_barrier::DurabilityBarrier;
+//!
+//! let mut barrier = DurabilityBarrier::default();
+//!
+//! // The vote is recorded in write 2. The heartbeat depends on no write.
+//! assert_eq!(barrier.pass_or_hold(Some(PersistSeq(2)), "vote"), None);
+//! assert_eq!(barrier.pass_or_hold(None, "heartbeat"), Some("heartbeat"));
+//!
+//! // The log writer reports each fsync.
+//! assert_eq!(barrier.release(PersistSeq(1)).count(), 0);
+//! assert_eq!(barrier.release(PersistSeq(2)).collect::<Vec<_>>(), ["vote"]);
+//! ```
+//!
+//! # Left out by design
+//!
+//! - Async code in the decision logic, and locks that are held across a decision.
+//! - A certificate authority, 0-RTT and session tickets on QUIC connections.
+//! - Blocks that are built only to carry a certificate.
+//! - Snapshots in the Raft engine. State sync finishes before the engine starts.
 #![forbid(unsafe_code)]
 
 pub mod api;

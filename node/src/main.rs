@@ -1,4 +1,4 @@
-//! # quipu-node: the daemon
+//! The `quipu-node` daemon.
 //!
 //! A thin binary around the `quipu_node` library: it parses the command line, sets up logging and signal handlers, and
 //! runs the subcommand.

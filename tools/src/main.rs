@@ -1,7 +1,24 @@
-//! # quipu: the command line of Quipu
+//! The `quipu` command line, for application developers, operators, administrators and auditors.
 //!
-//! One file for each verb; `cli` is the tree of them. Data go to standard output, everything else to standard error,
-//! both through `output`; whatever fails ends as a `error::Failure`, which has the exit code and the advice.
+//! Start reading at [`cli`], which lists the subcommands. Each subcommand's module under [`commands`] defines its own
+//! arguments and help text. `docs/cli.md` is the reference for users.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`cli`] | The global options and the list of subcommands |
+//! | `commands::data` | Writing and reading ledger data |
+//! | `commands::governance` | Keys, the genesis, and changes to nodes, members and parameters |
+//! | `commands::audit` | Verification of chains, receipts, state proofs, evidence and exports |
+//! | `commands::ops` | Backups, diagnosis and live monitoring |
+//! | `commands::devnet` | Development networks on this machine |
+//! | `commands::bench` | The load generator |
+//! | `commands::docs` | Shell completions and man pages |
+//! | [`session`], [`rpc`] | The connection to a network, and requests that several commands share |
+//! | [`args`], [`input`], [`records`] | Shared arguments, input files, and the CSV and JSON readers |
+//! | [`output`], [`error`] | Text and JSON output, and errors |
+//!
+//! All output goes through [`output`]: data to standard output, and everything else to standard error. Every failure
+//! becomes an [`error::CliError`], which carries the exit code and a hint for the user.
 #![forbid(unsafe_code)]
 
 mod args;

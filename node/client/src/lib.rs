@@ -1,4 +1,74 @@
-//! The Rust client of Quipu.
+//! The Rust client of Quipu, a permissioned ledger.
+//!
+//! A [`Client`] connects to the nodes of a network over QUIC, authenticates them by their public keys, and fails over
+//! between them. It runs on Tokio. Transactions are signed locally, so a member's secret key never reaches a node.
+//!
+//! The crate re-exports the crates whose types an application needs, as [`crypto`], [`ledger`] and [`genesis`]. The
+//! ledger's default feature `store` is off, so RocksDB is not built. `docs/clients.md` describes the installation.
+//!
+//! | Task | Use |
+//! | --- | --- |
+//! | Connect | [`Client::for_network`], with a [`KnownNetwork`] and [`ClientSettings`] |
+//! | Sign and submit | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
+//! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
+//! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
+//! | Record a file by its hash | [`file_hash()`] |
+//! | Collect signatures for a membership change | [`change_request`] |
+//!
+//! # Outcomes
+//!
+//! Every request is safe to send twice, and the client retries it until its deadline. A [`ClientError`] means that no
+//! node gave a usable response. A rejected or failed transaction is a response, so check that too:
+//!
+//! | Result of [`Client::submit`] | Meaning |
+//! | --- | --- |
+//! | `Ok(Executed(status))` | The transaction is in the chain. `status.outcome` is either applied or failed. |
+//! | `Ok(Pending)`, `Err(Unresolved)` | The outcome is unknown. Submit the same transaction again, or look it up. |
+//! | `Ok(Rejected)`, `Ok(Unavailable)`, other errors | No node has accepted the transaction through this call. |
+//!
+//! Do not sign again after an unknown outcome. The copy would be a different transaction, and both could be applied.
+//!
+//! Values and outcomes are as the responding node reports them. To avoid trusting that node, request and verify a
+//! [receipt](ledger::receipt) or a [state proof](ledger::proof).
+//!
+//! # Example: sign now, submit later
+//!
+//! Signing needs no node. A program that stores the signed bytes before it submits them can safely submit them again
+//! after a crash, because the ledger executes each transaction id at most once.
+//!
+//! ```
+//! use quipu_client::crypto::id::{NetworkId, TimeMs};
+//! use quipu_client::crypto::{hash::Hash, key::SecretKey, random};
+//! use quipu_client::ledger::operation::{Namespace, Operation};
+//! use quipu_client::ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+//!
+//! let secret = SecretKey::generate()?;
+//! let hash = quipu_client::file_hash(&b"The text of a contract"[..])?;
+//! let put = Operation::Put { namespace: Namespace::new("default")?, key: "contract/1".into(), value: hash.into() };
+//! let body = TransactionBody {
+//!     version: TRANSACTION_VERSION,
+//!     network: NetworkId(Hash::from_bytes([7; 32])), // normally `Genesis::network_id`
+//!     sender: secret.public(),
+//!     nonce: random::bytes()?,
+//!     expires_at: TimeMs(1_700_000_060_000),
+//!     operations: vec![put],
+//!     memo: Vec::new(),
+//! };
+//! let transaction = SignedTransaction::sign(body.clone(), &secret)?;
+//!
+//! // The stored bytes are the same transaction. The same operations with a new nonce are another one.
+//! let stored = transaction.bytes().to_vec();
+//! assert_eq!(SignedTransaction::decode(stored)?.id(), transaction.id());
+//! let copy = SignedTransaction::sign(TransactionBody { nonce: random::bytes()?, ..body }, &secret)?;
+//! assert_ne!(copy.id(), transaction.id());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Example: write a key and read it back
+//!
+//! This is `examples/hello.rs`. It needs a running network, such as one from `quipu network up`.
+//!
+#![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
 #![forbid(unsafe_code)]
 
 pub mod change_request;
@@ -10,6 +80,10 @@ pub mod protocol;
 mod seed_node;
 #[doc(hidden)]
 pub mod transport;
+
+pub use quipu_crypto as crypto;
+pub use quipu_genesis as genesis;
+pub use quipu_ledger as ledger;
 
 pub use self::client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions};
 pub use self::file_hash::file_hash;

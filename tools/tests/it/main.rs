@@ -44,6 +44,7 @@ mod recovery;
 mod rejoin;
 mod requests;
 mod rotation;
+mod rust_client;
 mod slow_links;
 mod transactions;
 mod usage;
