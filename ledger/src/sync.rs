@@ -24,6 +24,18 @@ pub struct HeaderBatch {
     pub certificate: Certificate,
 }
 
+impl HeaderBatch {
+    /// The approximate encoded size, in bytes.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        let bytes = self.links.iter().map(|link| {
+            let body = link.body.as_ref().map_or(0, |body| body.len());
+            link.header.len().saturating_add(body).saturating_add(80)
+        });
+        bytes.fold(0, usize::saturating_add)
+    }
+}
+
 /// A signed header, sent ahead of its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderLink {

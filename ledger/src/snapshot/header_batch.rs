@@ -127,16 +127,6 @@ impl Store {
 }
 
 impl HeaderBatch {
-    /// The approximate encoded size, in bytes.
-    #[must_use]
-    pub fn length(&self) -> usize {
-        let bytes = self.links.iter().map(|link| {
-            let body = link.body.as_ref().map_or(0, |body| body.len());
-            link.header.len().saturating_add(body).saturating_add(80)
-        });
-        bytes.fold(0, usize::saturating_add)
-    }
-
     /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
     pub(crate) fn verify(
         self,

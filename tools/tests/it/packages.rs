@@ -3,7 +3,7 @@
 //! The quick tier uses no registry: the build backend and the dependencies are those that `cargo xtask setup`
 //! installed. The full tier also installs from a git URL into a virtual environment, which downloads them.
 
-#[path = "../../../node/examples/assets.rs"]
+#[path = "../../../node/client/examples/assets.rs"]
 #[allow(dead_code, reason = "the test calls `run`, not `main`")]
 mod assets;
 
@@ -217,7 +217,7 @@ fn the_manual_shows_the_examples_as_they_are_and_the_packages_have_the_licence()
     let examples = [
         &format!("{PYTHON}/assets.py"),
         &format!("{TYPESCRIPT}/example/assets.ts"),
-        "node/examples/assets.rs",
+        "node/client/examples/assets.rs",
     ];
     for example in examples {
         assert!(page.contains(&read(example)), "copy {example} to docs/applications.md");

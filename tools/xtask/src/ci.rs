@@ -10,11 +10,11 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
+use count::Count;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
 use crate::{command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup};
-use count::Count;
 
 /// A run of the checks.
 struct Suite<'a> {
@@ -198,10 +198,17 @@ impl Suite<'_> {
         let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
         let mut doc = self.cargo("doc --no-deps --workspace --release");
         doc.env("RUSTDOCFLAGS", "-D warnings");
+        // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
+        let client = self.cargo("check --package quipu-client --examples --release");
         let lints = std::thread::spawn(move || {
             // On Linux this affects only this thread and what it starts. If it fails, the lints merely take more CPU.
             let _ = rustix::process::nice(19);
-            [("Rust lints", clippy), ("API documentation", doc)].map(|(name, mut cargo)| {
+            [
+                ("Rust lints", clippy),
+                ("API documentation", doc),
+                ("quipu-client on its own", client),
+            ]
+            .map(|(name, mut cargo)| {
                 let output = cargo.output();
                 (name, command::display(&cargo), output)
             })

@@ -2,22 +2,21 @@
 
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quipu_client::crypto::id::{Height, TimeMs};
+use quipu_client::crypto::{key_file, random};
+use quipu_client::genesis::ceremony;
+use quipu_client::genesis::text::write_time;
+use quipu_client::ledger::block::Block;
+use quipu_client::ledger::operation::{Condition, Namespace, Operation};
+use quipu_client::ledger::proof::{StateProof, StateQuery};
+use quipu_client::ledger::receipt::VerifyPolicy;
+use quipu_client::ledger::result::{Outcome, Reason};
+use quipu_client::ledger::state::StateKey;
+use quipu_client::ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork, ReadOptions};
-use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::{key_file, random};
-use quipu_genesis::ceremony;
-use quipu_genesis::text::write_time;
-use quipu_ledger::block::Block;
-use quipu_ledger::operation::{Condition, Namespace, Operation};
-use quipu_ledger::proof::{StateProof, StateQuery};
-use quipu_ledger::receipt::VerifyPolicy;
-use quipu_ledger::result::{Outcome, Reason};
-use quipu_ledger::state::StateKey;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
-use quipu_node::clock;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -39,7 +38,7 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
             network: genesis.network_id(),
             sender: secret.public(),
             nonce: random::bytes()?,
-            expires_at: TimeMs(clock::wall().get().saturating_add(60_000)),
+            expires_at: TimeMs(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?).plus(60_000),
             operations,
             memo: Vec::new(),
         };
