@@ -20,7 +20,7 @@ pub(crate) mod state;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 pub use checkpoint::StoreSummary;
 use db::blob_gc::BlobGc;
@@ -38,6 +38,7 @@ use log::gap::MissingRanges;
 pub(crate) use log::ingest::BackfillRecord;
 pub(crate) use log::prune::SnapshotPin;
 pub use log::uncached_reader::{OnDisk, UncachedReader};
+use parking_lot::Mutex;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
 pub(crate) use replay::write_only::{RecordChecksums, WriteOnlyPolicy};
@@ -283,23 +284,6 @@ impl Store {
     fn poison(&self, error: StoreError) -> StoreError {
         self.0.poison.get_or_init(|| error.to_string());
         error
-    }
-
-    fn position(&self) -> MutexGuard<'_, StorePosition> {
-        // A panic cannot leave the position inconsistent, because each update is a single assignment.
-        self.0.position.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn missing(&self) -> MutexGuard<'_, MissingRanges> {
-        self.0.missing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn snapshot_pins(&self) -> MutexGuard<'_, Vec<Height>> {
-        self.0.snapshot_pins.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_derived_writes(&self) -> MutexGuard<'_, ()> {
-        self.0.derived_write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn claim_executor(&self) -> Result<(), StoreError> {

@@ -7,8 +7,7 @@
 //! No thread waits for another's transaction. A thread that finds nothing runnable returns, and a thread that finishes
 //! a transaction runs the ones that this unblocks. The caller provides the threads through [`Parallelism`].
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use quipu_crypto::lthash::LtHash;
 
 use super::locks::Locks;
@@ -97,10 +96,10 @@ fn map_parallel<P: Sync, T: Send>(crew: &impl Parallelism, pieces: &[P], work: i
     crew.share(|| {
         while let Some((index, piece)) = claim_next(&next, pieces) {
             let made = work(piece);
-            lock_ignoring_poison(&done).push((index, made));
+            done.lock().push((index, made));
         }
     });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut done = done.into_inner();
     done.sort_unstable_by_key(|(index, _)| *index);
     done.into_iter().map(|(_, made)| made).collect()
 }
@@ -134,15 +133,13 @@ pub(super) fn run_parallel<'b>(
                 .visit(slot, |slot| slot.update_state_hash(plan.digesting, &mut difference));
         };
         locks.work(run, last);
-        let mut done = lock_ignoring_poison(&done);
+        let mut done = done.lock();
         done.0.append(&mut settled);
         done.1.combine(&difference);
     });
-    let (mut settled, difference) = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (mut settled, difference) = done.into_inner();
     settled.sort_unstable_by_key(|(number, _)| *number);
-    let slots = slots
-        .into_iter()
-        .map(|slot| slot.into_inner().unwrap_or_else(PoisonError::into_inner));
+    let slots = slots.into_iter().map(Mutex::into_inner);
     BlockOutput {
         settled: settled.into_iter().map(|(_, settled)| settled).collect(),
         slots: slots.collect(),
@@ -154,11 +151,6 @@ pub(super) fn run_parallel<'b>(
 /// mutex.
 impl<'b> KeyCells<'b> for &[Mutex<KeyCell<'b>>] {
     fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R> {
-        self.get(slot).map(|slot| visit(&mut lock_ignoring_poison(slot)))
+        self.get(slot).map(|slot| visit(&mut slot.lock()))
     }
-}
-
-/// Ignores poisoning: the thread pool propagates the panic, so the inconsistent data is never used.
-fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -161,7 +161,7 @@ impl Store {
         }
         let durability = if sync { Durability::Synced } else { Durability::Logged };
         self.0.database.write(batch, durability)?;
-        self.position().tip = tip;
+        self.0.position.lock().tip = tip;
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl Store {
         if from > tip.height {
             return Ok(tip);
         }
-        let executed = self.position().executed;
+        let executed = self.0.position.lock().executed;
         let refused = StoreError::Truncation { from, executed, tip };
         let Some(last) = from.previous().filter(|last| *last >= executed) else {
             return Err(refused);
@@ -211,7 +211,7 @@ impl Store {
     /// The last block of the log.
     #[must_use]
     pub fn tip(&self) -> BlockId {
-        self.position().tip
+        self.0.position.lock().tip
     }
 
     /// Reads the block at `height`, and checks its integrity and that the next header links to it. Returns `None` above

@@ -35,11 +35,12 @@ mod retry;
 mod router;
 mod throttle;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, RwLock};
 use quipu_crypto::id::{Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::block::Block;
@@ -424,7 +425,7 @@ impl Client {
     }
 
     fn router(&self) -> Arc<RequestRouter> {
-        Arc::clone(&self.0.router.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.router.read())
     }
 
     /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
@@ -472,7 +473,7 @@ impl Client {
     }
 
     fn give_up(&self, mut attempts: RetryState<'_>, key: PublicKey) -> Result<ResponseBody, ClientError> {
-        if let Some(reason) = &*self.0.key_rotation_error.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(reason) = &*self.0.key_rotation_error.lock() {
             attempts.explain_key_mismatches(reason);
         }
         attempts.give_up(key)
@@ -501,9 +502,9 @@ impl Client {
             let Ok(stranger) = router(vec![stranger]) else { continue };
             let learned = network.update_membership(&stranger).await;
             let learned = learned.and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
-            *self.0.key_rotation_error.lock().unwrap_or_else(PoisonError::into_inner) = learned.as_ref().err().cloned();
+            *self.0.key_rotation_error.lock() = learned.as_ref().err().cloned();
             if let Ok(learned) = learned {
-                *self.0.router.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(learned);
+                *self.0.router.write() = Arc::new(learned);
                 return true;
             }
         }

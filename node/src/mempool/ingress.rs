@@ -14,10 +14,11 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quipu_client::protocol::{RETRY_AFTER_MS, Rejection, ResponseBody};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TransactionId};
@@ -138,7 +139,7 @@ impl IngressGauge {
     /// Returns the number of transactions and bytes currently queued.
     #[must_use]
     pub fn now(&self) -> Capacity {
-        lock(&self.0).waiting.held()
+        self.0.lock().waiting.held()
     }
 }
 
@@ -194,7 +195,7 @@ impl IngressSender {
         let (length, since) = (bytes.len(), Instant::now());
         let bringer = Submitter::Client { key, reply };
         let admission = QueuedTransaction { bytes, bringer, since };
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if !queue.has_receiver {
             return; // dropping the responder tells the client that the node is stopping
         }
@@ -226,7 +227,7 @@ impl IngressSender {
         let since = Instant::now();
         let members = self.members.now();
         let mut refused = Vec::new();
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if !queue.has_receiver {
             // The node is stopping. The peer will notice when the session ends.
             return refused;
@@ -263,7 +264,7 @@ impl IngressReceiver {
     /// empty and every sender is dropped.
     pub fn next_batch(&self) -> Option<Vec<QueuedTransaction>> {
         loop {
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             let (mut batch, mut bytes) = (Vec::new(), 0_usize);
             while batch.len() < ADMISSION_BATCH
                 && bytes < ADMISSION_BATCH_BYTES
@@ -285,7 +286,7 @@ impl IngressReceiver {
     /// Marks a peer that forwarded a transaction with an invalid signature. From now on, everything it forwards shares
     /// one sub-queue.
     pub fn mark_untrusted(&self, slot: Slot) {
-        if lock(&self.queue).untrusted_peers.insert(slot) {
+        if self.queue.lock().untrusted_peers.insert(slot) {
             tracing::error!(from = %slot,
                 "peer forwarded a transaction with an invalid signature; all its transactions now share one quota");
         }
@@ -296,18 +297,12 @@ impl Drop for IngressReceiver {
     /// Drops the queued submissions, so that their clients learn at once that the node is stopping and do not wait for
     /// a timeout.
     fn drop(&mut self) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         queue.has_receiver = false;
         let left = std::mem::replace(&mut queue.waiting, FairQueue::new(INGRESS_CAPACITY));
         drop(queue);
         drop(left);
     }
-}
-
-/// Locks the queue, ignoring poisoning. Only a broken queue invariant panics under the lock, and that stops the node,
-/// but the queued clients must still get a response.
-fn lock(queue: &Mutex<IngressState>) -> MutexGuard<'_, IngressState> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -418,7 +413,7 @@ mod tests {
     #[test]
     fn who_would_wait_too_long_is_told_so_while_there_is_room_and_let_in_again_when_it_goes_faster() {
         let (door, inside) = opened();
-        lock(&door.queue).drain_rate.nanos = 10_000_000;
+        door.queue.lock().drain_rate.nanos = 10_000_000;
         let let_in = |seed| {
             let mut offers = std::iter::repeat_with(|| offer(&door, key(seed), vec![seed; 100]));
             offers.position(|mut answered| answered.try_recv().is_ok()).unwrap()

@@ -3,8 +3,9 @@
 //! Only network tasks hold it, and [`super::Network::close`] waits until all of them have dropped it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::connect::OutgoingSockets;
 use quipu_client::transport::quic::ConnectionTimeouts;
@@ -91,13 +92,13 @@ struct ConnectionCounts {
 impl ClientConnections {
     /// The total number of client connections.
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).all
+        self.0.lock().all
     }
 
     /// Counts a connection until the returned permit is dropped. Returns `None` if the total has reached `max`, or the
     /// key has reached its own limit.
     pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientPermit> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let own = counts.by_key.get(&key).copied().unwrap_or_default();
         if counts.all >= max || own >= MAX_CONNECTIONS_PER_CLIENT {
             return None;
@@ -120,7 +121,7 @@ pub(crate) struct ClientPermit {
 
 impl Drop for ClientPermit {
     fn drop(&mut self) {
-        let mut counts = self.clients.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.clients.0.lock();
         counts.all = counts.all.saturating_sub(1);
         let left = counts
             .by_key

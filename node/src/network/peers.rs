@@ -4,11 +4,12 @@
 //! because a peer dials only when it has no connection.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_consensus::input::SessionId;
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
@@ -61,7 +62,7 @@ impl PeerSession {
 
     /// Records the session's new bulk connection for the backlog estimate.
     pub(crate) fn use_bulk(&self, bulk: quinn::Connection) {
-        let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backlog = self.backlog.lock();
         if backlog.1.is_some() {
             backlog.0.reset(self.totals(Some(&bulk)));
         }
@@ -76,7 +77,7 @@ impl PeerSession {
     }
 
     fn is_busy(&self, now: Instant) -> bool {
-        let (backlog, bulk) = &mut *self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let (backlog, bulk) = &mut *self.backlog.lock();
         backlog.sample(self.totals(bulk.as_ref()), self.connection.rtt(), now)
     }
 
@@ -137,7 +138,7 @@ impl Peers {
         if frame.len() > MAX_PEER_FRAME_BYTES {
             return false;
         }
-        let current = self.lock().current.get(&to).cloned();
+        let current = self.0.lock().current.get(&to).cloned();
         let length = u64::try_from(frame.len()).unwrap_or(u64::MAX);
         let queued = current.filter(|current| current.id == session && current.queue(class).push(frame));
         queued
@@ -147,7 +148,7 @@ impl Peers {
 
     /// The peers whose links are transmitting a backlog. Call it once every [`super::backlog::SAMPLE_INTERVAL`].
     pub(crate) fn busy(&self, now: Instant) -> Vec<Slot> {
-        let sessions: Vec<_> = self.lock().current.values().cloned().collect();
+        let sessions: Vec<_> = self.0.lock().current.values().cloned().collect();
         let busy = sessions.iter().filter(|session| session.is_busy(now));
         busy.map(|session| session.slot).collect()
     }
@@ -161,7 +162,7 @@ impl Peers {
         connection: quinn::Connection,
         lanes: mpsc::Sender<BulkConnection>,
     ) -> (SessionGuard, Option<Arc<PeerSession>>) {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.lock();
         sessions.last = SessionId(sessions.last.0.saturating_add(1));
         let session = Arc::new(PeerSession {
             slot,
@@ -186,12 +187,12 @@ impl Peers {
 
     /// The session to which a bulk connection belongs.
     pub(crate) fn find(&self, slot: Slot, tag: &SessionTag) -> Option<Arc<PeerSession>> {
-        let session = self.lock().current.get(&slot).cloned()?;
+        let session = self.0.lock().current.get(&slot).cloned()?;
         (session.tag == *tag).then_some(session)
     }
 
     fn unregister(&self, session: &PeerSession) {
-        let mut sessions = self.lock();
+        let mut sessions = self.0.lock();
         if sessions
             .current
             .get(&session.slot)
@@ -199,10 +200,6 @@ impl Peers {
         {
             sessions.current.remove(&session.slot);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Sessions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,7 +226,7 @@ impl Peers {
     /// The statistics of all sessions, ordered by slot.
     #[must_use]
     pub fn load(&self) -> Vec<SessionStats> {
-        let sessions: Vec<_> = self.lock().current.values().cloned().collect();
+        let sessions: Vec<_> = self.0.lock().current.values().cloned().collect();
         let mut load: Vec<SessionStats> = sessions.iter().map(|session| session.stats()).collect();
         load.sort_unstable_by_key(|session| session.slot);
         load

@@ -3,9 +3,9 @@
 //! Pushing never blocks. If the queue is full, the new frame is dropped.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A batch ends with the frame that takes it to this many bytes.
@@ -40,7 +40,7 @@ impl SendQueue {
 
     /// Appends a frame. Returns false if it does not fit.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let bytes = waiting.bytes.saturating_add(cost(&frame));
         if bytes > self.cap {
             return false;
@@ -54,7 +54,7 @@ impl SendQueue {
 
     /// The queued bytes, including the overhead per frame.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.lock().bytes
+        self.waiting.lock().bytes
     }
 
     /// Waits until the queue is not empty, and removes a batch of the oldest frames.
@@ -69,7 +69,7 @@ impl SendQueue {
     }
 
     fn take_now(&self) -> Vec<Bytes> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();
         let mut bytes = 0_usize;
         while bytes < TAKE_BYTES {
@@ -81,10 +81,6 @@ impl SendQueue {
         }
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         taken
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueuedFrames> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,9 @@
 //! It suits updates of which a slow consumer needs only the most recent ones.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// A bounded queue that drops its oldest item when full. Clones share the same queue.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ impl<T> DropOldestQueue<T> {
 
     /// Appends an item, dropping the oldest if the queue is full.
     pub fn push(&self, item: T) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.len() >= self.capacity {
             waiting.pop_front();
         }
@@ -43,7 +45,7 @@ impl<T> DropOldestQueue<T> {
     /// Removes and returns all items, oldest first.
     #[must_use]
     pub fn take(&self) -> VecDeque<T> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.waiting.lock())
     }
 }
 

@@ -4,11 +4,12 @@
 //! low-priority thread reads it, so the cost does not grow with the number of peers. The client service authorises
 //! requests, and the ledger crate defines the snapshot format.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
+use parking_lot::Mutex;
 use quipu_client::protocol::{ResponseBody, SyncResponse, Unavailable};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::key::SecretKey;
@@ -69,7 +70,7 @@ impl SnapshotServer {
     /// Queues a request for the snapshot thread, and spawns the thread if it is not running. Returns false if the queue
     /// is full or the thread cannot be spawned.
     fn enqueue(&self, ask: SnapshotRequest) -> bool {
-        let mut asks = self.0.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asks = self.0.requests.lock();
         let ask = match asks.as_ref() {
             None => ask,
             Some(thread) => match thread.try_send(ask) {

@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quipu_client::protocol::NodeStatus;
 use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot, TimeMs};
@@ -129,32 +129,32 @@ impl SharedStatus {
 
     /// Updates the status under its lock.
     pub fn set(&self, change: impl FnOnce(&mut NodeStatus)) {
-        change(&mut self.node.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.node.lock());
     }
 
     /// Returns a copy of the current status.
     #[must_use]
     pub fn get(&self) -> NodeStatus {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.node.lock().clone()
     }
 
     /// Returns this node's slot.
     #[must_use]
     pub fn slot(&self) -> Slot {
-        self.node.lock().unwrap_or_else(PoisonError::into_inner).slot
+        self.node.lock().slot
     }
 
     /// Returns the node's name if its disk is below the minimum free space, and `None` otherwise.
     #[must_use]
     pub fn disk_full(&self) -> Option<String> {
-        let node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = self.node.lock();
         node.disk.full.then(|| node.name.clone())
     }
 
     /// Returns whether this node is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
-        let node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = self.node.lock();
         node.leader == Some(node.slot)
     }
 
@@ -162,7 +162,7 @@ impl SharedStatus {
     /// block.
     pub fn cache_block(&self, block: &Block, results: &[TransactionResult]) {
         let outcomes = results.iter().map(|result| result.outcome).collect();
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if recent.len() >= RECENT_BLOCKS {
             recent.pop_front();
         }
@@ -172,7 +172,7 @@ impl SharedStatus {
     /// Returns an executed block and its transactions' outcomes, if the block is still cached.
     #[must_use]
     pub fn recent(&self, height: Height) -> Option<(Block, Vec<Outcome>)> {
-        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent.lock();
         recent
             .iter()
             .find(|(block, _)| block.header().height == height)

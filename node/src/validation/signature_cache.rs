@@ -6,9 +6,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quipu_crypto::id::TransactionId;
 use quipu_crypto::signature::{Signature, SignedHash};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
@@ -59,7 +59,7 @@ impl SignatureCache {
         let (count, took) = (u64::try_from(verdicts.len()), u64::try_from(begun.elapsed().as_nanos()));
         self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
         self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
-        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.generations.lock();
         for transaction in verdicts.iter().flatten() {
             if generations.young.len() >= CACHED_TRANSACTIONS {
                 generations.old = std::mem::take(&mut generations.young);
@@ -81,7 +81,7 @@ impl SignatureCache {
     /// Returns, for each transaction, whether it is cached with the same signature.
     #[must_use]
     pub fn known(&self, transactions: &[&SignedTransaction]) -> Vec<bool> {
-        let generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let generations = self.generations.lock();
         transactions
             .iter()
             .map(|transaction| {

@@ -7,7 +7,9 @@ use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{InputError, MAX_PIPE_BYTES};
 use crate::error::CliError;
@@ -122,7 +124,7 @@ impl Read for InputReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let InputState { file, origin, .. } = &*self.input.0;
         if let InputKind::Pipe(pipe) = origin {
-            let mut pipe = pipe.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pipe = pipe.lock();
             if self.position >= pipe.copied {
                 pipe.copy_more(file)?;
             }

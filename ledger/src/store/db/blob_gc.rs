@@ -4,8 +4,6 @@
 //! that only grows it would copy much and free nothing. Collection is therefore enabled only while there is enough
 //! garbage. One compaction discovers garbage and later ones free it, so the thresholds are not upper bounds.
 
-use std::sync::PoisonError;
-
 use super::Database;
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -38,7 +36,7 @@ pub(crate) struct BlobGc {
 impl Store {
     /// Must be called once for each executed block.
     pub(crate) fn tick_blob_gc(&self) {
-        let mut reclaimer = self.0.blob_gc.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reclaimer = self.0.blob_gc.lock();
         // An error only delays freeing space, and the next check retries. A failing disk shows in the next write.
         let _looked = reclaimer.tick(&self.0.database);
     }

@@ -3,8 +3,6 @@
 //! The roots of complete subtrees are computed from the headers on first use and cached in memory, at 32 bytes per
 //! 1,024 blocks. Only executed blocks are cached, so a truncation never invalidates the cache.
 
-use std::sync::PoisonError;
-
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{self, Frontier};
@@ -40,7 +38,7 @@ impl Store {
     /// # Errors
     /// If a header is corrupt.
     pub(crate) fn branch_path(&self, height: Height, fork: Height, others: &[Hash]) -> Result<Vec<Hash>, StoreError> {
-        let executed = fork.min(self.position().executed);
+        let executed = fork.min(self.0.position.lock().executed);
         let (mut pieces, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
         rest.extend(others.iter().map(rules::chain_leaf));
@@ -94,9 +92,12 @@ impl Store {
 
     /// For the blocks below `height`, returns the roots of the complete subtrees and the remaining leaves.
     fn subtrees_below(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
-        debug_assert!(height <= self.position().executed, "only executed blocks may be cached");
+        debug_assert!(
+            height <= self.0.position.lock().executed,
+            "only executed blocks may be cached"
+        );
         let whole = height.get().div_euclid(SUBTREE_BLOCKS);
-        let mut known = self.0.chain_subtrees.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.chain_subtrees.lock();
         let mut next = u64::try_from(known.0.len()).unwrap_or(u64::MAX);
         while next < whole {
             let leaves = self.chain_leaves(next.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?;

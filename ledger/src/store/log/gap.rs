@@ -57,18 +57,18 @@ impl Store {
     /// The range of heights that awaits backfill, if any.
     #[must_use]
     pub fn gap(&self) -> Option<Gap> {
-        self.missing().gap
+        self.0.missing.lock().gap
     }
 
     /// The first height whose body was not pruned.
     #[must_use]
     pub fn pruned(&self) -> Height {
-        self.missing().pruned
+        self.0.missing.lock().pruned
     }
 
     /// The error for a missing body: [`StoreError::NotHere`] if it was pruned or is in the gap, and `damage` otherwise.
     pub(crate) fn missing_body_error(&self, height: Height, damage: StoreError) -> StoreError {
-        match self.missing().next_available_body(height) {
+        match self.0.missing.lock().next_available_body(height) {
             Some(from) => StoreError::NotHere { height, from },
             None => damage,
         }

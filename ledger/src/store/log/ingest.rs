@@ -60,7 +60,7 @@ impl Store {
         let certificates = database.family(Family::Certificates)?;
         batch.put_cf(certificates, height_key(tip.height), codec::encode(certificate));
         self.write_ingested(batch, Durability::Logged)?;
-        self.position().tip = tip;
+        self.0.position.lock().tip = tip;
         Ok(())
     }
 
@@ -84,7 +84,7 @@ impl Store {
         let mut batch = WriteBatch::default();
         self.put_gap(&mut batch, gap)?;
         self.write_ingested(batch, Durability::Logged)?;
-        self.missing().gap = gap;
+        self.0.missing.lock().gap = gap;
         Ok(())
     }
 
@@ -113,12 +113,12 @@ impl Store {
                 }
             }
         }
-        let deriving = self.lock_derived_writes();
+        let deriving = self.0.derived_write_lock.lock();
         self.index_first_positions(&mut batch, ids)?;
         self.put_gap(&mut batch, rest)?;
         self.write_ingested(batch, Durability::Logged)?;
         drop(deriving);
-        self.missing().gap = rest;
+        self.0.missing.lock().gap = rest;
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl Store {
 
     /// Deletes the state, the state journal and the replay-protection set, before a snapshot is loaded.
     pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
-        self.position().replay_set_complete_after = None;
+        self.0.position.lock().replay_set_complete_after = None;
         let mut batch = WriteBatch::default();
         for family in [
             Family::State,

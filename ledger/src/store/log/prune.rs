@@ -26,7 +26,7 @@ pub(crate) struct SnapshotPin<'s> {
 
 impl Drop for SnapshotPin<'_> {
     fn drop(&mut self) {
-        let mut offered = self.store.snapshot_pins();
+        let mut offered = self.store.0.snapshot_pins.lock();
         if let Some(at) = offered.iter().position(|height| *height == self.height) {
             offered.swap_remove(at);
         }
@@ -36,7 +36,7 @@ impl Drop for SnapshotPin<'_> {
 impl Store {
     /// Protects the blocks needed by a snapshot at `height` until the guard is dropped.
     pub(crate) fn pin_snapshot(&self, height: Height) -> SnapshotPin<'_> {
-        self.snapshot_pins().push(height);
+        self.0.snapshot_pins.lock().push(height);
         SnapshotPin { store: self, height }
     }
 
@@ -70,7 +70,7 @@ impl Store {
         let executed = self.view()?.height();
         // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
         self.flush()?;
-        let oldest = self.snapshot_pins().iter().copied().min();
+        let oldest = self.0.snapshot_pins.lock().iter().copied().min();
         let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
         let below = below.min(needed).min(self.first_uncertified()?);
         let from = self.pruned();
@@ -94,7 +94,7 @@ impl Store {
         }
         batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, end);
         // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
-        self.missing().pruned = below;
+        self.0.missing.lock().pruned = below;
         let written = database.write(batch, Durability::Synced);
         written.map_err(|error| self.poison(error))?;
         // Compact from block 0, because a shutdown may have interrupted the previous compaction.

@@ -5,8 +5,8 @@
 //! compaction has removed one of them. Blocks that were not flushed by then are reported as [`OnDisk::NotYet`].
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
@@ -81,7 +81,7 @@ impl UncachedReader {
     }
 
     fn get(&self, family: Family, height: Height) -> Result<Option<Vec<u8>>, StoreError> {
-        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.lock();
         for _ in 0..REOPENS {
             match database.get(family, &height_key(height)) {
                 Err(error) if error.message().is_some_and(is_missing_file) => {}

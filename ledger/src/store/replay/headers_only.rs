@@ -33,7 +33,7 @@ impl Store {
             tip = block.id();
         }
         database.write(batch, Durability::Derived)?;
-        self.position().tip = tip;
+        self.0.position.lock().tip = tip;
         Ok(())
     }
 }

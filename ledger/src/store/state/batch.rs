@@ -118,7 +118,7 @@ impl DerivedWriter {
         if self.overlay.as_ref().is_some_and(Overlay::is_full) {
             self.flush_overlay()?;
         }
-        self.store.position().executed = executed;
+        self.store.0.position.lock().executed = executed;
         Ok(())
     }
 

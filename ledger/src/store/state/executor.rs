@@ -221,9 +221,9 @@ impl Executor {
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
-        let deriving = self.store.lock_derived_writes();
+        let deriving = self.store.0.derived_write_lock.lock();
         put_effects(&mut self.derived, id.height, &effects)?;
-        self.store.position().replay_set_complete_after = Some(block.header().time);
+        self.store.0.position.lock().replay_set_complete_after = Some(block.header().time);
         tx_index::put(&mut self.derived, block, &effects, self.time)?;
         if let Some(journal) = &mut self.journal {
             journal::advance(&mut self.derived, journal, id.height, &effects.changes, places)?;
@@ -306,7 +306,7 @@ impl Store {
         self.check_writable()?;
         let written = self.0.database.write(batch, Durability::Derived);
         written.map_err(|error| self.poison(error))?;
-        self.position().executed = executed;
+        self.0.position.lock().executed = executed;
         Ok(())
     }
 }

@@ -5,7 +5,8 @@
 //! anyway. This takes one read instead of three, and relies on `state` and `places` agreeing on every key.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::batch::DerivedReader;
 use crate::execute::{ReplayKey, StateView};
@@ -36,7 +37,7 @@ impl<'d> PreState<'d> {
 
     /// Returns the entries read so far, so that the journal update need not read them again.
     pub(crate) fn into_journal_entries(self) -> CachedJournalEntries {
-        self.places.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.places.into_inner()
     }
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
@@ -45,10 +46,7 @@ impl<'d> PreState<'d> {
             let place = decoded(Family::Places, key.as_bytes(), schema::decode_place(found))?;
             let hash = required(place.link.value, Family::Places, key.as_bytes())?;
             let (key, version, stand_in) = (key.clone(), place.link.version, hash.as_bytes().to_vec());
-            self.places
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .insert(key, place);
+            self.places.lock().insert(key, place);
             Ok(Some(PriorValue { version, stand_in }))
         })
     }

@@ -25,7 +25,7 @@ impl Store {
         let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
         // The executor sets this time before writing a block, and it is read after the lookup, so it accounts for any
         // entries that were evicted concurrently.
-        let remembers_after = self.position().replay_set_complete_after;
+        let remembers_after = self.0.position.lock().replay_set_complete_after;
         let was_executed = |(transaction, remembered): (&ReplayKey, bool)| {
             if remembered || remembers_after.is_some_and(|time| transaction.expires_at > time) {
                 return Ok(remembered);

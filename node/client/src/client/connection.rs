@@ -9,11 +9,12 @@
 //! monitor is needed because a dead machine does not close its connections; it only stops acknowledging packets.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use quipu_ledger::codec;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -129,16 +130,12 @@ impl NodeConnection {
 
     /// Whether the connection can no longer carry requests.
     pub(crate) fn is_closed(&self) -> bool {
-        self.connection.close_reason().is_some() || self.waiting.lock().is_none()
+        self.connection.close_reason().is_some() || self.waiting.calls.lock().is_none()
     }
 
     /// Describes the node's protocol violation, if there was one.
     pub(crate) fn protocol_error(&self) -> Option<String> {
-        self.waiting
-            .protocol_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.waiting.protocol_error.lock().clone()
     }
 
     /// Sends the encoded request `call` and waits for its response. Sets `sent` once the node may have received it.
@@ -161,6 +158,7 @@ impl NodeConnection {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, mut answer) = oneshot::channel();
         self.waiting
+            .calls
             .lock()
             .as_mut()
             .ok_or(NodeConnectionError::Closed)?
@@ -215,10 +213,6 @@ impl Drop for NodeConnection {
 }
 
 impl InFlightRequests {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<ResponseBody>>>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn on_response(&self, response: Response) {
         if response.number == PROBE_NUMBER {
             // A probe response shows that the node is alive, but not that pending requests make progress.
@@ -226,7 +220,11 @@ impl InFlightRequests {
             return;
         }
         self.on_progress();
-        let caller = self.lock().as_mut().and_then(|calls| calls.remove(&response.number));
+        let caller = self
+            .calls
+            .lock()
+            .as_mut()
+            .and_then(|calls| calls.remove(&response.number));
         if let Some(caller) = caller {
             // The caller may have just given up.
             let _ = caller.send(response.answer);
@@ -254,7 +252,7 @@ struct InFlightGuard<'a> {
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        if let Some(calls) = self.waiting.lock().as_mut() {
+        if let Some(calls) = self.waiting.calls.lock().as_mut() {
             calls.remove(&self.number);
         }
     }
@@ -310,7 +308,12 @@ impl LivenessMonitor {
             let stats = self.connection.stats();
             // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
             let asked = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
-            let waits = self.waiting.lock().as_ref().is_some_and(|calls| !calls.is_empty());
+            let waits = self
+                .waiting
+                .calls
+                .lock()
+                .as_ref()
+                .is_some_and(|calls| !calls.is_empty());
             if stats.udp_rx.datagrams != heard {
                 waited = unanswered.saturating_mul(SAFETY_FACTOR).max(waited.saturating_sub(1));
                 (heard, asked_then) = (stats.udp_rx.datagrams, asked);
@@ -325,7 +328,7 @@ impl LivenessMonitor {
             }
             let patience = self.silence.max(stats.path.rtt.saturating_mul(4));
             if waits && TICK.saturating_mul(unanswered) >= patience.max(TICK.saturating_mul(waited)) {
-                drop(self.waiting.lock().take());
+                drop(self.waiting.calls.lock().take());
                 self.connection.close(quinn::VarInt::from_u32(0), b"");
                 return;
             }
@@ -359,9 +362,9 @@ async fn read_responses(stream: RecvStream, connection: quinn::Connection, waiti
         }
     };
     if let Some(error) = ended.filter(FrameError::is_protocol_violation) {
-        *waiting.protocol_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
+        *waiting.protocol_error.lock() = Some(error.to_string());
         close(&connection, CloseCode::Protocol);
     }
     // Dropping the senders tells every caller that the connection is closed.
-    drop(waiting.lock().take());
+    drop(waiting.calls.lock().take());
 }

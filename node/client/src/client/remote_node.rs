@@ -4,10 +4,11 @@
 //! attempt share its error instead of repeating it, so any number of callers costs one connect timeout.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use quipu_crypto::key::PublicKey;
 use tokio::time::Instant;
 
@@ -178,13 +179,13 @@ impl RemoteNode {
         match dialler.connect(&self.names, self.endpoint.key).await {
             Ok(link) => {
                 let link = Arc::new(link);
-                *self.link.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&link));
+                *self.link.write() = Some(Arc::clone(&link));
                 *last = None;
                 Ok(link)
             }
             Err(failure) => {
                 if let AttemptError::KeyMismatch(address, key) = failure {
-                    *self.other_key.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, key));
+                    *self.other_key.lock() = Some((address, key));
                 }
                 *last = Some((Instant::now(), failure.clone()));
                 Err(failure)
@@ -215,12 +216,12 @@ impl RemoteNode {
     }
 
     fn open_connection(&self) -> Option<Arc<NodeConnection>> {
-        let link = self.link.read().unwrap_or_else(PoisonError::into_inner);
+        let link = self.link.read();
         link.as_ref().filter(|link| !link.is_closed()).cloned()
     }
 
     /// Drops this node's reference to its connection.
     pub(crate) fn disconnect(&self) {
-        *self.link.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.link.write() = None;
     }
 }

@@ -3,7 +3,7 @@
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -90,13 +90,13 @@ impl RequestRouter {
     /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
     /// `from` has been reached.
     fn should_follow_key_rotation(&self, from: Option<Instant>) -> bool {
-        let has = |node: &RemoteNode| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        let has = |node: &RemoteNode| node.other_key.lock().is_some();
         from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
     }
 
     /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
     pub(super) fn take_key_mismatches(&self) -> Vec<(SocketAddr, PublicKey)> {
-        let take = |node: &RemoteNode| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = |node: &RemoteNode| node.other_key.lock().take();
         self.nodes.iter().filter_map(take).collect()
     }
 

@@ -9,8 +9,9 @@
 //! - A node that never responds with *busy* is never throttled.
 //! - A throttled node is sent slightly more than it completes, so that it is never idle.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::protocol::{RETRY_AFTER_MS, Rejection, ResponseBody};
 
@@ -47,7 +48,7 @@ struct ThrottleState {
 impl Throttle {
     /// Takes permission to send one submission, or returns the *busy* response to give instead.
     pub(super) fn try_acquire(&self, now: Instant) -> Result<(), ResponseBody> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let Some(busy) = &mut *state else { return Ok(()) };
         if busy.should_reject(now) {
             let retry_after_ms = busy.retry_after_ms;
@@ -65,14 +66,14 @@ impl Throttle {
 
     /// The milliseconds to wait, if no submission may be sent now. Does not consume a credit.
     pub(super) fn delay_ms(&self, now: Instant) -> Option<u64> {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         let busy = state.as_ref().filter(|busy| busy.should_reject(now));
         busy.map(|busy| busy.retry_after_ms)
     }
 
     /// Records the node's response to a submission.
     pub(super) fn on_response(&self, answer: &ResponseBody, now: Instant) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         match (answer, &mut *state) {
             (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), Some(busy)) => {
                 busy.last_busy = now;

@@ -2,11 +2,11 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::quic;
@@ -28,7 +28,7 @@ impl OutgoingSockets {
             SocketAddr::V4(_) => (&self.ipv4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
             SocketAddr::V6(_) => (&self.ipv6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
         };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = slot.lock();
         if let Some(socket) = &*slot {
             return Ok(socket.clone());
         }
@@ -39,7 +39,7 @@ impl OutgoingSockets {
 
     /// Takes out the sockets that were bound, so that the caller can close them.
     pub fn take(&self) -> Vec<quinn::Endpoint> {
-        let take = |slot: &Mutex<Option<quinn::Endpoint>>| slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = |slot: &Mutex<Option<quinn::Endpoint>>| slot.lock().take();
         [&self.ipv4, &self.ipv6].into_iter().filter_map(take).collect()
     }
 }

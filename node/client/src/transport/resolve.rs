@@ -6,9 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -81,7 +82,7 @@ pub async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError>
 
 /// Why `name` has no address so far, if it was looked up and has none.
 pub fn pending_error(name: &str) -> Option<DnsError> {
-    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let names = NAMES.lock();
     names.get(name)?.borrow().error_for(name)
 }
 
@@ -114,7 +115,7 @@ fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry>
         })
         .1;
     }
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = NAMES.lock();
     if names.len() >= MAX_NAMES {
         names.clear();
     }

@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
@@ -15,6 +14,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use parking_lot::Mutex;
 use quipu_crypto::random;
 use ring::digest::{SHA256, digest};
 
@@ -169,7 +169,7 @@ impl AccessControl {
 
     fn find_session(&self, headers: &HeaderMap) -> Option<AccessGrant> {
         let (shown, now) = (session_cookies(headers), Instant::now());
-        let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let sessions = self.sessions.lock();
         let mut matching = sessions.iter().filter(|session| shown.contains(&session.cookie));
         let valid = matching.find(|session| session.expires > now && session.grant.is_valid());
         valid.map(|session| session.grant.clone())
@@ -183,7 +183,7 @@ impl AccessControl {
         let (_, grant) = self.authenticate_token(token)?;
         let drawn = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
         let secret = hex::encode(drawn);
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.sessions.lock();
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
         sessions.push_front(LoginSession {
             cookie: fingerprint(secret.as_bytes()),
@@ -202,7 +202,7 @@ impl AccessControl {
     /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
     pub(super) fn log_out(&self, headers: &HeaderMap) -> String {
         let shown = session_cookies(headers);
-        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sessions = self.sessions.lock();
         sessions.retain(|session| !shown.contains(&session.cookie));
         self.set_cookie_value("", 0, headers)
     }

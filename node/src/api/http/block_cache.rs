@@ -5,8 +5,9 @@
 //! Names of members and nodes come from the membership that was in force at the block.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
@@ -200,7 +201,7 @@ impl BlockCache {
         let Some(seen) = self.read_uncached(height)?.map(Arc::new) else {
             return Ok(None);
         };
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         recent.truncate(CACHED_BLOCKS.saturating_sub(1));
         recent.push_front(Arc::clone(&seen));
         Ok(Some(seen))
@@ -218,21 +219,20 @@ impl BlockCache {
     /// Whether a majority has signed a header that commits to the results of the block at `height`.
     pub(super) fn is_certified(&self, height: Height) -> Result<bool, Unavailable> {
         let newest = *self.service.status.watch_certified().borrow();
-        let cache = || self.certified.lock().unwrap_or_else(PoisonError::into_inner);
-        let (cached, mut covered) = *cache();
+        let (cached, mut covered) = *self.certified.lock();
         // Every subscriber asks this for every block, so the header is read only if it can change the answer.
         if covered < height && height < newest && cached != newest {
             let Some(header) = self.service.read_store(|| self.service.store.header(newest))? else {
                 return Ok(false);
             };
             covered = header.executed.height;
-            *cache() = (newest, covered);
+            *self.certified.lock() = (newest, covered);
         }
         Ok(height <= covered)
     }
 
     fn get_cached(&self, height: Height) -> Option<Arc<CachedBlock>> {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         let place = recent.iter().position(|seen| seen.height() == height)?;
         let seen = recent.remove(place)?;
         recent.push_front(Arc::clone(&seen));

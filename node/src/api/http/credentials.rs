@@ -1,8 +1,9 @@
 //! The TLS certificate and the tokens of a listener, which a reload replaces.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -55,7 +56,7 @@ impl Credentials {
 
     /// Replaces the certificate for new connections, and the tokens. The grants of tokens that remain stay valid.
     pub(crate) fn replace(&self, tls: Option<TlsAcceptor>, tokens: &[Token]) {
-        let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.write();
         let with_sender = |token: &Token| {
             let kept = current.tokens.iter().find(|(old, _)| old.sha256 == token.sha256);
             let sender = kept.map_or_else(|| watch::Sender::new(()), |(_, sender)| sender.clone());
@@ -70,17 +71,18 @@ impl Credentials {
 
     /// Whether the listener requires a token and has none.
     pub(crate) fn is_locked_out(&self) -> bool {
-        let current = self.read();
+        let current = self.0.read();
         current.anonymous.is_none() && current.tokens.is_empty()
     }
 
     pub(super) fn tls(&self) -> Option<TlsAcceptor> {
-        self.read().tls.clone()
+        self.0.read().tls.clone()
     }
 
     /// A grant for any caller, if the listener requires no token.
     pub(super) fn anonymous(&self) -> Option<AccessGrant> {
-        self.read()
+        self.0
+            .read()
             .anonymous
             .as_ref()
             .map(|sender| AccessGrant(sender.subscribe()))
@@ -88,12 +90,8 @@ impl Credentials {
 
     /// The name of the token with this SHA-256, and a grant for its holder.
     pub(super) fn find(&self, sha256: &[u8; 32]) -> Option<(String, AccessGrant)> {
-        let current = self.read();
+        let current = self.0.read();
         let (token, sender) = current.tokens.iter().find(|(token, _)| token.sha256 == *sha256)?;
         Some((token.name.clone(), AccessGrant(sender.subscribe())))
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, CredentialSet> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

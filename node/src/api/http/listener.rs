@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -127,7 +128,7 @@ async fn serve_requests(
     let service = service_fn(move |request: Request<Incoming>| {
         let visitor = ClientAddr::from(site.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
-        let seated = seat.lock().unwrap_or_else(PoisonError::into_inner).transfer(visitor);
+        let seated = seat.lock().transfer(visitor);
         let router = site.router.clone();
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(visitor);

@@ -4,8 +4,9 @@
 //! joined from a snapshot.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -30,14 +31,13 @@ impl MembershipCache {
 
     /// The membership in the block at `height`, which must be an executed membership block.
     pub(super) fn get(&self, height: Height) -> Result<Arc<Membership>, Unavailable> {
-        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, membership)) = lock().iter().find(|(cached, _)| *cached == height) {
+        if let Some((_, membership)) = self.cached.lock().iter().find(|(cached, _)| *cached == height) {
             return Ok(Arc::clone(membership));
         }
         let block = self.service.read_store(|| self.service.store.block(height))?;
         let membership = block.as_ref().and_then(Block::membership).cloned().map(Arc::new);
         let membership = membership.ok_or_else(|| Unavailable::Store(format!("block {height} has no membership")))?;
-        let mut cached = lock();
+        let mut cached = self.cached.lock();
         cached.push_front((height, Arc::clone(&membership)));
         cached.truncate(CAPACITY);
         Ok(membership)

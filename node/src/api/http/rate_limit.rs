@@ -9,7 +9,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
@@ -17,6 +17,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
+use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use serde::Serialize;
 
@@ -117,7 +118,7 @@ impl ClientLimits {
 
     /// Counts a new connection, or returns `None` if the client's quota is exhausted.
     pub(super) fn acquire_connection(self: &Arc<Self>, visitor: ClientAddr) -> Option<ConnectionPermit> {
-        let mut shares = lock(&self.connections);
+        let mut shares = self.connections.lock();
         shares.has_room(&visitor, 0).then(|| {
             shares.acquire(visitor, 0);
             ConnectionPermit {
@@ -129,7 +130,7 @@ impl ClientLimits {
 
     /// Counts a request, and fails with 429 if the client exceeds its rate limit.
     pub(crate) fn check_rate(&self, visitor: ClientAddr) -> Result<(), Problem> {
-        let wait = lock(&self.rate_limiter).check(visitor, Instant::now());
+        let wait = self.rate_limiter.lock().check(visitor, Instant::now());
         let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
         match wait {
             None => Ok(()),
@@ -176,7 +177,7 @@ impl RequestRateLimiter {
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            lock(&self.visitors.memory).release(&self.visitor, self.bytes);
+            self.visitors.memory.lock().release(&self.visitor, self.bytes);
         }
     }
 }
@@ -185,7 +186,7 @@ impl ConnectionPermit {
     /// Counts the connection against `visitor` from now on, unless that would exceed its share.
     pub(super) fn transfer(&mut self, visitor: ClientAddr) -> Result<(), Problem> {
         if visitor != self.visitor {
-            let mut shares = lock(&self.visitors.connections);
+            let mut shares = self.visitors.connections.lock();
             shares.release(&self.visitor, 0);
             let has_room = shares.has_room(&visitor, 0);
             if has_room {
@@ -206,7 +207,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        lock(&self.visitors.connections).release(&self.visitor, 0);
+        self.visitors.connections.lock().release(&self.visitor, 0);
     }
 }
 
@@ -236,7 +237,7 @@ impl MemoryReservation {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
     pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
-        let mut shares = lock(&self.visitors.memory);
+        let mut shares = self.visitors.memory.lock();
         if bytes > self.bytes && !shares.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
             return Err(Unavailable::Busy.into());
         }
@@ -277,11 +278,6 @@ impl MemoryReservation {
         let bytes = Bytes::from_owner(ReservedBody { bytes, _room: self });
         Ok(([(header::CONTENT_TYPE, kind)], Body::from(bytes)).into_response())
     }
-}
-
-/// Locks a mutex and ignores poisoning. Only inconsistent quota accounting can panic while one is held.
-fn lock<T>(shares: &Mutex<T>) -> MutexGuard<'_, T> {
-    shares.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

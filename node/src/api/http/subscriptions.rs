@@ -5,9 +5,10 @@
 //! that it has missed. A new subscriber learns the height from which it will be notified.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -85,7 +86,7 @@ impl Subscriptions {
 
     /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
     pub(super) fn subscribe(self: &Arc<Self>, filter: &EventFilter) -> (Subscription, Height) {
-        let mut groups = self.lock();
+        let mut groups = self.0.lock();
         let of_sender = groups.all.entry(filter.member).or_default();
         let group = of_sender
             .entry(filter.namespace_key().to_owned())
@@ -105,7 +106,7 @@ impl Subscriptions {
 
     /// The height of the next block to announce.
     pub(super) fn next_height(&self) -> Height {
-        self.lock().next
+        self.0.lock().next
     }
 
     /// Announces executed blocks to the groups until the node stops.
@@ -115,7 +116,7 @@ impl Subscriptions {
             let last = *executed.borrow_and_update();
             while let Some(height) = api.subscriptions.next_to_announce(last) {
                 match api.blocks.block(height) {
-                    Ok(Some(seen)) => api.subscriptions.lock().announce_block(&seen),
+                    Ok(Some(seen)) => api.subscriptions.0.lock().announce_block(&seen),
                     // Retry until the block has been repaired or the node stops.
                     Ok(None) | Err(_) => tokio::time::sleep(READ_RETRY_DELAY).await,
                 }
@@ -130,7 +131,7 @@ impl Subscriptions {
 
     /// The next height to announce, up to `last`. Without subscribers, it skips to the end and returns `None`.
     fn next_to_announce(&self, last: Height) -> Option<Height> {
-        let mut groups = self.lock();
+        let mut groups = self.0.lock();
         if groups.all.is_empty() {
             groups.next = last.next();
         }
@@ -139,11 +140,7 @@ impl Subscriptions {
 
     /// Ends all current subscriptions, and with them their streams.
     pub(super) fn close(&self) {
-        self.lock().all.clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SubscriberGroups> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().all.clear();
     }
 }
 
@@ -208,13 +205,13 @@ impl Subscription {
 
     /// The height up to which the subscriber has received every announcement, or `None` if one is still queued.
     pub(super) fn received_through(&self) -> Option<Height> {
-        let groups = self.feed.lock();
+        let groups = self.feed.0.lock();
         self.heights.is_empty().then(|| groups.next.previous()).flatten()
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.feed.lock().unsubscribe(&self.filter);
+        self.feed.0.lock().unsubscribe(&self.filter);
     }
 }

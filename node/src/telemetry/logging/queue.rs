@@ -7,10 +7,10 @@
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use rustix::io::Errno;
 
 /// Maximum number of queued bytes. A single longer line is kept until the next one arrives.
@@ -54,10 +54,6 @@ impl LineQueue {
     }
 }
 
-fn lock() -> MutexGuard<'static, LineQueue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Queues each write as one line. `tracing-subscriber` writes each event with a single call.
 pub(super) struct LineWriter;
 
@@ -73,7 +69,7 @@ impl Write for LineWriter {
 }
 
 fn push(line: Vec<u8>) {
-    let mut queue = lock();
+    let mut queue = QUEUE.lock();
     while queue.bytes.saturating_add(line.len()) > MAX_QUEUED_BYTES && queue.pop().is_some() {
         queue.dropped = queue.dropped.saturating_add(1);
     }
@@ -84,7 +80,7 @@ fn push(line: Vec<u8>) {
 
 /// Starts the writer thread, unless it is running.
 pub(super) fn start() -> io::Result<()> {
-    let mut queue = lock();
+    let mut queue = QUEUE.lock();
     if !queue.has_writer {
         thread::Builder::new().name("stderr".to_owned()).spawn(write_lines)?;
         queue.has_writer = true;
@@ -95,8 +91,8 @@ pub(super) fn start() -> io::Result<()> {
 fn write_lines() {
     let (mut reported, mut mid_line) = (0, false);
     loop {
-        let waited = QUEUED.wait_while(lock(), |queue| queue.lines.is_empty());
-        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut queue = QUEUE.lock();
+        QUEUED.wait_while(&mut queue, |queue| queue.lines.is_empty());
         let mut line = queue.pop().unwrap_or_default();
         queue.writing = true;
         drop(queue);
@@ -107,7 +103,7 @@ fn write_lines() {
         let (written, unwritten) = line.split_at(write_stderr(&line));
         mid_line = written.last().map_or(mid_line, |byte| *byte != b'\n');
 
-        let mut queue = lock();
+        let mut queue = QUEUE.lock();
         queue.dropped = queue.dropped.saturating_add(u64::from(!unwritten.is_empty()));
         let recovered = unwritten.is_empty() && queue.lines.is_empty() && queue.dropped > reported;
         if recovered {
@@ -118,7 +114,7 @@ fn write_lines() {
                 lines,
                 "log lines were dropped because standard error did not accept them"
             );
-            queue = lock();
+            queue = QUEUE.lock();
         }
         queue.writing = false;
         WRITTEN.notify_all();
@@ -173,19 +169,15 @@ pub fn flush() {
 
 fn drain(patience: Duration) {
     let started = Instant::now();
-    let mut queue = lock();
+    let mut queue = QUEUE.lock();
     while (queue.writing || !queue.lines.is_empty()) && started.elapsed() < patience.saturating_mul(FLUSH_LIMIT) {
-        let (guard, wait) = WRITTEN
-            .wait_timeout(queue, patience)
-            .unwrap_or_else(PoisonError::into_inner);
-        if wait.timed_out() {
+        if WRITTEN.wait_for(&mut queue, patience).timed_out() {
             return;
         }
-        queue = guard;
     }
 }
 
 /// The number of log lines that this process has dropped.
 pub(crate) fn dropped_lines() -> u64 {
-    lock().dropped
+    QUEUE.lock().dropped
 }

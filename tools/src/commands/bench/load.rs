@@ -4,12 +4,13 @@
 //! response, a closed loop retries when the node says, and an open loop does not retry.
 
 use std::future::{Future, poll_fn};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, Entry, Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_ledger::result::Outcome;
@@ -115,7 +116,7 @@ impl LoadGenerator {
         let shared =
             Arc::into_inner(shared).ok_or_else(|| CliError::general("internal", "a sender task is still running"))?;
         Ok(RunResult {
-            stats: shared.stats.into_inner().unwrap_or_else(PoisonError::into_inner),
+            stats: shared.stats.into_inner(),
             ran_out_of_steps: rate.is_none() && until.is_some_and(|until| elapsed < until),
             supply: shared.load.supply,
             started_ms: began,
@@ -311,7 +312,7 @@ impl RunState {
     }
 
     fn update_stats(&self, change: impl FnOnce(&mut BenchStats)) {
-        change(&mut self.stats.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.stats.lock());
     }
 
     fn record_lag(&self, lag: Duration) {

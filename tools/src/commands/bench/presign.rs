@@ -5,11 +5,12 @@
 //! the report shows when the load generator was the bottleneck. Values are random bytes, which do not compress.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use rand::{Rng, RngExt, SeedableRng};
@@ -168,7 +169,7 @@ struct StepQueueState {
 /// The queue of a run's steps, shared by all senders.
 pub(super) struct StepQueue {
     plan: Arc<BenchPlan>,
-    lock_state: Mutex<StepQueueState>,
+    state: Mutex<StepQueueState>,
     ahead: u64,
     took: Duration,
 }
@@ -191,7 +192,7 @@ impl StepQueue {
         let ahead = u64::try_from(puts.count()).unwrap_or(u64::MAX);
         Ok(Self {
             plan: Arc::clone(plan),
-            lock_state: Mutex::new(StepQueueState {
+            state: Mutex::new(StepQueueState {
                 current: Vec::new().into_iter(),
                 half: signed.len() / 2,
                 ahead: signed,
@@ -220,7 +221,7 @@ impl StepQueue {
 
     /// Takes the next step, without waiting for one.
     pub(super) fn take(&self) -> NextStep {
-        let mut stock = self.lock_state();
+        let mut stock = self.state.lock();
         let stock = &mut *stock;
         loop {
             if let Some(step) = stock.current.next() {
@@ -254,7 +255,7 @@ impl StepQueue {
 
     /// Returns the statistics, or the error if background signing failed.
     pub(super) fn signing_stats(&self) -> Result<SigningStats, CliError> {
-        let stock = self.lock_state();
+        let stock = self.state.lock();
         match &stock.failed {
             Some(failure) => Err(failure.clone()),
             None => Ok(SigningStats {
@@ -263,10 +264,6 @@ impl StepQueue {
                 underruns: stock.underruns,
             }),
         }
-    }
-
-    fn lock_state(&self) -> std::sync::MutexGuard<'_, StepQueueState> {
-        self.lock_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -374,7 +371,7 @@ pub(super) mod tests {
     fn a_sender_that_finds_nothing_is_counted_once_until_something_comes() {
         let supply = StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 10, 8))).unwrap();
         let (sender, receiver) = sync_channel(4);
-        supply.lock_state().rest = Some(receiver);
+        supply.state.lock().rest = Some(receiver);
         let ahead = std::iter::from_fn(|| match supply.take() {
             NextStep::Step(step) => Some(step),
             NextStep::NotYet | NextStep::End => None,
