@@ -233,22 +233,32 @@ impl NodeProcess {
 }
 
 /// Identifies a process across pid reuse, by its start time in clock ticks and the boot id. `None` if it has exited.
+///
+/// The fingerprint is stored in pid files, so its format must not change.
 fn process_fingerprint(pid: u32) -> Option<String> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is the program's name in parentheses and may contain any character.
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split_whitespace();
-    if matches!(fields.next()?, "Z" | "X") {
+    let stat = procfs::process::Process::new(pid.try_into().ok()?).ok()?.stat().ok()?;
+    // A zombie or dead process has exited, but has not been reaped yet.
+    if matches!(stat.state, 'Z' | 'X') {
         return None;
     }
-    let started = fields.nth(18)?;
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Some(format!("{started} {}", boot.trim()))
+    let boot = procfs::sys::kernel::random::boot_id().unwrap_or_default();
+    Some(format!("{} {boot}", stat.starttime))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_fingerprint_is_the_start_time_and_the_boot_id() {
+        let script = "printf '%s %s' $(cut -d ' ' -f 22 /proc/$0/stat) $(cat /proc/sys/kernel/random/boot_id)";
+        let pid = std::process::id();
+        let expected = Command::new("sh")
+            .args(["-c", script, &pid.to_string()])
+            .output()
+            .unwrap();
+        assert_eq!(process_fingerprint(pid), String::from_utf8(expected.stdout).ok());
+    }
 
     fn sleeper() -> std::process::Child {
         Command::new("sleep").arg("60").spawn().unwrap()

@@ -1,9 +1,9 @@
 //! The raw values behind all metrics, collected once per scrape.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
+use procfs::process::Process;
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::{ProcessUsage, StageLatencySample};
 use quipu_crypto::id::Slot;
@@ -78,7 +78,7 @@ impl Scrape {
 
 /// The number of open files and the soft limit. Each is 0 if it cannot be read.
 fn open_files() -> (u64, u64) {
-    let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    let open = Process::myself().and_then(|process| process.fd_count()).unwrap_or(0);
     let (soft, _) = rlimit::Resource::NOFILE.get().unwrap_or_default();
     (u64::try_from(open).unwrap_or(u64::MAX), soft)
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use procfs::process::{LimitValue, Limits, Process};
+use procfs::{Current as _, Meminfo};
 use quipu_crypto::key_file;
 use quipu_node::config::ConfigFile;
 use rustix::process::{Resource, getrlimit};
@@ -17,9 +19,9 @@ const OVERHEAD_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
 pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Diagnosis> {
-    let running = lock_holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
+    let running = lock_holder(lock).and_then(|process| process.limits().ok());
     let mut findings = vec![match running {
-        Some(limits) => check_open_files("the running node", parse_open_file_limit(&limits)),
+        Some(limits) => check_open_files("the running node", open_file_limit(&limits)),
         None => check_open_files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
     if let (Some(config), Some(there)) = (config, memory_mib()) {
@@ -51,30 +53,23 @@ fn check_key_permissions(path: &Path) -> Option<Diagnosis> {
     })
 }
 
-/// Finds the process that holds the lock in `/proc/locks`, whose lines are `1: FLOCK ADVISORY WRITE PID
-/// MAJOR:MINOR:INODE 0 EOF`.
-fn lock_holder(lock: &Path) -> Option<u32> {
+/// Finds the Quipu process that holds a lock on the file `lock`.
+fn lock_holder(lock: &Path) -> Option<Process> {
     // Some file systems report a different device number than `/proc/locks`, so match on the inode and the process
     // name.
-    let inode = format!(":{}", fs::metadata(lock).ok()?.ino());
-    let is_ours = |process: &u32| {
-        let name = fs::read_to_string(format!("/proc/{process}/comm"));
-        name.is_ok_and(|name| name.starts_with("quipu"))
-    };
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    locks.lines().find_map(|line| {
-        let mut words = line.split_whitespace().skip(4);
-        let process = words.next()?.parse().ok()?;
-        words.next().filter(|file| file.ends_with(&inode))?;
-        Some(process).filter(is_ours)
-    })
+    let inode = fs::metadata(lock).ok()?.ino();
+    let locks = procfs::locks().ok()?.into_iter().filter(|lock| lock.inode == inode);
+    locks
+        .filter_map(|lock| Process::new(lock.pid?).ok())
+        .find(|process| process.stat().is_ok_and(|stat| stat.comm.starts_with("quipu")))
 }
 
-/// Reads the hard open-file limit, which a node raises its soft limit to, from `/proc/PID/limits`. `None` means
-/// unlimited.
-fn parse_open_file_limit(limits: &str) -> Option<u64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    line.split_whitespace().nth(1)?.parse().ok()
+/// The hard open-file limit, which a node raises its soft limit to. `None` means unlimited.
+fn open_file_limit(limits: &Limits) -> Option<u64> {
+    match limits.max_open_files.hard_limit {
+        LimitValue::Value(limit) => Some(limit),
+        LimitValue::Unlimited => None,
+    }
 }
 
 /// Checks the open-file limit `most` of the process `who`. `None` means unlimited.
@@ -101,12 +96,9 @@ fn check_memory(there: u64, configured: u64) -> Diagnosis {
     Diagnosis::passed(CHECK, said)
 }
 
-/// Total memory of the machine, from `/proc/meminfo`.
+/// Total memory of the machine.
 fn memory_mib() -> Option<u64> {
-    let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib >> 10)
+    Meminfo::current().ok().map(|memory| memory.mem_total >> 20)
 }
 
 #[cfg(test)]
@@ -126,11 +118,11 @@ mod tests {
     #[test]
     fn who_holds_a_lock_is_judged_by_its_own_limits() {
         let lock = tempfile::NamedTempFile::new().unwrap();
-        assert_eq!(lock_holder(lock.path()), None);
+        assert!(lock_holder(lock.path()).is_none());
         lock.as_file().lock().unwrap();
         let held = lock_holder(lock.path()).unwrap();
-        assert_eq!(held, std::process::id());
-        let limits = fs::read_to_string(format!("/proc/{held}/limits")).unwrap();
-        assert_eq!(parse_open_file_limit(&limits), getrlimit(Resource::Nofile).maximum);
+        assert_eq!(u32::try_from(held.pid), Ok(std::process::id()));
+        let limits = held.limits().unwrap();
+        assert_eq!(open_file_limit(&limits), getrlimit(Resource::Nofile).maximum);
     }
 }
