@@ -4,11 +4,12 @@
 //! partly written, and it is durable when the function returns. [`create`] refuses to overwrite a file; [`replace`]
 //! does overwrite. Secret keys are handled by the key file functions of `quipu_crypto` instead.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::random::{self, RandomError};
+use quipu_ledger::atomic_file::{self, WriteOptions};
 
 use crate::limits::MAX_FILE_BYTES;
 
@@ -108,14 +109,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// # Errors
 /// Returns the `Exists`, `Io` or `Random` variant of [`FileError`].
 pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
-    // Creating a hard link fails atomically if the name exists, so there is no race between checking and creating.
-    write_atomically(path, text, |temporary| match fs::hard_link(temporary, path) {
-        // FAT, which USB sticks use, and some network file systems have no hard links.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists && path.symlink_metadata().is_err() => {
-            fs::rename(temporary, path)
-        }
-        linked => linked,
-    })
+    write(path, text, true)
 }
 
 /// Atomically creates or overwrites the file `path` with `text` and fsyncs it. Use it only if the user asked to modify
@@ -124,33 +118,26 @@ pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
 /// # Errors
 /// Returns the `Io` or `Random` variant of [`FileError`].
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    write_atomically(path, text, |temporary| fs::rename(temporary, path))
+    write(path, text, false)
 }
 
-fn write_atomically(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), FileError> {
-    let io = |source: io::Error| match source.kind() {
+fn write(path: &Path, text: &str, create_new: bool) -> Result<(), FileError> {
+    // The directory is the user's, so the temporary file gets a random name that no other file has.
+    let temporary = path
+        .parent()
+        .unwrap_or(path)
+        .join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
+    let options = WriteOptions {
+        create_new,
+        temporary: Some(&temporary),
+        ..WriteOptions::default()
+    };
+    atomic_file::write(path, text.as_bytes(), options).map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },
         _ => FileError::Io {
             path: path.to_owned(),
             action: "write",
             source,
         },
-    };
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-    let temporary = folder.join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
-    let written = write_synced(&temporary, text).and_then(|()| publish(&temporary));
-    // Remove the temporary file, which remains after a hard link or a failure. Ignore errors: after a rename it is
-    // already gone, and an earlier error matters more.
-    let _ = fs::remove_file(&temporary);
-    written.map_err(io)?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io)
-}
-
-fn write_synced(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+    })
 }

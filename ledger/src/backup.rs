@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 pub use manifest::{BackupManifest, FileRecord, MAX_MANIFEST_BYTES, ManifestError};
 use quipu_crypto::hash::{Context, Hasher};
 
+use crate::atomic_file::{self, WriteOptions};
 #[doc(hidden)]
 pub use crate::compat::in_backup::*;
 use crate::store::{OpenError, Store, StoreSummary};
@@ -150,15 +151,8 @@ impl BackupManifest {
     /// Writes the manifest atomically, after syncing the directory of the files that it lists.
     fn write(&self, dir: &Path) -> Result<(), BackupError> {
         sync_dir(&dir.join(STORE_DIR))?;
-        let (path, draft) = (dir.join(MANIFEST_FILE), dir.join("manifest.new"));
-        let write = || {
-            let mut file = File::create(&draft)?;
-            file.write_all(self.encode().as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, &path)
-        };
-        write().map_err(io_error_at(&path))?;
-        sync_dir(dir)
+        let path = dir.join(MANIFEST_FILE);
+        atomic_file::write(&path, self.encode().as_bytes(), WriteOptions::default()).map_err(io_error_at(&path))
     }
 
     /// Compares the backup in `dir` with the manifest and returns the files that differ, sorted by name.

@@ -64,6 +64,7 @@
 #![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
+pub mod atomic_file;
 #[cfg(feature = "store")]
 pub mod backup;
 pub mod block;

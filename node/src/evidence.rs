@@ -14,8 +14,8 @@ pub mod fork;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use quipu_client::protocol::MisbehavingNode;
 use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::atomic_file::{self, WriteOptions};
 use quipu_ledger::block::Block;
 use quipu_ledger::evidence::{Evidence, HaltProof, Misbehaviour, Offence, SignedHeader, VerifiedEvidence};
 use quipu_ledger::rules::Ancestors;
@@ -166,9 +167,11 @@ impl EvidenceFiles {
             return Ok(None);
         };
         let path = self.dir.join(format!("{PREFIX}{}-{}", guilty.slot, guilty.said.code()));
-        write_atomically(&path, &evidence.encode()).map_err(|source| EvidenceFilesError::File {
-            path: path.clone(),
-            source,
+        atomic_file::write(&path, &evidence.encode(), WriteOptions::default()).map_err(|source| {
+            EvidenceFilesError::File {
+                path: path.clone(),
+                source,
+            }
         })?;
         tracing::error!(slot = %guilty.slot, file = %path.display(),
             "{guilty}. No honest node does this; anyone with the genesis file can verify the evidence file");
@@ -221,9 +224,11 @@ fn is_evidence(path: &Path) -> bool {
 /// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
 pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), EvidenceFilesError> {
     let path = dir.join(format!("{PREFIX}{by}-{IMAGE}"));
-    write_atomically(&path, &signed.encode()).map_err(|source| EvidenceFilesError::File {
-        path: path.clone(),
-        source,
+    atomic_file::write(&path, &signed.encode(), WriteOptions::default()).map_err(|source| {
+        EvidenceFilesError::File {
+            path: path.clone(),
+            source,
+        }
     })?;
     tracing::error!(slot = %by, file = %path.display(),
         "saved evidence of an invalid snapshot; anyone with a copy of the chain can verify it");
@@ -258,19 +263,14 @@ pub(crate) fn save_halt_proof(
             )
         }
     };
-    match write_atomically(&path, &bytes) {
+    // The proof and its description share one temporary file, so that either write removes a leftover of the other.
+    let temporary = path.with_extension("new");
+    let options = WriteOptions {
+        temporary: Some(&temporary),
+        ..WriteOptions::default()
+    };
+    match atomic_file::write(&path, &bytes, options) {
         Ok(()) => format!("The file {} {use_of_it}", path.display()),
         Err(error) => format!("The evidence could not be written: {error}. Details: {stop:?}"),
     }
-}
-
-/// Writes a file atomically and durably: after a power cut, it is either complete or absent.
-pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let draft = path.with_extension("new");
-    let _leftover = fs::remove_file(&draft);
-    let mut file = File::create(&draft)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    File::open(path.parent().unwrap_or(path))?.sync_all()
 }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::hash::Hash;
@@ -16,6 +15,7 @@ use quipu_crypto::key::PublicKey;
 use super::backfill::{Backfill, expect_block, header};
 use super::chunk::Chunk;
 use super::{InvalidSyncData, StateSyncError, file_error};
+use crate::atomic_file::{self, Durability, WriteOptions};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
@@ -176,7 +176,7 @@ impl SnapshotDownload {
             return Err(InvalidSyncData::Manifest.into());
         }
         let path = self.dir.join(MANIFEST);
-        write_atomically(&path, &signed.encode())?;
+        save(&path, &signed.encode())?;
         self.manifest = Some(signed);
         self.find_missing_chunks();
         Ok(())
@@ -190,7 +190,7 @@ impl SnapshotDownload {
         if Chunk::hash(bytes) != hash {
             return Err(InvalidSyncData::Chunk(hash).into());
         }
-        write_atomically(&self.chunk_file(hash), bytes)?;
+        save(&self.chunk_file(hash), bytes)?;
         self.missing.remove(&hash);
         Ok(())
     }
@@ -385,15 +385,11 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
     store.block(height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
-/// Writes a file atomically, through a temporary file and a rename.
-fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), StateSyncError> {
-    let draft = path.with_extension("new");
-    let _leftover = fs::remove_file(&draft);
-    let write = || {
-        let mut file = fs::File::create(&draft)?;
-        file.write_all(bytes)?;
-        file.sync_data()?;
-        fs::rename(&draft, path)
+/// Saves a downloaded file. The directory is not fsynced: a file that a power cut removes is downloaded again.
+fn save(path: &Path, bytes: &[u8]) -> Result<(), StateSyncError> {
+    let options = WriteOptions {
+        durability: Durability::Contents,
+        ..WriteOptions::default()
     };
-    write().map_err(file_error(path))
+    atomic_file::write(path, bytes, options).map_err(file_error(path))
 }

@@ -13,6 +13,7 @@ use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
 use super::report::Level;
+use crate::atomic_file::{self, Durability, WriteOptions};
 
 const PREFIX: &str = "quipu-verify-";
 const LOCK: &str = "lock";
@@ -140,10 +141,11 @@ impl SavedProgress {
     /// Saves the progress, replacing the previous file atomically.
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
         let text = format!("{PROGRESS_HEADER}{} {} {}\n", level.name(), self.height, self.hash);
-        let new = scratch.join("checked.new");
-        let _leftover = std::fs::remove_file(&new);
-        std::fs::write(&new, text)?;
-        std::fs::rename(new, scratch.join(PROGRESS_FILE))
+        let options = WriteOptions {
+            durability: Durability::None,
+            ..WriteOptions::default()
+        };
+        atomic_file::write(&scratch.join(PROGRESS_FILE), text.as_bytes(), options)
     }
 }
 

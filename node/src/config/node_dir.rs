@@ -13,6 +13,7 @@ use quipu_crypto::id::Incarnation;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::{key_file, random};
 use quipu_genesis::{NodeFile, ReadError};
+use quipu_ledger::atomic_file::{self, WriteOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::config::http::HttpSettings;
@@ -272,20 +273,8 @@ fn write_incarnation(data: &Path, incarnation: Incarnation, used: bool) -> Resul
     };
     let text = toml::to_string(&file).unwrap_or_default();
     let path = data.join(INCARNATION_FILE);
-    let draft = data.join("incarnation.toml.new");
-    let failed = |source| InitError::File {
-        path: path.clone(),
-        source,
-    };
-    // A leftover may belong to another user, and could not be opened for writing.
-    let _leftover = fs::remove_file(&draft);
-    let mut written = File::create(&draft).map_err(failed)?;
-    written
-        .write_all(text.as_bytes())
-        .and_then(|()| written.sync_all())
-        .map_err(failed)?;
-    fs::rename(&draft, &path).map_err(failed)?;
-    sync_dir(data)
+    atomic_file::write(&path, text.as_bytes(), WriteOptions::default())
+        .map_err(|source| InitError::File { path, source })
 }
 
 fn write_new(path: &Path, text: &str) -> Result<(), InitError> {

@@ -9,11 +9,12 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
+use quipu_ledger::atomic_file::{self, WriteOptions};
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
 
 const STAGING_DIR: &str = ".quipu-unfinished";
@@ -133,12 +134,7 @@ impl Staging {
             }
         }
         let plan: Vec<&[u8]> = entries.iter().map(|entry| entry.as_os_str().as_bytes()).collect();
-        let draft = self.path.join(".plan.new");
-        let mut file = File::create_new(&draft)?;
-        file.write_all(&plan.join(&0))?;
-        file.sync_all()?;
-        fs::rename(draft, self.path.join(PLAN_FILE))?;
-        sync(&self.path)?;
+        atomic_file::write(&self.path.join(PLAN_FILE), &plan.join(&0), WriteOptions::default())?;
         Ok(entries)
     }
 

@@ -8,7 +8,7 @@
 //!
 //! The byte format is in `ledger/FORMAT.md`, section 10.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use quipu_consensus::message::Watermark;
 use quipu_crypto::hash::{Context, HASH_LENGTH, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Term};
+use quipu_ledger::atomic_file::{self, WriteOptions};
 
 /// The name of the watermark file in the node directory.
 pub const WATERMARK_FILE: &str = "watermark";
@@ -92,7 +93,7 @@ impl WatermarkFile {
         let file = match File::options().read(true).write(true).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let file = create(dir, &path, incarnation).map_err(failed)?;
+                let file = create(&path, incarnation).map_err(failed)?;
                 let number = 0;
                 let made = Self {
                     file,
@@ -152,7 +153,7 @@ impl WatermarkFile {
 }
 
 /// Creates the file atomically and at its full size, so that later writes need no additional disk space.
-fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File> {
+fn create(path: &Path, incarnation: Incarnation) -> io::Result<File> {
     let first = WatermarkSlot {
         number: 0,
         incarnation,
@@ -160,20 +161,8 @@ fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File>
     };
     let mut bytes = first.encode().to_vec();
     bytes.resize(FILE_BYTES, 0);
-    let draft = path.with_extension("new");
-    // A leftover may belong to another user, and could not be opened for writing.
-    let _leftover = fs::remove_file(&draft);
-    let file = File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&draft)?;
-    file.write_all_at(&bytes, 0)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    File::open(dir)?.sync_all()?;
-    Ok(file)
+    atomic_file::write(path, &bytes, WriteOptions::default())?;
+    File::options().read(true).write(true).open(path)
 }
 
 /// Returns the file offset of the write with this sequence number.
@@ -270,6 +259,8 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use proptest::prelude::*;
 
     use super::*;

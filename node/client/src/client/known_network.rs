@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
+use quipu_ledger::atomic_file::{self, Durability, WriteOptions};
 use quipu_ledger::block::Block;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
 use quipu_ledger::receipt::{Certification, VerifiedCertification};
@@ -232,7 +233,11 @@ fn read_block(file: &Path) -> Option<Block> {
 /// Replaces the file atomically, so that concurrent clients read either the old or the new version.
 fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let draft = file.with_extension(format!("{}.new", std::process::id()));
-    let written = fs::write(&draft, block.encode()).and_then(|()| fs::rename(&draft, file));
-    written.inspect_err(|_| drop(fs::remove_file(&draft)))
+    let temporary = file.with_extension(format!("{}.new", std::process::id()));
+    let options = WriteOptions {
+        durability: Durability::None,
+        temporary: Some(&temporary),
+        ..WriteOptions::default()
+    };
+    atomic_file::write(file, &block.encode(), options)
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quipu_ledger::atomic_file::{self, Durability, WriteOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -125,10 +126,11 @@ impl SpawnedNode {
         // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
         // is empty and matches no process.
         let mark = process_fingerprint(pid).unwrap_or_default();
-        let draft = pid_file.with_extension("pid.new");
-        let _leftover = fs::remove_file(&draft);
-        fs::write(&draft, format!("{pid} {mark}\n"))
-            .and_then(|()| fs::rename(&draft, pid_file))
+        let options = WriteOptions {
+            durability: Durability::None,
+            ..WriteOptions::default()
+        };
+        atomic_file::write(pid_file, format!("{pid} {mark}\n").as_bytes(), options)
             .map_err(|error| CliError::file(pid_file, "write", &error))?;
         Ok(child)
     }
