@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use encoding_rs::{UTF_16BE, UTF_16LE};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
@@ -38,9 +39,9 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
 /// the first two shows UTF-16 and its byte order.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+    let encoding = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
+        [0xfe, 0xff, ..] | [0, _, ..] => UTF_16BE,
         _ => {
             let text = str::from_utf8(bytes).map_err(|error| {
                 let valid = bytes.iter().take(error.valid_up_to());
@@ -50,10 +51,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
             return Ok(text.trim_start_matches('\u{feff}').to_owned());
         }
     };
-    let (units, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
-    match text {
-        Ok(text) if rest.is_empty() && !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+    match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
+        Some(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
         _ => Err("is neither UTF-8 nor UTF-16; save it as UTF-8".to_owned()),
     }
 }
