@@ -98,7 +98,13 @@ pub enum StoreError {
         tip: BlockId,
     },
     /// The block offered as a repair is not the one that the chain has at its height. This poisons the store.
-    #[error("cannot repair the log with block {block}: the chain expects {expected:?} at that height")]
+    #[error(
+        "cannot repair the log with block {block}: {}",
+        match expected {
+            Some(hash) => format!("the chain expects the hash {hash} at that height"),
+            None => "the hash that the chain expects at that height is not known".to_owned(),
+        }
+    )]
     NotRestorable {
         /// The rejected block.
         block: BlockId,
