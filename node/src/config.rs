@@ -6,6 +6,7 @@
 mod admin;
 mod extra;
 pub mod http;
+mod invalid;
 pub mod node_dir;
 mod proxy;
 mod scrub;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::admin::AdminConfig;
 pub use self::extra::ExtraSections;
+pub(crate) use self::invalid::InvalidSetting;
 pub use self::proxy::Proxy;
 pub use self::scrub::ScrubRate;
 pub use self::timing::Timing;
@@ -249,12 +251,17 @@ pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> 
         return Err(ConfigError::TooLong { path, length });
     }
     let bytes = std::fs::read(&path).map_err(failed)?;
-    let invalid = |message: String| ConfigError::Invalid {
+    let invalid = |error: &dyn std::error::Error| ConfigError::Invalid {
         path: path.clone(),
-        message,
+        message: error.to_string(),
     };
-    let (config, extra) = text::decode(&bytes).and_then(extra::parse).map_err(invalid)?;
-    config.check().and_then(|()| extra.check()).map_err(invalid)?;
+    let (config, extra) = text::decode(&bytes)
+        .and_then(extra::parse)
+        .map_err(|error| invalid(&error))?;
+    config
+        .check()
+        .and_then(|()| extra.check())
+        .map_err(|error| invalid(&error))?;
     Ok((config, extra))
 }
 
@@ -324,51 +331,49 @@ impl ConfigFile {
         }
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), InvalidSetting> {
+        let out_of_range = |field, min| InvalidSetting::OutOfRange {
+            field,
+            min,
+            max: 1024 * 1024,
+        };
         if self.max_clients == 0 {
-            return Err("max_clients: must be at least 1, or no client could connect".to_owned());
+            return Err(InvalidSetting::NoClients);
         }
         if !(8..=1024 * 1024).contains(&self.memory.cache_mib) {
-            return Err("memory.cache_mib: must be between 8 and 1048576".to_owned());
+            return Err(out_of_range("memory.cache_mib", 8));
         }
         if !(8..=1024 * 1024).contains(&self.memory.write_buffers_mib) {
-            return Err("memory.write_buffers_mib: must be between 8 and 1048576".to_owned());
+            return Err(out_of_range("memory.write_buffers_mib", 8));
         }
         let buffers = u64::try_from(self.memory.write_buffers_mib).unwrap_or(u64::MAX);
         if (1..buffers).contains(&self.disk.min_free_mib) {
-            return Err(format!(
-                "disk.min_free_mib: must be at least {buffers} (memory.write_buffers_mib), so that the \
-                 write buffers can still be flushed, or 0 to disable the limit"
-            ));
+            return Err(InvalidSetting::MinFreeBelowBuffers { buffers });
         }
         if self.disk.min_free_mib > 1024 * 1024 {
-            return Err("disk.min_free_mib: must be between 0 and 1048576".to_owned());
+            return Err(out_of_range("disk.min_free_mib", 0));
         }
         if self.disk.scrub_mib_per_second > 1024 * 1024 {
-            return Err("disk.scrub_mib_per_second: must be between 0 and 1048576".to_owned());
+            return Err(out_of_range("disk.scrub_mib_per_second", 0));
         }
         if self.backup.dir.as_os_str().is_empty() || self.backup.dir.starts_with(DATA_DIR) {
-            return Err(format!(
-                "backup.dir: must be a directory outside '{DATA_DIR}', which is reserved for the store"
-            ));
+            return Err(InvalidSetting::BackupDir);
         }
         if self.execution.threads > 256 {
-            return Err("execution.threads: must be between 1 and 256, or 0 for one thread per two cores".to_owned());
+            return Err(InvalidSetting::TooManyThreads);
         }
         if let Some(http) = &self.http {
-            http.check()?;
+            http.validate()?;
         }
-        self.operations.check()?;
+        self.operations.validate()?;
         let addresses = self.http.as_ref().map(|http| http.listen).zip(self.operations.listen);
         if let Some((http, operations)) = addresses
             && http == operations
             && http.port() != 0
         {
-            return Err(format!(
-                "operations.listen: {operations} is already used by [http]; choose another port"
-            ));
+            return Err(InvalidSetting::AdminAddressInUse(operations));
         }
-        tracing_subscriber::EnvFilter::try_new(&self.log).map_err(|error| format!("log: {error}"))?;
+        tracing_subscriber::EnvFilter::try_new(&self.log)?;
         Ok(())
     }
 }

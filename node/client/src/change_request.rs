@@ -13,7 +13,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::signature::Signature;
 use quipu_genesis::file::{self, FileError};
-use quipu_ledger::block::Block;
+use quipu_ledger::block::{Block, BlockError};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::limits::MAX_BLOCK_BYTES;
 use quipu_ledger::membership::{Membership, SignedRequest};
@@ -152,31 +152,29 @@ impl<T: AdminRequest> RequestFile<T> {
             return Err(wrong("the file is too large for a request".to_owned()));
         }
         let text = fs::read_to_string(path).map_err(&failed)?;
-        Self::parse(&text).map_err(wrong)
+        Self::parse(&text).map_err(|error| wrong(error.to_string()))
     }
 
-    /// Parses the content of a file. The error says what is wrong with it.
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Parses the content of a file.
+    fn parse(text: &str) -> Result<Self, ParseError> {
         let mut lines = text
             .lines()
             .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
         if lines.next() != Some(T::HEADER) {
-            return Err(format!("the file does not begin with '{}'", T::HEADER));
+            return Err(ParseError::WrongHeader { expected: T::HEADER });
         }
-        let mut field = |name: &str| {
+        let mut field = |name: &'static str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
             let bytes = line.and_then(|line| hex::decode(line).ok());
-            bytes.ok_or_else(|| format!("the line '{name}' is missing or is not valid hex"))
+            bytes.ok_or(ParseError::InvalidLine { name })
         };
         let (block, request) = (field("block")?, field("request")?);
         if lines.next().is_some() {
-            return Err("the file has unexpected lines after the request".to_owned());
+            return Err(ParseError::TrailingLines);
         }
-        let before = Block::decode(&block).map_err(|error| format!("cannot decode the block: {error}"))?;
-        let undecoded = |error: DecodeError| format!("cannot decode the request: {error}");
-        let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(undecoded)?;
-        Self::new(before, signed)
-            .ok_or_else(|| "the request does not apply to the membership block in the file".to_owned())
+        let before = Block::decode(&block).map_err(ParseError::Block)?;
+        let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(ParseError::Request)?;
+        Self::new(before, signed).ok_or(ParseError::OtherMembership)
     }
 
     /// The membership block that the request applies to.
@@ -224,6 +222,23 @@ fn write_error(path: &Path, action: &'static str, error: FileError) -> RequestFi
         FileError::Exists { .. } => io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists"),
         other => io::Error::other(other),
     })
+}
+
+/// What is wrong with the contents of a request file.
+#[derive(Debug, thiserror::Error)]
+enum ParseError {
+    #[error("the file does not begin with '{expected}'")]
+    WrongHeader { expected: &'static str },
+    #[error("the line '{name}' is missing or is not valid hex")]
+    InvalidLine { name: &'static str },
+    #[error("the file has unexpected lines after the request")]
+    TrailingLines,
+    #[error("cannot decode the block: {0}")]
+    Block(BlockError),
+    #[error("cannot decode the request: {0}")]
+    Request(DecodeError),
+    #[error("the request does not apply to the membership block in the file")]
+    OtherMembership,
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {

@@ -501,7 +501,9 @@ impl Client {
             );
             let Ok(stranger) = router(vec![stranger]) else { continue };
             let learned = network.update_membership(&stranger).await;
-            let learned = learned.and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
+            let learned = learned
+                .map_err(|error| error.to_string())
+                .and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
             *self.0.key_rotation_error.lock() = learned.as_ref().err().cloned();
             if let Ok(learned) = learned {
                 *self.0.router.write() = Arc::new(learned);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
 use crate::config::http::{HttpSettings, Tls, Token};
 
 /// The HTTP endpoints for operators: liveness, readiness, metrics and the log filter. They expose nothing secret and
@@ -39,13 +40,15 @@ impl AdminConfig {
     /// # Errors
     /// A message that names the invalid field and says how to fix it.
     pub fn check(&self) -> Result<(), String> {
+        self.validate().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), InvalidSetting> {
         let reached = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
         match reached {
-            Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => Err(format!(
-                "operations.tokens: {listen} is reachable from other machines, and without TLS the tokens \
-                 would be sent in clear text; configure a certificate in [operations.tls], or remove the \
-                 tokens"
-            )),
+            Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => {
+                Err(InvalidSetting::AdminTokensWithoutTls(listen))
+            }
             _ => Ok(()),
         }
     }

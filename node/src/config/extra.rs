@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
+use super::invalid::{InvalidSetting, SyntaxError};
 use super::{ConfigFile, Timing};
 use crate::config::Proxy;
 
@@ -24,18 +25,21 @@ pub struct ExtraSections {
 }
 
 impl ExtraSections {
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         self.timing.check()?;
         self.proxy.check()
     }
 }
 
 /// Parses the text of `node.toml`. An error message quotes the offending line.
-pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), String> {
+pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), SyntaxError> {
     let located = |mut error: toml::de::Error| {
         error.set_input(Some(text));
         let offset = error.span().map_or(0, |span| span.start);
-        super::text::explain(error.to_string(), text, offset)
+        SyntaxError::Toml {
+            error: Box::new(error),
+            cause: super::text::probable_cause(text, offset),
+        }
     };
     let mut base = DeTable::parse(text).map_err(located)?;
     let moved = SECTIONS.iter().filter_map(|name| base.get_mut().remove_entry(*name));
@@ -62,7 +66,7 @@ mod tests {
     #[test]
     fn an_error_in_either_part_names_its_line() {
         for wrong in ["[timing]\nelection = 1\n", "[memory]\ncache = 1\n"] {
-            let error = parse(&format!("{LISTEN}{wrong}")).unwrap_err();
+            let error = parse(&format!("{LISTEN}{wrong}")).unwrap_err().to_string();
             assert!(error.contains("line 3") && error.contains("unknown field"), "{error}");
         }
     }

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
+
 /// Maximum number of entries in each of `hosts`, `origins` and `tokens`.
 const MAX_LIST_ENTRIES: usize = 256;
 /// Upper limit of `max_connections`.
@@ -96,15 +98,17 @@ impl HttpSettings {
     /// # Errors
     /// A message that names the first invalid field and says how to correct it.
     pub fn check(&self) -> Result<(), String> {
+        self.validate().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), InvalidSetting> {
         if !self.listen.ip().to_canonical().is_loopback() && (self.tls.is_none() || self.tokens.is_empty()) {
-            return Err(format!(
-                "http.listen: {} can be reached from other machines, so it needs a certificate ([http.tls]) and a \
-                 token ([[http.tokens]]); give both, or listen on 127.0.0.1",
-                self.listen
-            ));
+            return Err(InvalidSetting::HttpUnprotected(self.listen));
         }
         if !(1..=MAX_CONNECTIONS_LIMIT).contains(&self.max_connections) {
-            return Err(format!("http.max_connections: must be 1 to {MAX_CONNECTIONS_LIMIT}"));
+            return Err(InvalidSetting::HttpConnections {
+                max: MAX_CONNECTIONS_LIMIT,
+            });
         }
         for (field, count) in [
             ("hosts", self.hosts.len()),
@@ -112,22 +116,18 @@ impl HttpSettings {
             ("tokens", self.tokens.len()),
         ] {
             if count > MAX_LIST_ENTRIES {
-                return Err(format!(
-                    "http.{field}: {count} entries are listed, at most {MAX_LIST_ENTRIES} are allowed"
-                ));
+                return Err(InvalidSetting::HttpListTooLong {
+                    field,
+                    count,
+                    max: MAX_LIST_ENTRIES,
+                });
             }
         }
         if let Some(host) = self.hosts.iter().find(|host| !is_host_name(host)) {
-            return Err(format!(
-                "http.hosts: '{host}' is not a valid host name; give it without scheme and port, like \
-                     node1.example.org"
-            ));
+            return Err(InvalidSetting::HttpHost(host.clone()));
         }
         if let Some(origin) = self.origins.iter().find(|origin| !is_origin(origin)) {
-            return Err(format!(
-                "http.origins: '{origin}' is not a valid origin; give scheme, host and port as browsers do, \
-                     like https://app.example.org"
-            ));
+            return Err(InvalidSetting::HttpOrigin(origin.clone()));
         }
         Ok(())
     }

@@ -6,6 +6,8 @@ use axum::http::HeaderMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
+
 /// Maximum number of entries in `trusted`.
 const MAX_TRUSTED: usize = 256;
 
@@ -41,11 +43,9 @@ impl From<AddressRange> for String {
 }
 
 impl Proxy {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
         if self.trusted.len() > MAX_TRUSTED {
-            return Err(format!(
-                "proxy.trusted: list at most {MAX_TRUSTED} entries; use CIDR ranges"
-            ));
+            return Err(InvalidSetting::TooManyProxies { max: MAX_TRUSTED });
         }
         Ok(())
     }

@@ -1,22 +1,23 @@
 //! Diagnostics for mistakes in `node.toml` that come from editors or copy and paste, and that the TOML parser does not
 //! explain.
 
+use super::invalid::SyntaxError;
+
 /// The file as text. The error names the line of the first invalid byte.
-pub(super) fn decode(bytes: &[u8]) -> Result<&str, String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<&str, SyntaxError> {
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
-        return Err("the file is in UTF-16 or UTF-32; save it as UTF-8".to_owned());
+        return Err(SyntaxError::WideEncoding);
     }
     str::from_utf8(bytes).map_err(|error| {
         let line = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
-        format!(
-            "line {} is not UTF-8; save the file as UTF-8",
-            line.count().saturating_add(1)
-        )
+        SyntaxError::NotUtf8 {
+            line: line.count().saturating_add(1),
+        }
     })
 }
 
-/// Adds the probable cause to the parser's `message`, if the line at byte `offset` has one that is hard to see.
-pub(super) fn explain(message: String, text: &str, offset: usize) -> String {
+/// The probable cause of a syntax error at byte `offset`, if its line has one that is hard to see.
+pub(super) fn probable_cause(text: &str, offset: usize) -> Option<&'static str> {
     let (before, after) = text.split_at_checked(offset).unwrap_or_default();
     let start = before.rsplit('\n').next().unwrap_or_default();
     let line = format!("{start}{}", after.lines().next().unwrap_or_default());
@@ -30,9 +31,17 @@ pub(super) fn explain(message: String, text: &str, offset: usize) -> String {
     } else if code.contains(['“', '”', '„', '‘', '’']) {
         "the line has typographic quotes; replace them with \""
     } else {
-        return message;
+        return None;
     };
-    format!("{}\n{cause}", message.trim_end())
+    Some(cause)
+}
+
+/// Appends the probable cause, if there is one, to the parser's `message`.
+pub(super) fn with_cause(message: String, cause: Option<&str>) -> String {
+    match cause {
+        Some(cause) => format!("{}\n{cause}", message.trim_end()),
+        None => message,
+    }
 }
 
 /// A warning about a mistyped log level. The filter parser treats an unknown word as a module name, so a typo silently
@@ -102,7 +111,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn a_cause_only_adds_to_the_message(text in "[`#\r\n\u{a0}“a]{0,12}", offset in 0..40_usize) {
-            assert!(super::explain("wrong".to_owned(), &text, offset).starts_with("wrong"));
+            let cause = super::probable_cause(&text, offset);
+            assert!(super::with_cause("wrong".to_owned(), cause).starts_with("wrong"));
         }
     }
 }

@@ -3,6 +3,7 @@
 use quipu_consensus::engine::EngineSettings;
 use serde::{Deserialize, Serialize};
 
+use super::InvalidSetting;
 use crate::limits::{ENGINE_SETTINGS, TICK_MS};
 
 /// Range of `election_ms`.
@@ -51,17 +52,21 @@ impl Timing {
         scaled.max(default_ms)
     }
 
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         if !ELECTION_MS.contains(&self.election_ms) {
-            let (least, most) = ELECTION_MS.into_inner();
-            return Err(format!("timing.election_ms: must be between {least} and {most}"));
+            let (min, max) = ELECTION_MS.into_inner();
+            return Err(InvalidSetting::OutOfRange {
+                field: "timing.election_ms",
+                min,
+                max,
+            });
         }
         let most = self.election_ms / HEARTBEATS_PER_ELECTION;
         if !(TICK_MS..=most).contains(&self.heartbeat_ms) {
-            return Err(format!(
-                "timing.heartbeat_ms: must be between {TICK_MS} and {most} (a quarter of \
-                 timing.election_ms), so that a few late heartbeats do not start an election"
-            ));
+            return Err(InvalidSetting::Heartbeat {
+                min: TICK_MS,
+                max: most,
+            });
         }
         Ok(())
     }

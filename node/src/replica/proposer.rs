@@ -12,7 +12,7 @@ use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input, Tick};
 use quipu_consensus::message::{Message, VoteSignature};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
-use quipu_ledger::block::{Block, Body, ExecutionCommitment, Items};
+use quipu_ledger::block::{Block, BlockError, Body, ExecutionCommitment, Items};
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_TRANSACTIONS};
 use quipu_ledger::result::TransactionResult;
 use quipu_ledger::rules::{self, ChainTip};
@@ -123,6 +123,15 @@ impl ProposerState {
     pub(super) fn was_recently_executed(&self, id: &TransactionId) -> bool {
         self.executed.contains(id)
     }
+}
+
+/// Why a block that this node built is not valid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BuildError {
+    #[error(transparent)]
+    Seal(#[from] BlockError),
+    #[error(transparent)]
+    Extend(#[from] rules::BlockValidationError),
 }
 
 impl Replica {
@@ -300,7 +309,12 @@ impl Replica {
         self.engine_inputs.push_back(Input::Propose { block, awaited_by });
     }
 
-    pub(super) fn build_block(&self, moment: &StepContext<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
+    pub(super) fn build_block(
+        &self,
+        moment: &StepContext<'_>,
+        term: Term,
+        items: Items,
+    ) -> Result<ChainBlock, BuildError> {
         let time = self.time_for(moment, &items);
         let body = Body {
             items,
@@ -311,8 +325,8 @@ impl Replica {
             .tip()
             .next(term, time, self.slot, self.next_commitment(), &body);
         let key = self.keys.for_block(self.slot, self.chain.tip().membership());
-        let block: Block = rules::seal(header, body, key).map_err(|error| error.to_string())?;
-        let tip: ChainTip = self.chain.tip().extend(&block).map_err(|fault| fault.to_string())?;
+        let block: Block = rules::seal(header, body, key)?;
+        let tip: ChainTip = self.chain.tip().extend(&block)?;
         Ok(ChainBlock::new(block, Arc::new(tip)))
     }
 }

@@ -44,7 +44,7 @@ impl Replica {
         let asked = request.request.membership.clone();
         let items = Items::Membership(Box::new(tip.begin_change(request)));
         let block = self.build_block(moment, proposal.term, items);
-        let block = block.map_err(ChangeRejection::Invalid)?;
+        let block = block.map_err(|error| ChangeRejection::Invalid(error.to_string()))?;
         tip.check_stored(block.block())
             .map_err(|fault| ChangeRejection::Invalid(fault.to_string()))?;
         addresses::check_distinct(tip.membership(), &asked)

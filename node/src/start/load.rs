@@ -83,6 +83,39 @@ pub struct StartupState {
     pub lacking: Option<BlockId>,
 }
 
+/// Why the stored state cannot be loaded. `E` is the error of the storage.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError<E> {
+    #[error("{0}")]
+    Storage(E),
+    #[error(
+        "{0}. Nothing was changed: start the node again, and if the error persists, check the disk, the file \
+         permissions and the limit on open files"
+    )]
+    Transient(E),
+    #[error("the executed block is missing")]
+    NoExecutedBlock,
+    #[error("a header is missing")]
+    NoHeader,
+    #[error("the membership block is missing")]
+    NoMembershipBlock,
+    #[error(transparent)]
+    InvalidTip(BlockValidationError),
+    #[error("block {height}: {fault}")]
+    InvalidBlock {
+        height: Height,
+        fault: BlockValidationError,
+    },
+}
+
+type LoadResult<T, S> = Result<T, LoadError<<S as StartupStorage>::Error>>;
+
+impl<E> From<E> for LoadError<E> {
+    fn from(error: E) -> Self {
+        Self::Storage(error)
+    }
+}
+
 /// Loads everything that a replica needs to start.
 ///
 /// # Errors
@@ -94,32 +127,42 @@ pub fn read<S: StartupStorage>(
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> Result<StartupState, String> {
+    read_state(stored, executed, start, now, entropy).map_err(|error| error.to_string())
+}
+
+fn read_state<S: StartupStorage>(
+    stored: &S,
+    executed: ExecutionCommitment,
+    start: &LoadOptions<'_>,
+    now: Tick,
+    entropy: &mut dyn Entropy,
+) -> LoadResult<StartupState, S> {
     let StoredChain { base, blocks, cut } = read_chain(stored, executed.height)?;
     let lacking = if has_accepted_loss(start, &base) {
         None
     } else {
-        stringify_error(recovery_target(stored, cut))?
+        recovery_target(stored, cut)?
     };
     let tip = last_tip(&base, &blocks);
     let restored = RestoredState {
         slot: start.node.slot,
         incarnation: start.node.incarnation,
-        starts: stringify_error(stored.starts())?,
-        vote: stringify_error(stored.vote())?,
-        terms: stringify_error(stored.terms())?,
+        starts: stored.starts()?,
+        vote: stored.vote()?,
+        terms: stored.terms()?,
         base: base.id(),
         blocks: blocks.clone(),
         commit_hint: base.id().height,
         configuration: (base.membership_height(), to_configuration(base.membership())),
-        promises: stringify_error(stored.promises())?,
+        promises: stored.promises()?,
         watermark: start.watermark,
         recovering: lacking,
-        signed: stringify_error(stored.signed())?,
+        signed: stored.signed()?,
         // A removed node never gets here: the identity check fails first.
         retired: None,
     };
     let engine = Raft::new(start.settings, restored, RaftRules, now, entropy);
-    let header = stringify_error(stored.header(executed.height))?.ok_or("the executed block is missing")?;
+    let header = stored.header(executed.height)?.ok_or(LoadError::NoExecutedBlock)?;
     let beginning = InitialState {
         slot: start.node.slot,
         keys: start.keys.clone(),
@@ -127,7 +170,7 @@ pub fn read<S: StartupStorage>(
         last_transactions: last_transactions(stored, &tip),
         certificate: read_certificate(stored, &tip),
         base: Arc::clone(&base),
-        executed: stringify_error(read_commitments(stored, base.header().executed.height, executed))?,
+        executed: read_commitments(stored, base.header().executed.height, executed)?,
         executed_time: header.time,
     };
     Ok(StartupState {
@@ -151,11 +194,9 @@ pub(super) struct StoredChain {
 }
 
 /// Reads the committed tip and the blocks above it. `executed` is the last executed height.
-pub(super) fn read_chain<S: StartupStorage>(stored: &S, executed: Height) -> Result<StoredChain, String> {
+pub(super) fn read_chain<S: StartupStorage>(stored: &S, executed: Height) -> LoadResult<StoredChain, S> {
     // An executed block is committed, even if the stored commit hint is older.
-    let committed = stringify_error(stored.commit_hint())?
-        .max(executed)
-        .min(stored.tip().height);
+    let committed = stored.commit_hint()?.max(executed).min(stored.tip().height);
     // If a header between the executed and the committed height is corrupt, fall back to the executed height.
     let base = chain_tip(stored, committed).or_else(|_| chain_tip(stored, executed))?;
     let base = Arc::new(base);
@@ -194,24 +235,20 @@ fn has_accepted_loss(start: &LoadOptions<'_>, base: &ChainTip) -> bool {
     start.watermark.is_none() && voters.all(|voter| voter.slot == start.node.slot)
 }
 
-fn stringify_error<T, E: Display>(read: Result<T, E>) -> Result<T, String> {
-    read.map_err(|error| error.to_string())
-}
-
 /// The chain up to `height`, from the stored headers.
-fn chain_tip<S: StartupStorage>(stored: &S, height: Height) -> Result<ChainTip, String> {
-    let header = stringify_error(stored.header(height))?.ok_or("a header is missing")?;
+fn chain_tip<S: StartupStorage>(stored: &S, height: Height) -> LoadResult<ChainTip, S> {
+    let header = stored.header(height)?.ok_or(LoadError::NoHeader)?;
     let hash = header.hash();
-    let frontier = stringify_error(stored.frontier_to(height))?;
-    let in_force: Block = stringify_error(stored.block(header.membership))?.ok_or("the membership block is missing")?;
-    ChainTip::restore(header, hash, frontier, &in_force).map_err(|fault| fault.to_string())
+    let frontier = stored.frontier_to(height)?;
+    let in_force: Block = stored.block(header.membership)?.ok_or(LoadError::NoMembershipBlock)?;
+    ChainTip::restore(header, hash, frontier, &in_force).map_err(LoadError::InvalidTip)
 }
 
 /// The valid blocks above `base`, and the height of the first corrupt one.
 fn blocks_above<S: StartupStorage>(
     stored: &S,
     base: &Arc<ChainTip>,
-) -> Result<(Vec<ChainBlock>, Option<Height>), String> {
+) -> LoadResult<(Vec<ChainBlock>, Option<Height>), S> {
     let mut blocks = Vec::new();
     let mut tip = Arc::clone(base);
     while tip.id().height < stored.tip().height {
@@ -220,10 +257,7 @@ fn blocks_above<S: StartupStorage>(
             Ok(Some(block)) => block,
             // Truncating here could discard a valid block because of a transient error.
             Err(error) if S::may_pass(&error) => {
-                return Err(format!(
-                    "{error}. Nothing was changed: start the node again, and if the error persists, check \
-                     the disk, the file permissions and the limit on open files"
-                ));
+                return Err(LoadError::Transient(error));
             }
             Ok(None) | Err(_) => return Ok((blocks, Some(height))),
         };
@@ -231,7 +265,7 @@ fn blocks_above<S: StartupStorage>(
             Ok(next) => next,
             // The block is intact but belongs to another branch, so the write that replaced it was lost.
             Err(BlockValidationError::WrongPrevious { .. }) => return Ok((blocks, Some(height))),
-            Err(fault) => return Err(format!("block {height}: {fault}")),
+            Err(fault) => return Err(LoadError::InvalidBlock { height, fault }),
         };
         tip = Arc::new(next);
         blocks.push(ChainBlock::new(block, Arc::clone(&tip)));

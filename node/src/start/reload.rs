@@ -90,9 +90,9 @@ impl Reloader {
             filter_override,
         } = &*self.0;
         let (file, extra) = config::read_all(dir)?;
-        let config = merge(&started.0, &file).map_err(|message| ConfigError::Invalid {
+        let config = merge(&started.0, &file).map_err(|error| ConfigError::Invalid {
             path: dir.join(CONFIG_FILE),
-            message,
+            message: error.to_string(),
         })?;
         let operations = config.operations.listener();
         let mut updates = Vec::new();
@@ -122,28 +122,39 @@ impl Reloader {
     }
 }
 
+/// Why the new file cannot be applied to the running node.
+#[derive(Debug, thiserror::Error)]
+enum MergeError {
+    #[error("removing [http] needs a restart")]
+    HttpRemoved,
+    #[error("adding or removing [{section}.tls] needs a restart")]
+    TlsToggled { section: &'static str },
+    #[error(transparent)]
+    Invalid(#[from] config::InvalidSetting),
+}
+
 /// Returns the running configuration with the reloadable settings of `file`, if that combination is allowed.
-fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, String> {
+fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, MergeError> {
     let mut merged = running.clone();
     merged.log.clone_from(&file.log);
     if let Some(http) = &mut merged.http {
-        let new = file.http.as_ref().ok_or("removing [http] needs a restart")?;
+        let new = file.http.as_ref().ok_or(MergeError::HttpRemoved)?;
         replace_tls("http", &mut http.tls, new.tls.as_ref())?;
         http.tokens.clone_from(&new.tokens);
-        http.check()?;
+        http.validate()?;
     }
     let operations = &mut merged.operations;
     if operations.listen.is_some() {
         replace_tls("operations", &mut operations.tls, file.operations.tls.as_ref())?;
         operations.tokens.clone_from(&file.operations.tokens);
-        operations.check()?;
+        operations.validate()?;
     }
     Ok(merged)
 }
 
-fn replace_tls(section: &str, running: &mut Option<Tls>, new: Option<&Tls>) -> Result<(), String> {
+fn replace_tls(section: &'static str, running: &mut Option<Tls>, new: Option<&Tls>) -> Result<(), MergeError> {
     if running.is_some() != new.is_some() {
-        return Err(format!("adding or removing [{section}.tls] needs a restart"));
+        return Err(MergeError::TlsToggled { section });
     }
     *running = new.cloned();
     Ok(())
@@ -175,12 +186,27 @@ mod tests {
             ..local.clone()
         });
         running.operations.listen = Some("0.0.0.0:7500".parse().unwrap());
-        assert!(merge(&running, &file).unwrap_err().contains("removing [http]"));
+        assert!(
+            merge(&running, &file)
+                .unwrap_err()
+                .to_string()
+                .contains("removing [http]")
+        );
         file.http = Some(local);
-        assert!(merge(&running, &file).unwrap_err().starts_with("http.listen"));
+        assert!(
+            merge(&running, &file)
+                .unwrap_err()
+                .to_string()
+                .starts_with("http.listen")
+        );
         file.http.clone_from(&running.http);
-        assert_eq!(merge(&running, &file).as_ref(), Ok(&running));
+        assert_eq!(merge(&running, &file).unwrap(), running);
         file.operations.tokens = tokens;
-        assert!(merge(&running, &file).unwrap_err().starts_with("operations.tokens"));
+        assert!(
+            merge(&running, &file)
+                .unwrap_err()
+                .to_string()
+                .starts_with("operations.tokens")
+        );
     }
 }

@@ -16,6 +16,7 @@ use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Watermark;
 use quipu_consensus::output::LogOperation;
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{LogChange, Store};
 
@@ -145,13 +146,13 @@ impl LogWriter {
     }
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
-    fn write(&mut self, batch: GroupCommit, synced: &mut Instant) -> Result<(), String> {
+    fn write(&mut self, batch: GroupCommit, synced: &mut Instant) -> Result<(), WriteError> {
         let GroupCommit {
             log,
             sync,
             watermark: promise,
         } = batch;
-        self.store.write_log(&log, sync).map_err(|error| error.to_string())?;
+        self.store.write_log(&log, sync)?;
         for change in &log {
             if let LogChange::Restore(block) = change {
                 self.damages.stats().repaired.fetch_add(1, Ordering::Relaxed);
@@ -159,15 +160,23 @@ impl LogWriter {
             }
         }
         if let Some(promise) = promise {
-            let failed = |error: std::io::Error| format!("cannot write the watermark file: {error}");
-            self.watermark.write(&promise).map_err(failed)?;
+            self.watermark.write(&promise).map_err(WriteError::Watermark)?;
             if synced.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS) {
                 *synced = Instant::now();
-                self.watermark.sync().map_err(failed)?;
+                self.watermark.sync().map_err(WriteError::Watermark)?;
             }
         }
         Ok(())
     }
+}
+
+/// Why a group commit failed.
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("cannot write the watermark file: {0}")]
+    Watermark(std::io::Error),
 }
 
 impl Drop for LogWriter {

@@ -210,18 +210,29 @@ fn row(text: String, line: u64) -> Result<Row, InputError> {
     Ok(Row::from_object(line, text, members))
 }
 
+/// Why a valid JSON value cannot be used. The message completes a sentence about its line or field.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("is not JSON: a \\u escape is half of a surrogate pair")]
+    LoneSurrogate,
+    #[error("is not hex: {0}")]
+    Hex(hex::FromHexError),
+    #[error("is null")]
+    Null,
+}
+
 /// Parses the value at the start of `text`, and returns it with the text after it.
-fn split_value<T: DeserializeOwned>(text: &str) -> Result<(T, &str), String> {
+fn split_value<T: DeserializeOwned>(text: &str) -> Result<(T, &str), ValueError> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
     match values.next() {
         Some(Ok(value)) => Ok((value, text.get(values.byte_offset()..).unwrap_or_default())),
         // This is the only error that can remain after validation.
-        _ => Err("is not JSON: a \\u escape is half of a surrogate pair".to_owned()),
+        _ => Err(ValueError::LoneSurrogate),
     }
 }
 
 /// The members of a valid JSON object, each with the byte range of its value in `text`.
-fn members(text: &str) -> Result<Members, String> {
+fn members(text: &str) -> Result<Members, ValueError> {
     let offset = |rest: &str| text.len().saturating_sub(rest.len());
     let (mut members, mut rest) = (Vec::new(), text);
     while let Some(member) = rest.trim_start().strip_prefix(['{', ','])
@@ -236,7 +247,7 @@ fn members(text: &str) -> Result<Members, String> {
 }
 
 /// Valid JSON without white space between tokens and without needless escapes. Numbers and order are unchanged.
-fn compact(text: &str) -> Result<String, String> {
+fn compact(text: &str) -> Result<String, ValueError> {
     let (mut compact, mut rest) = (String::with_capacity(text.len()), text);
     loop {
         let (tokens, string) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
@@ -264,13 +275,13 @@ pub(super) fn is_key(value: &str) -> bool {
 }
 
 /// The bytes to store for a valid JSON value. An error continues the sentence "has a field that ...".
-pub(super) fn bytes(value: &str) -> Result<Vec<u8>, String> {
+pub(super) fn bytes(value: &str) -> Result<Vec<u8>, ValueError> {
     if value.starts_with('"') {
         return split_value::<String>(value).map(|(text, _)| text.into_bytes());
     }
     match hex_digits(value) {
-        Some(digits) => hex::decode(digits).map_err(|error| format!("is not hex: {error}")),
-        None if value == "null" => Err("is null".to_owned()),
+        Some(digits) => hex::decode(digits).map_err(ValueError::Hex),
+        None if value == "null" => Err(ValueError::Null),
         None => Ok(value.into()),
     }
 }

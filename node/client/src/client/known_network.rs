@@ -13,15 +13,16 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::atomic_file::{self, Durability, WriteOptions};
 use quipu_ledger::block::Block;
+use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
-use quipu_ledger::receipt::{Certification, VerifiedCertification};
+use quipu_ledger::receipt::{Certification, ReceiptError, VerifiedCertification};
 use quipu_ledger::{codec, membership};
 
 use super::contacts::apply_contacts;
 use super::remote_node::RemoteNode;
 use super::router::RequestRouter;
-use crate::SeedNode;
 use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
+use crate::{ClientError, SeedNode};
 
 /// Timeout for the membership proof. It is short because the node is not authenticated yet.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,6 +51,42 @@ enum NodeSelection {
     All,
     Only(String),
     Without(Incarnation),
+}
+
+/// Why a node's proof of a later membership was not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum KeyProofError {
+    #[error("the node sent no proof of that key: {0}")]
+    Request(ClientError),
+    #[error("the node sent no proof of that key")]
+    NoProof,
+    #[error("the node's proof of that key is not valid: {fault}{}", restore_hint(cache.as_deref()))]
+    Invalid { fault: ProofFault, cache: Option<PathBuf> },
+    #[error("the node's chain contains no key change")]
+    NoKeyChange,
+    #[error("the node did not send the membership block that it proved")]
+    NoMembershipBlock,
+}
+
+/// What is wrong with a proof.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProofFault {
+    #[error(transparent)]
+    Decode(DecodeError),
+    #[error("it does not start from the membership that this client knows")]
+    WrongStart,
+    #[error(transparent)]
+    Verify(ReceiptError),
+}
+
+fn restore_hint(cache: Option<&Path>) -> String {
+    let hint = |file: &Path| {
+        format!(
+            " (if the network was restored from a backup, delete {})",
+            file.display()
+        )
+    };
+    cache.map(hint).unwrap_or_default()
 }
 
 impl KnownNetwork {
@@ -155,19 +192,19 @@ impl KnownNetwork {
     }
 
     /// Verifies the response to [`Self::proof_request`].
-    pub(super) fn verify(&self, answer: &ResponseBody) -> Result<VerifiedCertification, String> {
+    pub(super) fn verify(&self, answer: &ResponseBody) -> Result<VerifiedCertification, KeyProofError> {
         let ResponseBody::Proof { receipt } = answer else {
-            return Err("the node sent no proof of that key".to_owned());
+            return Err(KeyProofError::NoProof);
         };
         let proof: Certification =
-            codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.invalid_proof_message(&error))?;
+            codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.invalid_proof(ProofFault::Decode(error)))?;
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         if self.trusted_checkpoint().is_some() && proof.since.is_none() {
-            return Err(self.invalid_proof_message(&"it does not start from the membership that this client knows"));
+            return Err(self.invalid_proof(ProofFault::WrongStart));
         }
         proof
             .verify(&self.genesis, self.trusted_checkpoint())
-            .map_err(|fault| self.invalid_proof_message(&fault))
+            .map_err(|fault| self.invalid_proof(ProofFault::Verify(fault)))
     }
 
     /// Whether the network produces commit certificates.
@@ -181,15 +218,13 @@ impl KnownNetwork {
     ///
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
-    pub(super) async fn update_membership(&mut self, stranger: &RequestRouter) -> Result<(), String> {
+    pub(super) async fn update_membership(&mut self, stranger: &RequestRouter) -> Result<(), KeyProofError> {
         let in_force = self
             .verify(&request_from(stranger, self.proof_request(), PROOF_TIMEOUT).await?)?
             .in_force;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
-            return had_report
-                .then_some(())
-                .ok_or_else(|| "the node's chain contains no key change".to_owned());
+            return had_report.then_some(()).ok_or(KeyProofError::NoKeyChange);
         }
         let height = Some(in_force.height);
         let block = match request_from(stranger, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
@@ -197,7 +232,7 @@ impl KnownNetwork {
             _ => None,
         };
         let block = block.filter(|block| block.id() == in_force);
-        self.membership = block.ok_or("the node did not send the membership block that it proved")?;
+        self.membership = block.ok_or(KeyProofError::NoMembershipBlock)?;
         if let Some(file) = &self.cache
             && let Err(error) = write_block(file, &self.membership)
         {
@@ -206,21 +241,19 @@ impl KnownNetwork {
         Ok(())
     }
 
-    fn invalid_proof_message(&self, fault: &dyn std::fmt::Display) -> String {
-        let text = format!("the node's proof of that key is not valid: {fault}");
-        match self.cache.as_ref().filter(|file| file.exists()) {
-            Some(file) => format!(
-                "{text} (if the network was restored from a backup, delete {})",
-                file.display()
-            ),
-            None => text,
-        }
+    fn invalid_proof(&self, fault: ProofFault) -> KeyProofError {
+        let cache = self.cache.clone().filter(|file| file.exists());
+        KeyProofError::Invalid { fault, cache }
     }
 }
 
-async fn request_from(stranger: &RequestRouter, call: RequestBody, wait: Duration) -> Result<ResponseBody, String> {
+async fn request_from(
+    stranger: &RequestRouter,
+    call: RequestBody,
+    wait: Duration,
+) -> Result<ResponseBody, KeyProofError> {
     let answer = stranger.call_first(&AnyRequestBody::Base(call), wait).await;
-    answer.map_err(|error| format!("the node sent no proof of that key: {error}"))
+    answer.map_err(KeyProofError::Request)
 }
 
 fn read_block(file: &Path) -> Option<Block> {

@@ -90,6 +90,17 @@ pub(crate) async fn serve(listener: TcpListener, site: ListenerContext, mut stop
     let _whoever_is_slow_is_cut_off = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
 }
 
+/// Why a connection ended abnormally.
+#[derive(Debug, thiserror::Error)]
+enum ConnectionError {
+    #[error(transparent)]
+    Tls(std::io::Error),
+    #[error("the TLS handshake timed out")]
+    HandshakeTimeout,
+    #[error(transparent)]
+    Http(hyper::Error),
+}
+
 async fn on_connection(
     stream: TcpStream,
     from: SocketAddr,
@@ -108,12 +119,12 @@ async fn on_connection(
         None => serve_requests(stream, from.ip(), seat, site, watcher).await,
         Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => serve_requests(stream, from.ip(), seat, site, watcher).await,
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("the TLS handshake timed out".to_owned()),
+            Ok(Err(error)) => Err(ConnectionError::Tls(error)),
+            Err(_) => Err(ConnectionError::HandshakeTimeout),
         },
     };
     if let Err(error) = ended {
-        tracing::debug!(%from, error, "connection closed with an error");
+        tracing::debug!(%from, error = error.to_string(), "connection closed with an error");
     }
 }
 
@@ -123,7 +134,7 @@ async fn serve_requests(
     seat: ConnectionPermit,
     site: Arc<ListenerContext>,
     watcher: Watcher,
-) -> Result<(), String> {
+) -> Result<(), ConnectionError> {
     let seat = Mutex::new(seat);
     let service = service_fn(move |request: Request<Incoming>| {
         let visitor = ClientAddr::from(site.proxy.client_address(peer, request.headers()));
@@ -145,5 +156,5 @@ async fn serve_requests(
         .max_buf_size(MAX_HEAD_BYTES)
         .max_headers(MAX_HEADERS)
         .serve_connection(TokioIo::new(stream), service);
-    watcher.watch(connection).await.map_err(|error| error.to_string())
+    watcher.watch(connection).await.map_err(ConnectionError::Http)
 }

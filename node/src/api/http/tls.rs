@@ -1,14 +1,14 @@
 //! Loading of a listener's TLS certificate chain and private key.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use quipu_crypto::key_file;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
@@ -18,6 +18,25 @@ use crate::config::http::Tls;
 /// Largest certificate or key file, in bytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
+/// Why a certificate or key file cannot be used. The message follows the path of the file.
+#[derive(Debug, thiserror::Error)]
+enum TlsFileError {
+    #[error("cannot read the file: {0}")]
+    Read(#[from] io::Error),
+    #[error("expected a regular file of at most {MAX_FILE_BYTES} bytes")]
+    NotASmallFile,
+    #[error("no certificate in PEM: expected `-----BEGIN CERTIFICATE-----`")]
+    NoCertificate,
+    #[error("no certificate in PEM: {0}")]
+    InvalidCertificate(pem::Error),
+    #[error("is a key in OpenSSH format; give the PEM key that the certificate was issued for")]
+    OpenSshKey,
+    #[error("is encrypted; remove the passphrase with `openssl pkey -in FILE -out NEW`")]
+    EncryptedKey,
+    #[error("no private key in PEM: {0}")]
+    InvalidKey(pem::Error),
+}
+
 /// Reads the files that `tls` names, relative to `dir`, and checks that the key belongs to the certificate.
 pub(crate) fn load_tls_acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, HttpError> {
     let (certificate, key) = (dir.join(&tls.certificate), dir.join(&tls.key));
@@ -26,9 +45,9 @@ pub(crate) fn load_tls_acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, Ht
         message,
     };
     let chain = read(&certificate).and_then(|bytes| parse_chain(&bytes));
-    let chain = chain.map_err(|message| failed(&certificate, message))?;
+    let chain = chain.map_err(|error| failed(&certificate, error.to_string()))?;
     let secret = read(&key).and_then(|bytes| parse_key(&bytes));
-    let secret = secret.map_err(|message| failed(&key, message))?;
+    let secret = secret.map_err(|error| failed(&key, error.to_string()))?;
     // Only a warning, because released versions accept any mode.
     if fs::metadata(&key).is_ok_and(|file| !key_file::is_private_mode(file.mode())) {
         tracing::warn!(path = %key.display(), "other users have access to the TLS key; run chmod 640 on it");
@@ -46,16 +65,15 @@ pub(crate) fn load_tls_acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, Ht
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let failed = |error| format!("cannot read the file: {error}");
+fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     // Checked first, because opening a pipe would block.
-    let metadata = fs::metadata(path).map_err(failed)?;
+    let metadata = fs::metadata(path)?;
     if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-        return Err(format!("expected a regular file of at most {MAX_FILE_BYTES} bytes"));
+        return Err(TlsFileError::NotASmallFile);
     }
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(failed)?;
-    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+    let file = File::open(path)?;
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
@@ -66,23 +84,23 @@ fn normalise(bytes: &[u8]) -> String {
     lines.flat_map(|line| [line, "\n"]).collect()
 }
 
-fn parse_chain(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_chain(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     match CertificateDer::pem_slice_iter(normalise(bytes).as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(chain) if chain.is_empty() => Err("no certificate in PEM: expected `-----BEGIN CERTIFICATE-----`".into()),
+        Ok(chain) if chain.is_empty() => Err(TlsFileError::NoCertificate),
         Ok(chain) => Ok(chain),
-        Err(error) => Err(format!("no certificate in PEM: {error}")),
+        Err(error) => Err(TlsFileError::InvalidCertificate(error)),
     }
 }
 
-fn parse_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+fn parse_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFileError> {
     let text = normalise(bytes);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         if text.contains("BEGIN OPENSSH PRIVATE KEY") || text.starts_with("ssh-") {
-            "is a key in OpenSSH format; give the PEM key that the certificate was issued for".to_owned()
+            TlsFileError::OpenSshKey
         } else if text.contains("ENCRYPTED") {
-            "is encrypted; remove the passphrase with `openssl pkey -in FILE -out NEW`".to_owned()
+            TlsFileError::EncryptedKey
         } else {
-            format!("no private key in PEM: {error}")
+            TlsFileError::InvalidKey(error)
         }
     })
 }
@@ -95,7 +113,7 @@ mod tests {
     fn a_key_that_cannot_be_used_is_described() {
         for (label, expected) in [("OPENSSH", "OpenSSH format"), ("ENCRYPTED", "remove the passphrase")] {
             let text = format!("-----BEGIN {label} PRIVATE KEY-----\nAAAA\n-----END {label} PRIVATE KEY-----\n");
-            assert!(parse_key(text.as_bytes()).unwrap_err().contains(expected));
+            assert!(parse_key(text.as_bytes()).unwrap_err().to_string().contains(expected));
         }
     }
 

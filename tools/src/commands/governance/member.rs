@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use comfy_table::Table;
+use quipu_genesis::diagnostic::GenesisProblem;
 use quipu_genesis::limits::MAX_ROLES;
 use quipu_genesis::text::check_name;
 use quipu_ledger::membership::{Member as Listed, Membership};
@@ -146,17 +147,24 @@ pub(crate) fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m
     })
 }
 
+/// Why a list of roles is not valid.
+#[derive(Debug, thiserror::Error)]
+enum RolesError {
+    #[error("there are {0} roles, but the limit is {MAX_ROLES}")]
+    TooMany(usize),
+    #[error("the role {0}")]
+    Name(GenesisProblem),
+}
+
 /// Parses at most [`MAX_ROLES`] roles, separated by commas, semicolons or white space. Returns them sorted and unique.
-fn read_roles(text: &str) -> Result<Vec<String>, String> {
+fn read_roles(text: &str) -> Result<Vec<String>, RolesError> {
     let roles = text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace());
     let roles: BTreeSet<&str> = roles.filter(|role| !role.is_empty()).collect();
     if roles.len() > MAX_ROLES {
-        return Err(format!("there are {} roles, but the limit is {MAX_ROLES}", roles.len()));
+        return Err(RolesError::TooMany(roles.len()));
     }
     let checked = roles.into_iter().map(|role| check_name(role).map(|()| role.to_owned()));
-    checked
-        .collect::<Result<_, _>>()
-        .map_err(|problem| format!("the role {problem}"))
+    checked.collect::<Result<_, _>>().map_err(RolesError::Name)
 }
 
 impl Add {

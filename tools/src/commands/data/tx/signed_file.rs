@@ -9,6 +9,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::transaction::SignedTransaction;
 
@@ -188,7 +189,7 @@ impl SignedFileReader {
                 self.torn = true;
                 Ok(None)
             }
-            Err(problem) => Err(self.format_error(&problem)),
+            Err(problem) => Err(self.format_error(&problem.to_string())),
         }
     }
 
@@ -201,17 +202,37 @@ impl SignedFileReader {
     }
 }
 
-fn decode(line: &str) -> Result<SignedTransaction, String> {
-    let (length, digits) = line.split_once(' ').ok_or("has no length")?;
-    let length: usize = length.parse().map_err(|_| "does not begin with a length".to_owned())?;
+/// Why a line is not a signed transaction. The message completes the sentence "line N ...".
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error("has no length")]
+    NoLength,
+    #[error("does not begin with a length")]
+    InvalidLength,
+    #[error("says {length} bytes, but has {digits} digits")]
+    WrongLength { length: usize, digits: usize },
+    #[error("is not lower-case hex")]
+    UpperCase,
+    #[error("is not hex: {0}")]
+    Hex(#[from] hex::FromHexError),
+    #[error("is not a signed transaction: {0}")]
+    Decode(#[from] DecodeError),
+}
+
+fn decode(line: &str) -> Result<SignedTransaction, LineError> {
+    let (length, digits) = line.split_once(' ').ok_or(LineError::NoLength)?;
+    let length: usize = length.parse().map_err(|_| LineError::InvalidLength)?;
     if digits.len() != length.saturating_mul(2) {
-        return Err(format!("says {length} bytes, but has {} digits", digits.len()));
+        return Err(LineError::WrongLength {
+            length,
+            digits: digits.len(),
+        });
     }
     if digits.bytes().any(|digit| digit.is_ascii_uppercase()) {
-        return Err("is not lower-case hex".to_owned());
+        return Err(LineError::UpperCase);
     }
-    let bytes = hex::decode(digits).map_err(|error| format!("is not hex: {error}"))?;
-    SignedTransaction::decode(bytes).map_err(|error| format!("is not a signed transaction: {error}"))
+    let bytes = hex::decode(digits)?;
+    Ok(SignedTransaction::decode(bytes)?)
 }
 
 impl Iterator for SignedFileReader {

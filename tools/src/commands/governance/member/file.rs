@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quipu_crypto::key::PublicKey;
-use quipu_crypto::key_file;
+use quipu_crypto::key::{KeyError, PublicKey};
+use quipu_crypto::key_file::{self, KeyFileError};
+use quipu_genesis::diagnostic::GenesisProblem;
 use quipu_genesis::text::check_name;
 use quipu_ledger::limits::MAX_MEMBERS;
 use quipu_ledger::membership::{Member, Membership};
 use serde_json::Value;
 
-use super::read_roles;
+use super::{RolesError, read_roles};
 use crate::commands::governance::reconfigure::{key_holder, printable};
 use crate::error::CliError;
 use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
@@ -40,7 +41,10 @@ impl MembersFile {
             if rows.len() == MAX_MEMBERS {
                 return Err(refuse(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
-            rows.push((line, read_member(row, folder).map_err(refuse)?));
+            rows.push((
+                line,
+                read_member(row, folder).map_err(|error| refuse(error.to_string()))?,
+            ));
         }
         if rows.is_empty() {
             let advice = "write a header such as name,key,roles and one row for each member";
@@ -109,26 +113,51 @@ fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &
     })
 }
 
-/// Parses one row. An error completes the sentence "line N ...".
-fn read_member(row: Row, folder: &Path) -> Result<Member, String> {
+/// Why a row is not a member. The message completes the sentence "line N ...".
+#[derive(Debug, thiserror::Error)]
+enum RowError {
+    #[error("is not a JSON object: {0}")]
+    NotAnObject(serde_json::Error),
+    #[error("has the field {}; only name, key, roles and organisation are known", quoted(.0))]
+    UnknownField(String),
+    #[error("has a field {0} that is not text of up to {MAX_FIELD_BYTES} bytes")]
+    NotText(&'static str),
+    #[error("has the field {0} twice")]
+    RepeatedField(&'static str),
+    #[error("is not valid: {0}")]
+    Name(GenesisProblem),
+    #[error("is not valid: {0}")]
+    Roles(RolesError),
+    #[error("has no key")]
+    NoKey,
+    #[error("has the key {}, which is neither 64 hex digits nor a file", quoted(.0))]
+    UnknownKey(String),
+    #[error("names an unusable key file: {0}")]
+    KeyFile(KeyFileError),
+    #[error("names the private key {}; use the output of `quipu key show`", quoted(.0))]
+    PrivateKey(String),
+    #[error("has an unusable key: {0}")]
+    UnusableKey(KeyError),
+}
+
+/// Parses one row.
+fn read_member(row: Row, folder: &Path) -> Result<Member, RowError> {
     let mut fields = read_fields(row)?;
     let mut take = |field| fields.remove(field).unwrap_or_default();
-    let invalid = |problem| format!("is not valid: {problem}");
     let name = take("name");
-    check_name(&name).map_err(|problem| invalid(problem.to_string()))?;
+    check_name(&name).map_err(RowError::Name)?;
     Ok(Member {
         name,
         key: read_key(&take("key"), folder)?,
         organisation: take("organisation"),
-        roles: read_roles(&take("roles")).map_err(invalid)?,
+        roles: read_roles(&take("roles")).map_err(RowError::Roles)?,
     })
 }
 
 /// The row's values without surrounding white space. An unknown field is refused: if a misspelt `organisation` were
 /// ignored, the members would get the rights of the default organisation.
-fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
-    let object: BTreeMap<String, Value> =
-        serde_json::from_str(&row.into_json()).map_err(|error| format!("is not a JSON object: {error}"))?;
+fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
+    let object: BTreeMap<String, Value> = serde_json::from_str(&row.into_json()).map_err(RowError::NotAnObject)?;
     let mut fields = BTreeMap::new();
     for (name, value) in object {
         let field = match name.trim().to_lowercase().as_str() {
@@ -136,12 +165,7 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
             "key" => "key",
             "roles" | "role" => "roles",
             "organisation" | "organization" => "organisation",
-            _ => {
-                let name = quoted(&name);
-                return Err(format!(
-                    "has the field {name}; only name, key, roles and organisation are known"
-                ));
-            }
+            _ => return Err(RowError::UnknownField(name)),
         };
         let text = match &value {
             Value::Null => Some(String::new()),
@@ -152,10 +176,9 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
             other => other.as_str().map(|text| text.trim().to_owned()),
         };
         let text = text.filter(|text| text.len() <= MAX_FIELD_BYTES);
-        let text =
-            text.ok_or_else(|| format!("has a field {field} that is not text of up to {MAX_FIELD_BYTES} bytes"))?;
+        let text = text.ok_or(RowError::NotText(field))?;
         if fields.insert(field, text).is_some() {
-            return Err(format!("has the field {field} twice"));
+            return Err(RowError::RepeatedField(field));
         }
     }
     Ok(fields)
@@ -163,28 +186,19 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
 
 /// Reads hex digits or a public key file. The members file may come from another party, so it is not allowed to refer
 /// to a private key.
-fn read_key(text: &str, folder: &Path) -> Result<PublicKey, String> {
+fn read_key(text: &str, folder: &Path) -> Result<PublicKey, RowError> {
     let path = folder.join(text);
     let key = match text.to_ascii_lowercase().parse::<PublicKey>() {
         Ok(key) => key,
-        Err(_) if text.is_empty() => return Err("has no key".to_owned()),
+        Err(_) if text.is_empty() => return Err(RowError::NoKey),
         Err(_) if !path.is_file() => {
-            return Err(format!(
-                "has the key {}, which is neither 64 hex digits nor a file",
-                quoted(text)
-            ));
+            return Err(RowError::UnknownKey(text.to_owned()));
         }
         Err(_) => key_file::read_public(&path)
-            .map_err(|error| format!("names an unusable key file: {error}"))?
-            .ok_or_else(|| {
-                format!(
-                    "names the private key {}; use the output of `quipu key show`",
-                    quoted(text)
-                )
-            })?,
+            .map_err(RowError::KeyFile)?
+            .ok_or_else(|| RowError::PrivateKey(text.to_owned()))?,
     };
-    key.check_enrolment()
-        .map_err(|error| format!("has an unusable key: {error}"))?;
+    key.check_enrolment().map_err(RowError::UnusableKey)?;
     Ok(key)
 }
 

@@ -20,11 +20,30 @@ use crate::output::format::read_version;
 /// A message may quote the input, so it is cut to this length.
 const MAX_MESSAGE_CHARS: usize = 300;
 
-/// Returns the operations in the file, or a message that says what is wrong and where.
-pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, String> {
+/// What is wrong with the file. The message follows the name of the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error("is empty")]
+    Empty,
+    #[error("line {line} is not UTF-8; save the file as UTF-8, and write binary data as {{\"hex\": ...}}")]
+    NotUtf8 { line: usize },
+    #[error("is neither UTF-8 nor UTF-16; save it as UTF-8")]
+    UnknownEncoding,
+    #[error("{}", explain(error, *operation, *found))]
+    Json {
+        error: serde_json::Error,
+        /// The index of the operation that was being read.
+        operation: Option<usize>,
+        /// The character at which the parser stopped.
+        found: Option<char>,
+    },
+}
+
+/// Returns the operations in the file.
+pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, ParseError> {
     let text = decode(bytes)?;
     if text.trim().is_empty() {
-        return Err("is empty".to_owned());
+        return Err(ParseError::Empty);
     }
     let mut list = OperationListVisitor {
         namespace,
@@ -33,12 +52,16 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
     let mut json = serde_json::Deserializer::from_str(&text);
     let parsed = json.deserialize_seq(&mut list);
     let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
-    parsed.map_err(|error| explain(&error, list.current, &text))
+    parsed.map_err(|error| ParseError::Json {
+        found: char_at(&text, error.line(), error.column()),
+        operation: list.current,
+        error,
+    })
 }
 
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
 /// the first two shows UTF-16 and its byte order.
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode(bytes: &[u8]) -> Result<String, ParseError> {
     let encoding = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
         [0xfe, 0xff, ..] | [0, _, ..] => UTF_16BE,
@@ -46,18 +69,24 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
             let text = str::from_utf8(bytes).map_err(|error| {
                 let valid = bytes.iter().take(error.valid_up_to());
                 let line = valid.filter(|byte| **byte == b'\n').count().saturating_add(1);
-                format!("line {line} is not UTF-8; save the file as UTF-8, and write binary data as {{\"hex\": ...}}")
+                ParseError::NotUtf8 { line }
             })?;
             return Ok(text.trim_start_matches('\u{feff}').to_owned());
         }
     };
     match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
         Some(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        _ => Err("is neither UTF-8 nor UTF-16; save it as UTF-8".to_owned()),
+        _ => Err(ParseError::UnknownEncoding),
     }
 }
 
-fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> String {
+/// The character at a position as `serde_json` reports it: lines and byte columns count from 1.
+fn char_at(text: &str, line: usize, column: usize) -> Option<char> {
+    let line = text.lines().nth(line.saturating_sub(1))?;
+    line.get(column.saturating_sub(1)..)?.chars().next()
+}
+
+fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<char>) -> String {
     let (line, column) = (error.line(), error.column());
     let full = error.to_string();
     let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
@@ -70,11 +99,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> S
     if error.classify() == Category::Data {
         return format!("{place}: {problem}");
     }
-    let rest = text
-        .lines()
-        .nth(line.saturating_sub(1))
-        .and_then(|line| line.get(column.saturating_sub(1)..));
-    let cause = match rest.and_then(|rest| rest.chars().next()) {
+    let cause = match found {
         Some('/' | '#') => "; JSON has no comments",
         Some('`') => "; remove the Markdown code fence",
         Some('\'' | '\u{2018}' | '\u{201c}' | '\u{201e}') => "; strings need straight double quotes",
@@ -155,18 +180,34 @@ struct Fields {
     version: Option<JsonVersion>,
 }
 
+/// Why the fields of an object do not form an operation.
+#[derive(Debug, thiserror::Error)]
+enum InvalidOperation {
+    #[error("the key has {0} bytes; a key has 1 to {MAX_KEY_BYTES}")]
+    KeyLength(usize),
+    #[error("`absent` and `present` can only be true; use the other one, or omit the field")]
+    FalseCondition,
+    #[error("a require needs exactly one of `absent`, `present`, `value` and `version`")]
+    NotOneCondition,
+    #[error("a {op} has no condition; write the condition as a require before it")]
+    ConditionOnWrite { op: String },
+    #[error("a put needs a `value`")]
+    PutWithoutValue,
+    #[error("a delete has no `value`; to check the value, add a require before it")]
+    DeleteWithValue,
+    #[error("unknown op `{op}`, expected `put`, `delete` or `require`")]
+    UnknownOp { op: String },
+}
+
 impl Fields {
-    fn into_operation(self, default: &Namespace) -> Result<Operation, String> {
+    fn into_operation(self, default: &Namespace) -> Result<Operation, InvalidOperation> {
         let namespace = self.namespace.unwrap_or_else(|| default.clone());
         let (key, value) = (self.key.0, self.value.map(|value| value.0));
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return Err(format!(
-                "the key has {} bytes; a key has 1 to {MAX_KEY_BYTES}",
-                key.len()
-            ));
+            return Err(InvalidOperation::KeyLength(key.len()));
         }
         if self.absent == Some(false) || self.present == Some(false) {
-            return Err("`absent` and `present` can only be true; use the other one, or omit the field".to_owned());
+            return Err(InvalidOperation::FalseCondition);
         }
         let conditions = [
             self.absent.map(|_| Condition::Absent),
@@ -183,19 +224,17 @@ impl Fields {
                         key,
                         condition,
                     }),
-                    _ => Err("a require needs exactly one of `absent`, `present`, `value` and `version`".to_owned()),
+                    _ => Err(InvalidOperation::NotOneCondition),
                 }
             }
-            (op @ ("put" | "delete"), _) if conditions.next().is_some() => Err(format!(
-                "a {op} has no condition; write the condition as a require before it"
-            )),
-            ("put", Some(value)) => Ok(Operation::Put { namespace, key, value }),
-            ("put", None) => Err("a put needs a `value`".to_owned()),
-            ("delete", None) => Ok(Operation::Delete { namespace, key }),
-            ("delete", Some(_)) => {
-                Err("a delete has no `value`; to check the value, add a require before it".to_owned())
+            (op @ ("put" | "delete"), _) if conditions.next().is_some() => {
+                Err(InvalidOperation::ConditionOnWrite { op: op.to_owned() })
             }
-            (op, _) => Err(format!("unknown op `{op}`, expected `put`, `delete` or `require`")),
+            ("put", Some(value)) => Ok(Operation::Put { namespace, key, value }),
+            ("put", None) => Err(InvalidOperation::PutWithoutValue),
+            ("delete", None) => Ok(Operation::Delete { namespace, key }),
+            ("delete", Some(_)) => Err(InvalidOperation::DeleteWithValue),
+            (op, _) => Err(InvalidOperation::UnknownOp { op: op.to_owned() }),
         }
     }
 }

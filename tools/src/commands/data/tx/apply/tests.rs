@@ -9,7 +9,7 @@ use super::{EXAMPLE, file};
 use crate::output::format::{bytes_json, version_json, with_fields};
 
 fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
-    file::parse(bytes.as_ref(), &Namespace::new("other").unwrap())
+    file::parse(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())
 }
 
 fn operation() -> impl Strategy<Value = (Operation, Value)> {
