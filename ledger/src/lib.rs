@@ -57,6 +57,7 @@
 //! | [`voter_set`], [`quorum`] | The voters of a membership, and quorum checks over their signatures |
 //! | [`recovery`] | Forced recovery after a permanent loss of quorum |
 //! | [`codec`], [`limits`] | The canonical encoding, and the size and count limits |
+//! | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
 //! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
 //! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
 //! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |

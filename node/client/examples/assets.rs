@@ -38,7 +38,7 @@ pub(crate) async fn run(net: &Path, asset: &str, out: &mut impl Write) -> Result
             network: genesis.network_id(),
             sender: secret.public(),
             nonce: random::bytes()?,
-            expires_at: TimeMs(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?).plus(60_000),
+            expires_at: TimeMs(now_ms()?.saturating_add(60_000)),
             operations,
             memo: Vec::new(),
         };
@@ -146,7 +146,7 @@ async fn prove(client: &Client, genesis: &Block, key: StateKey) -> Result<String
     };
     let demands = VerifyPolicy {
         trust: None,
-        not_before: Some(TimeMs(clock::wall().get().saturating_sub(60_000))),
+        not_before: Some(TimeMs(now_ms()?.saturating_sub(60_000))),
     };
     for _ in 0..300 {
         match client.call(call.clone(), TIMEOUT).await? {
@@ -163,4 +163,8 @@ async fn prove(client: &Client, genesis: &Block, key: StateKey) -> Result<String
         }
     }
     Err("the state was not certified in time".into())
+}
+
+fn now_ms() -> Result<u64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?)
 }

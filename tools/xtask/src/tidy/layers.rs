@@ -87,7 +87,7 @@ const LAYERS: &[Layers] = &[
             "block+certificate+membership+quorum+recovery+voter_set range",
             "state transaction",
             "operation result vote",
-            "codec display limits",
+            "atomic_file codec display limits",
         ],
     },
     Layers {
