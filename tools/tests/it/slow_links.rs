@@ -65,6 +65,19 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
 /// filled the link until nothing committed.
 #[test]
 fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
+    // The values take 800 kB. After an election, blocks are rightly sent again, so such a run is repeated.
+    for _ in 0..3 {
+        let (bytes, had_election) = bytes_sent_over_a_slow_link();
+        if bytes < 4_000_000 {
+            return;
+        }
+        assert!(had_election, "the leader sent {bytes} bytes");
+    }
+    panic!("the leader sent too much in each of three runs, and each had an election");
+}
+
+/// The bytes that a leader sends to its follower during a bulk write, and whether there was an election meanwhile.
+fn bytes_sent_over_a_slow_link() -> (usize, bool) {
     let (mut site, links) = (Site::new(), Links::new());
     let quality = Quality {
         round_trip: Duration::from_millis(50),
@@ -83,16 +96,12 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
         .each_ref()
         .map(|(name, direct)| format!("{}@{direct}", site.key(name)));
     fill(&site, &contacts.join(" --contact "), 400);
-    // The values take 800 kB. After an election, blocks are rightly sent again.
     let bytes = links.bytes(&nodes[0].1, &nodes[1].1);
     println!(
         "the leader sent {bytes} bytes; terms {terms:?}, then {:?}",
         leadership()
     );
-    assert!(
-        bytes < 4_000_000 || leadership() != terms,
-        "the leader sent {bytes} bytes"
-    );
+    (bytes, leadership() != terms)
 }
 
 #[test]

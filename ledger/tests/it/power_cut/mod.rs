@@ -22,7 +22,7 @@ mod trace;
 use std::collections::BTreeMap;
 
 use quipu_ledger::store::Executor;
-use quipu_testkit::{by_tier, number, sample};
+use quipu_testkit::{number, sample};
 
 use check::{Derived, Reference};
 use disk::Cut;
@@ -94,26 +94,40 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     images.judge(&found, Boundary::is_lawful);
     recording.assert_eventful();
 
-    // The judge can tell: had every operation been acknowledged when it began, some would be missing.
-    let early = images.failures(&found, |boundary, found| {
+    // Negative control: had every operation been acknowledged when it began, some would be missing.
+    let eager = |boundary: &Boundary, found: &check::Found| {
         let acknowledged = boundary.started;
         let eager = Boundary {
             acknowledged,
             ..boundary.clone()
         };
         eager.is_lawful(found)
-    });
+    };
+    let early = images.failures(&found, eager);
     let mut by_cut: BTreeMap<&str, usize> = BTreeMap::new();
     for failure in &early {
         *by_cut.entry(failure.cut.name()).or_default() += 1;
     }
     eprintln!("acknowledged too early, found by: {by_cut:?}");
     assert!(by_cut.contains_key("synced"), "{by_cut:?}");
-    // A kill loses a started operation at so few boundaries that the quick tier's sample can miss them all.
-    assert!(by_tier(true, by_cut.contains_key("killed")), "{by_cut:?}");
+    // A kill loses a started operation at so few boundaries that a sample can miss them all. Then search the others.
+    let shows_a_kill = |boundaries: &[usize]| {
+        let mut images = Images::new(&reference, &recording);
+        for boundary in boundaries {
+            images.add(*boundary, Cut::Killed);
+        }
+        let found = images.check();
+        images.judge(&found, Boundary::is_lawful);
+        !images.failures(&found, eager).is_empty()
+    };
+    let all = Vec::from_iter(0..recording.boundaries.len());
+    assert!(
+        by_cut.contains_key("killed") || all.chunks(40).any(shows_a_kill),
+        "{by_cut:?}"
+    );
 }
 
-/// The judge can tell: a batch that is written in pieces is seen in pieces.
+/// Negative control: a batch that is written in pieces is seen in pieces.
 #[test]
 fn a_batch_in_two_pieces_is_found() {
     if !runs::can_trace() {
