@@ -141,15 +141,15 @@ pub fn approval_hash(network: &NetworkId) -> Hash {
 pub fn sign(document: &mut GenesisDocument, organisation: &str, key: &SecretKey) -> Result<(), SignError> {
     let network = document.validate()?.network_id();
     let organisations = &document.membership.organisations;
-    let Some(found) = organisations.iter().find(|listed| listed.name == organisation) else {
-        let known: Vec<&str> = organisations.iter().map(|listed| listed.name.as_str()).collect();
+    let Some(entry) = organisations.iter().find(|listed| listed.name == organisation) else {
+        let names: Vec<&str> = organisations.iter().map(|listed| listed.name.as_str()).collect();
         return Err(SignError::UnknownOrganisation {
             name: organisation.to_owned(),
-            known: known.join(", "),
+            known: names.join(", "),
         });
     };
-    if found.key != key.public() {
-        let (expected, given) = (found.key, key.public());
+    if entry.key != key.public() {
+        let (expected, given) = (entry.key, key.public());
         return Err(SignError::WrongKey {
             name: organisation.to_owned(),
             expected,
@@ -186,23 +186,26 @@ pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<
         let key = keys.get(approval.organisation.as_str());
         key.is_some_and(|key| check_approval(approval, *key, &ours).is_ok())
     };
-    let mut signed: BTreeMap<String, Approval> = BTreeMap::new();
+    let mut to_add: BTreeMap<String, Approval> = BTreeMap::new();
     for approval in other.approvals.iter().filter(|approval| verifies(approval)) {
-        signed.insert(approval.organisation.clone(), approval.clone());
+        to_add.insert(approval.organisation.clone(), approval.clone());
     }
     for approval in document.approvals.iter().filter(|approval| verifies(approval)) {
-        signed.remove(&approval.organisation);
+        to_add.remove(&approval.organisation);
     }
     document
         .approvals
-        .retain(|approval| !signed.contains_key(&approval.organisation));
-    let new = signed.len();
-    document.approvals.extend(signed.into_values());
-    Ok(new)
+        .retain(|approval| !to_add.contains_key(&approval.organisation));
+    let added = to_add.len();
+    document.approvals.extend(to_add.into_values());
+    Ok(added)
 }
 
 fn administrator_keys(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
-    organisations.iter().map(|one| (one.name.as_str(), one.key)).collect()
+    organisations
+        .iter()
+        .map(|organisation| (organisation.name.as_str(), organisation.key))
+        .collect()
 }
 
 /// Returns all problems in the document: those in the definition first, then those in the signatures. An empty result
@@ -224,11 +227,11 @@ pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, GenesisDi
     let approvals = GenesisDiagnostics::ok_if_empty(check_approvals(document, network.as_ref()), ());
     match (genesis, approvals) {
         (Ok(genesis), Ok(())) => Ok(genesis),
-        (Err(mut findings), Err(more)) => {
-            findings.append(more);
-            Err(findings)
+        (Err(mut diagnostics), Err(more)) => {
+            diagnostics.append(more);
+            Err(diagnostics)
         }
-        (Err(findings), Ok(())) | (Ok(_), Err(findings)) => Err(findings),
+        (Err(diagnostics), Ok(())) | (Ok(_), Err(diagnostics)) => Err(diagnostics),
     }
 }
 
@@ -243,12 +246,12 @@ pub fn read_complete(path: &Path) -> Result<Genesis, ReadError> {
 /// Reports missing, duplicate and invalid signatures. Signatures are verified only if `network` is known, which
 /// requires a valid definition.
 fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> Vec<GenesisDiagnostic> {
-    let mut findings = DiagnosticCollector::default();
+    let mut diagnostics = DiagnosticCollector::default();
     let organisations = &document.membership.organisations;
     let keys = administrator_keys(organisations);
     let mut signed = BTreeMap::new();
     for (index, approval) in document.approvals.iter().enumerate() {
-        let place = TomlLocation::entry("approval", index, &approval.organisation);
+        let location = TomlLocation::entry("approval", index, &approval.organisation);
         let Some(key) = keys.get(approval.organisation.as_str()) else {
             let missing = "there is no [[organisation]] of that name";
             let problem = GenesisProblem::Unresolved {
@@ -256,39 +259,39 @@ fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> V
                 name: approval.organisation.clone(),
                 missing,
             };
-            findings.push(place.field("organisation"), problem);
+            diagnostics.push(location.field("organisation"), problem);
             continue;
         };
-        if let Some(first) = signed.insert(approval.organisation.as_str(), place.field("organisation")) {
-            findings.push(
-                place.field("organisation"),
+        if let Some(first) = signed.insert(approval.organisation.as_str(), location.field("organisation")) {
+            diagnostics.push(
+                location.field("organisation"),
                 GenesisProblem::Repeated { first: Box::new(first) },
             );
         }
         if let Some(network) = network
             && let Err(problem) = check_approval(approval, *key, network)
         {
-            findings.push(place.field("signature"), problem);
+            diagnostics.push(location.field("signature"), problem);
         }
     }
     for (index, organisation) in organisations.iter().enumerate() {
         if !signed.contains_key(organisation.name.as_str()) {
-            findings.push(
+            diagnostics.push(
                 TomlLocation::entry("organisation", index, &organisation.name),
                 GenesisProblem::Unsigned,
             );
         }
     }
-    findings.into_vec()
+    diagnostics.into_vec()
 }
 
-fn check_approval(approval: &Approval, key: PublicKey, now: &NetworkId) -> Result<(), GenesisProblem> {
+fn check_approval(approval: &Approval, key: PublicKey, current: &NetworkId) -> Result<(), GenesisProblem> {
     let signed = approval.network;
     if !signature::verify(&key, &approval_hash(&signed), &approval.signature) {
         return Err(GenesisProblem::WrongSignature);
     }
-    if signed != *now {
-        return Err(GenesisProblem::Stale { signed, now: *now });
+    if signed != *current {
+        return Err(GenesisProblem::Stale { signed, now: *current });
     }
     Ok(())
 }

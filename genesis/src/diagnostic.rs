@@ -277,19 +277,22 @@ impl fmt::Display for GenesisDiagnostic {
 pub(crate) struct DiagnosticCollector(Vec<GenesisDiagnostic>);
 
 impl DiagnosticCollector {
-    pub(crate) fn push(&mut self, place: TomlLocation, problem: GenesisProblem) {
+    pub(crate) fn push(&mut self, location: TomlLocation, problem: GenesisProblem) {
         if self.0.len() < MAX_DIAGNOSTICS {
-            self.0.push(GenesisDiagnostic { place, problem });
+            self.0.push(GenesisDiagnostic {
+                place: location,
+                problem,
+            });
         }
     }
 
     /// Adds the diagnostics from validation, except at locations that already have one. Those fields may hold
     /// placeholders, whose validation errors would be misleading.
     pub(crate) fn extend_at_new_locations(&mut self, others: Vec<GenesisDiagnostic>) {
-        let known: BTreeSet<TomlLocation> = self.0.iter().map(|finding| finding.place.clone()).collect();
-        for finding in others {
-            if !known.contains(&finding.place) {
-                self.push(finding.place, finding.problem);
+        let reported: BTreeSet<TomlLocation> = self.0.iter().map(|diagnostic| diagnostic.place.clone()).collect();
+        for diagnostic in others {
+            if !reported.contains(&diagnostic.place) {
+                self.push(diagnostic.place, diagnostic.problem);
             }
         }
     }
@@ -308,15 +311,15 @@ impl DiagnosticCollector {
 pub struct GenesisDiagnostics(Vec<GenesisDiagnostic>);
 
 impl GenesisDiagnostics {
-    /// Returns `Ok(value)` if `findings` is empty.
+    /// Returns `Ok(value)` if `diagnostics` is empty.
     ///
     /// # Errors
     /// Returns the diagnostics if there are any.
-    pub(crate) fn ok_if_empty<T>(findings: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
-        if findings.is_empty() {
+    pub(crate) fn ok_if_empty<T>(diagnostics: Vec<GenesisDiagnostic>, value: T) -> Result<T, Self> {
+        if diagnostics.is_empty() {
             Ok(value)
         } else {
-            Err(Self(findings))
+            Err(Self(diagnostics))
         }
     }
 
@@ -338,8 +341,8 @@ impl GenesisDiagnostics {
 }
 
 impl From<GenesisDiagnostic> for GenesisDiagnostics {
-    fn from(finding: GenesisDiagnostic) -> Self {
-        Self(vec![finding])
+    fn from(diagnostic: GenesisDiagnostic) -> Self {
+        Self(vec![diagnostic])
     }
 }
 
@@ -347,11 +350,11 @@ impl std::error::Error for GenesisDiagnostics {}
 
 impl fmt::Display for GenesisDiagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, finding) in self.0.iter().enumerate() {
+        for (index, diagnostic) in self.0.iter().enumerate() {
             if index > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{finding}")?;
+            write!(f, "{diagnostic}")?;
         }
         Ok(())
     }

@@ -72,9 +72,9 @@ impl ReadError {
         path: &Path,
         parse: impl FnOnce(&str) -> Result<T, GenesisDiagnostics>,
     ) -> Result<T, Self> {
-        parse(&file::read(path)?).map_err(|findings| Self::Content {
+        parse(&file::read(path)?).map_err(|diagnostics| Self::Content {
             path: path.to_owned(),
-            findings,
+            findings: diagnostics,
         })
     }
 }
@@ -94,8 +94,8 @@ impl GenesisDocument {
     /// Fails if the text is not TOML, or if a field is missing, unknown or malformed. The error lists all such fields,
     /// together with the problems that [`Self::validate`] finds in the other fields.
     pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
-        let mut findings = DiagnosticCollector::default();
-        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
+        let mut diagnostics = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut diagnostics);
         let mut document = Self {
             format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
@@ -123,10 +123,10 @@ impl GenesisDocument {
         };
         document.membership.next_slot = Membership::slot_after(&document.membership.nodes);
         top.finish();
-        if !findings.is_empty() {
-            findings.extend_at_new_locations(document.findings());
+        if !diagnostics.is_empty() {
+            diagnostics.extend_at_new_locations(document.findings());
         }
-        GenesisDiagnostics::ok_if_empty(findings.into_vec(), document)
+        GenesisDiagnostics::ok_if_empty(diagnostics.into_vec(), document)
     }
 
     /// Formats the document as TOML, with explanatory comments.

@@ -1,4 +1,4 @@
-//! Reads the TOML of a genesis file, and reports every mistake in it with its location.
+//! TOML parsing for genesis, organisation and node files. Every error is reported with its location.
 
 pub(crate) mod reader;
 pub(crate) mod tables;

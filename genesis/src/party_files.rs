@@ -61,13 +61,13 @@ impl NodeFile {
     /// # Errors
     /// Returns all problems in the file.
     pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
-        let mut findings = DiagnosticCollector::default();
-        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
+        let mut diagnostics = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut diagnostics);
         top.format(PARTY_FORMAT, "format = 1")?;
         let file = Self::parse_fields(&mut top);
         top.finish();
-        findings.extend_at_new_locations(file.check());
-        GenesisDiagnostics::ok_if_empty(findings.into_vec(), file)
+        diagnostics.extend_at_new_locations(file.check());
+        GenesisDiagnostics::ok_if_empty(diagnostics.into_vec(), file)
     }
 
     fn parse_fields(fields: &mut TableReader<'_>) -> Self {
@@ -82,10 +82,10 @@ impl NodeFile {
     /// Validates the node's fields and returns all problems.
     #[must_use]
     pub fn check(&self) -> Vec<GenesisDiagnostic> {
-        let mut rules = GenesisValidator::for_organisation("");
+        let mut validator = GenesisValidator::for_organisation("");
         let node = self.to_node(Slot::ZERO, "", NodeRole::Voter);
-        rules.check_node(&TomlLocation::top(), &node);
-        rules.diagnostics.into_vec()
+        validator.check_node(&TomlLocation::top(), &node);
+        validator.diagnostics.into_vec()
     }
 
     /// Converts the file into a membership entry.
@@ -161,8 +161,8 @@ impl OrganisationFile {
     /// # Errors
     /// Returns all problems in the file.
     pub fn parse(text: &str) -> Result<Self, GenesisDiagnostics> {
-        let mut findings = DiagnosticCollector::default();
-        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut findings);
+        let mut diagnostics = DiagnosticCollector::default();
+        let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut diagnostics);
         top.format(PARTY_FORMAT, "format = 1")?;
         let name = tables::parse_name(&mut top);
         let file = Self {
@@ -174,20 +174,20 @@ impl OrganisationFile {
             name,
         };
         top.finish();
-        findings.extend_at_new_locations(file.check());
-        GenesisDiagnostics::ok_if_empty(findings.into_vec(), file)
+        diagnostics.extend_at_new_locations(file.check());
+        GenesisDiagnostics::ok_if_empty(diagnostics.into_vec(), file)
     }
 
     /// Validates this file alone and returns all problems. Conflicts with other organisations are detected when the
     /// assembled genesis is checked.
     #[must_use]
     pub fn check(&self) -> Vec<GenesisDiagnostic> {
-        let mut rules = GenesisValidator::for_organisation(&self.name);
-        rules.check_name(&TomlLocation::top(), &self.name);
-        rules.check_key(&TomlLocation::top(), self.key);
-        rules.check_members(&self.members);
-        rules.check_nodes(&self.to_nodes(Slot::ZERO));
-        rules.diagnostics.into_vec()
+        let mut validator = GenesisValidator::for_organisation(&self.name);
+        validator.check_name(&TomlLocation::top(), &self.name);
+        validator.check_key(&TomlLocation::top(), self.key);
+        validator.check_members(&self.members);
+        validator.check_nodes(&self.to_nodes(Slot::ZERO));
+        validator.diagnostics.into_vec()
     }
 
     /// Converts the nodes into membership entries with consecutive slots, starting at `first`.

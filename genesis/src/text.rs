@@ -62,8 +62,8 @@ pub(crate) fn read_time(text: &str) -> Result<TimeMs, GenesisProblem> {
 /// Formats a duration in the largest unit that divides it exactly, such as `10min`.
 #[must_use]
 pub fn write_lifetime(ms: u64) -> String {
-    let whole = UNITS.iter().find(|(_, unit)| ms != 0 && ms.is_multiple_of(*unit));
-    match whole.and_then(|(name, unit)| Some((name, ms.checked_div(*unit)?))) {
+    let largest_unit = UNITS.iter().find(|(_, unit)| ms != 0 && ms.is_multiple_of(*unit));
+    match largest_unit.and_then(|(name, unit)| Some((name, ms.checked_div(*unit)?))) {
         Some((name, count)) => format!("{count}{name}"),
         None => format!("{ms}ms"),
     }

@@ -22,13 +22,13 @@ use crate::text;
 /// Returns all problems in the definition. Signatures are not checked.
 pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     let membership = &document.membership;
-    let mut rules = GenesisValidator::default();
+    let mut validator = GenesisValidator::default();
     if !HEADER_VERSIONS.contains(&document.format) {
         let (found, latest) = (document.format.into(), HEADER_VERSION);
         let problem = GenesisProblem::UnknownFormat { found, latest };
-        rules.diagnostics.push(TomlLocation::top().field("format"), problem);
+        validator.diagnostics.push(TomlLocation::top().field("format"), problem);
     }
-    rules.check_name(&TomlLocation::top(), &document.name);
+    validator.check_name(&TomlLocation::top(), &document.name);
     let time = document.time.get();
     if !(1..=MAX_TIME_MS).contains(&time) {
         let problem = GenesisProblem::OutOfRange {
@@ -36,19 +36,19 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
             least: 1,
             most: MAX_TIME_MS,
         };
-        rules.diagnostics.push(TomlLocation::top().field("time"), problem);
+        validator.diagnostics.push(TomlLocation::top().field("time"), problem);
     }
-    rules.organisations(&membership.organisations);
-    rules.check_parameters(&membership.parameters, membership.organisations.len());
-    rules.check_members(&membership.members);
-    rules.check_namespaces(&membership.namespaces, &membership.members);
-    rules.check_nodes(&membership.nodes);
+    validator.check_organisations(&membership.organisations);
+    validator.check_parameters(&membership.parameters, membership.organisations.len());
+    validator.check_members(&membership.members);
+    validator.check_namespaces(&membership.namespaces, &membership.members);
+    validator.check_nodes(&membership.nodes);
     if !membership.nodes.iter().any(|node| node.role == NodeRole::Voter) {
-        rules
+        validator
             .diagnostics
             .push(TomlLocation::top().field("node"), GenesisProblem::NoVoter);
     }
-    rules.diagnostics.into_vec()
+    validator.diagnostics.into_vec()
 }
 
 /// The state of one validation pass: the keys and organisations seen so far, and the diagnostics.
@@ -71,16 +71,16 @@ impl GenesisValidator {
         }
     }
 
-    pub(crate) fn check_name(&mut self, place: &TomlLocation, name: &str) {
+    pub(crate) fn check_name(&mut self, location: &TomlLocation, name: &str) {
         if let Err(problem) = text::check_name(name) {
-            self.diagnostics.push(place.field("name"), problem);
+            self.diagnostics.push(location.field("name"), problem);
         }
     }
 
-    pub(crate) fn check_key(&mut self, place: &TomlLocation, key: PublicKey) {
+    pub(crate) fn check_key(&mut self, location: &TomlLocation, key: PublicKey) {
         match key.check_enrolment() {
-            Ok(()) => check_unique(&mut self.keys, &mut self.diagnostics, key, place.field("key")),
-            Err(error) => self.diagnostics.push(place.field("key"), GenesisProblem::Key(error)),
+            Ok(()) => check_unique(&mut self.keys, &mut self.diagnostics, key, location.field("key")),
+            Err(error) => self.diagnostics.push(location.field("key"), GenesisProblem::Key(error)),
         }
     }
 
@@ -97,7 +97,7 @@ impl GenesisValidator {
         !self.organisations.is_empty() && !self.organisations.contains(name)
     }
 
-    fn check_organisation_exists(&mut self, place: &TomlLocation, name: &str) {
+    fn check_organisation_exists(&mut self, location: &TomlLocation, name: &str) {
         if self.is_unknown_organisation(name) {
             let missing = "there is no [[organisation]] of that name";
             let problem = GenesisProblem::Unresolved {
@@ -105,11 +105,11 @@ impl GenesisValidator {
                 name: name.to_owned(),
                 missing,
             };
-            self.diagnostics.push(place.field("organisation"), problem);
+            self.diagnostics.push(location.field("organisation"), problem);
         }
     }
 
-    fn organisations(&mut self, organisations: &[Organisation]) {
+    fn check_organisations(&mut self, organisations: &[Organisation]) {
         if organisations.is_empty() {
             self.diagnostics.push(
                 TomlLocation::top().field("organisation"),
@@ -119,33 +119,39 @@ impl GenesisValidator {
         self.check_count("organisation", organisations.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, organisation) in organisations.iter().enumerate() {
-            let place = TomlLocation::entry("organisation", index, &organisation.name);
-            self.check_name(&place, &organisation.name);
+            let location = TomlLocation::entry("organisation", index, &organisation.name);
+            self.check_name(&location, &organisation.name);
             check_unique(
                 &mut names,
                 &mut self.diagnostics,
                 organisation.name.as_str(),
-                place.field("name"),
+                location.field("name"),
             );
-            self.check_key(&place, organisation.key);
+            self.check_key(&location, organisation.key);
             self.organisations.insert(organisation.name.clone());
         }
     }
 
     fn check_parameters(&mut self, parameters: &Parameters, organisations: usize) {
-        let place = TomlLocation::table("parameters");
-        let (least, most) = MAX_LIFETIME_RANGE_MS.into_inner();
-        self.check_range(place.field("max_lifetime"), parameters.max_lifetime_ms, least, most);
+        let location = TomlLocation::table("parameters");
+        let (min, max) = MAX_LIFETIME_RANGE_MS.into_inner();
+        self.check_range(location.field("max_lifetime"), parameters.max_lifetime_ms, min, max);
         // At least one approval is required, and no more than there are organisations.
-        let most = if organisations == 0 { usize::MAX } else { organisations };
-        let most = u64::try_from(most).unwrap_or(u64::MAX);
-        self.check_range(place.field("approvals"), u64::from(parameters.approvals), 1, most);
+        let max = if organisations == 0 { usize::MAX } else { organisations };
+        let max = u64::try_from(max).unwrap_or(u64::MAX);
+        self.check_range(location.field("approvals"), u64::from(parameters.approvals), 1, max);
     }
 
-    fn check_range(&mut self, place: TomlLocation, found: u64, least: u64, most: u64) {
-        if !(least..=most).contains(&found) {
-            self.diagnostics
-                .push(place, GenesisProblem::OutOfRange { found, least, most });
+    fn check_range(&mut self, location: TomlLocation, value: u64, min: u64, max: u64) {
+        if !(min..=max).contains(&value) {
+            self.diagnostics.push(
+                location,
+                GenesisProblem::OutOfRange {
+                    found: value,
+                    least: min,
+                    most: max,
+                },
+            );
         }
     }
 
@@ -153,24 +159,24 @@ impl GenesisValidator {
         self.check_count("member", members.len(), MAX_MEMBERS);
         let mut names = BTreeMap::new();
         for (index, member) in members.iter().enumerate() {
-            let place = TomlLocation::entry("member", index, &member.name);
-            self.check_name(&place, &member.name);
+            let location = TomlLocation::entry("member", index, &member.name);
+            self.check_name(&location, &member.name);
             check_unique(
                 &mut names,
                 &mut self.diagnostics,
                 member.name.as_str(),
-                place.field("name"),
+                location.field("name"),
             );
-            self.check_organisation_exists(&place, &member.organisation);
-            self.check_key(&place, member.key);
-            self.check_roles(&place.field("roles"), &member.roles);
+            self.check_organisation_exists(&location, &member.organisation);
+            self.check_key(&location, member.key);
+            self.check_roles(&location.field("roles"), &member.roles);
         }
     }
 
-    fn check_roles(&mut self, place: &TomlLocation, roles: &[String]) {
+    fn check_roles(&mut self, location: &TomlLocation, roles: &[String]) {
         if roles.len() > MAX_ROLES {
             self.diagnostics.push(
-                place.clone(),
+                location.clone(),
                 GenesisProblem::TooMany {
                     count: roles.len(),
                     cap: MAX_ROLES,
@@ -180,11 +186,11 @@ impl GenesisValidator {
         let mut seen = BTreeSet::new();
         for role in roles {
             if let Err(problem) = text::check_name(role) {
-                self.diagnostics.push(place.clone(), problem);
+                self.diagnostics.push(location.clone(), problem);
             }
             if !seen.insert(role) {
                 self.diagnostics
-                    .push(place.clone(), GenesisProblem::NamedTwice(role.clone()));
+                    .push(location.clone(), GenesisProblem::NamedTwice(role.clone()));
             }
         }
     }
@@ -192,42 +198,42 @@ impl GenesisValidator {
     fn check_namespaces(&mut self, namespaces: &[NamespaceRights], members: &[Member]) {
         self.check_count("namespace", namespaces.len(), MAX_MEMBERS);
         let roles: BTreeSet<&String> = members.iter().flat_map(|member| &member.roles).collect();
-        let named: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
+        let member_names: BTreeSet<&String> = members.iter().map(|member| &member.name).collect();
         let mut names = BTreeMap::new();
         for (index, namespace) in namespaces.iter().enumerate() {
-            let place = TomlLocation::entry("namespace", index, namespace.name.as_str());
+            let location = TomlLocation::entry("namespace", index, namespace.name.as_str());
             check_unique(
                 &mut names,
                 &mut self.diagnostics,
                 namespace.name.as_str(),
-                place.field("name"),
+                location.field("name"),
             );
-            let place = place.field("writers");
+            let location = location.field("writers");
             if namespace.writers.len() > MAX_GRANTS {
                 let problem = GenesisProblem::TooMany {
                     count: namespace.writers.len(),
                     cap: MAX_GRANTS,
                 };
-                self.diagnostics.push(place.clone(), problem);
+                self.diagnostics.push(location.clone(), problem);
             }
             let mut seen = BTreeSet::new();
             for grant in &namespace.writers {
                 if !seen.insert(grant) {
                     self.diagnostics
-                        .push(place.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
+                        .push(location.clone(), GenesisProblem::NamedTwice(text::write_grant(grant)));
                 }
                 let (kind, name, missing) = match grant {
                     Grant::Role(name) if !roles.contains(name) => ("role", name, "no member has that role"),
                     Grant::Organisation(name) if self.is_unknown_organisation(name) => {
                         ("organisation", name, "there is no [[organisation]] of that name")
                     }
-                    Grant::Member(name) if !named.contains(name) => {
+                    Grant::Member(name) if !member_names.contains(name) => {
                         ("member", name, "there is no [[member]] of that name")
                     }
                     Grant::Everyone | Grant::Role(_) | Grant::Organisation(_) | Grant::Member(_) => continue,
                 };
                 self.diagnostics.push(
-                    place.clone(),
+                    location.clone(),
                     GenesisProblem::Unresolved {
                         kind,
                         name: name.clone(),
@@ -243,41 +249,41 @@ impl GenesisValidator {
         let (mut slots, mut names) = (BTreeMap::new(), BTreeMap::new());
         let (mut incarnations, mut addresses) = (BTreeMap::new(), BTreeMap::new());
         for (index, node) in nodes.iter().enumerate() {
-            let place = TomlLocation::entry("node", index, &node.name);
-            self.check_node(&place, node);
-            check_unique(&mut slots, &mut self.diagnostics, node.slot, place.field("slot"));
+            let location = TomlLocation::entry("node", index, &node.name);
+            self.check_node(&location, node);
+            check_unique(&mut slots, &mut self.diagnostics, node.slot, location.field("slot"));
             check_unique(
                 &mut names,
                 &mut self.diagnostics,
                 node.name.as_str(),
-                place.field("name"),
+                location.field("name"),
             );
             check_unique(
                 &mut incarnations,
                 &mut self.diagnostics,
                 node.incarnation,
-                place.field("incarnation"),
+                location.field("incarnation"),
             );
             check_unique(
                 &mut addresses,
                 &mut self.diagnostics,
                 node.address.as_str(),
-                place.field("address"),
+                location.field("address"),
             );
         }
     }
 
     /// Checks a node's own fields, and that its key is not used elsewhere.
-    pub(crate) fn check_node(&mut self, place: &TomlLocation, node: &Node) {
-        self.check_name(place, &node.name);
-        self.check_organisation_exists(place, &node.organisation);
-        self.check_key(place, node.key);
+    pub(crate) fn check_node(&mut self, location: &TomlLocation, node: &Node) {
+        self.check_name(location, &node.name);
+        self.check_organisation_exists(location, &node.organisation);
+        self.check_key(location, node.key);
         if node.incarnation.0 == [0; 16] {
             self.diagnostics
-                .push(place.field("incarnation"), GenesisProblem::ZeroIncarnation);
+                .push(location.field("incarnation"), GenesisProblem::ZeroIncarnation);
         }
         if let Err(problem) = text::check_address(&node.address) {
-            self.diagnostics.push(place.field("address"), problem);
+            self.diagnostics.push(location.field("address"), problem);
         }
     }
 }
@@ -285,18 +291,18 @@ impl GenesisValidator {
 /// Records `value` in `seen`, or reports a duplicate if it is already there.
 fn check_unique<T: Ord>(
     seen: &mut BTreeMap<T, TomlLocation>,
-    findings: &mut DiagnosticCollector,
+    diagnostics: &mut DiagnosticCollector,
     value: T,
-    place: TomlLocation,
+    location: TomlLocation,
 ) {
     if let Some(first) = seen.get(&value) {
-        findings.push(
-            place,
+        diagnostics.push(
+            location,
             GenesisProblem::Repeated {
                 first: Box::new(first.clone()),
             },
         );
     } else {
-        seen.insert(value, place);
+        seen.insert(value, location);
     }
 }

@@ -102,18 +102,18 @@ pub type BackupProgress<'p> = &'p mut dyn FnMut(u64, u64);
 /// If the copy cannot be opened, or on an I/O error.
 pub fn seal(dir: &Path, node: &str, progress: BackupProgress<'_>) -> Result<BackupManifest, BackupError> {
     let data = dir.join(STORE_DIR);
-    let standing = read_store_summary(&data)?;
+    let summary = read_store_summary(&data)?;
     let lengths = file_lengths(&data)?;
-    let mut counted = ProgressCounter::new(lengths.values().sum(), progress);
+    let mut counter = ProgressCounter::new(lengths.values().sum(), progress);
     let mut files = BTreeMap::new();
     for name in lengths.into_keys() {
         let path = data.join(&name);
-        let record = copy_and_hash(&path, &mut io::sink(), &mut counted).map_err(io_error_at(&path))?;
+        let record = copy_and_hash(&path, &mut io::sink(), &mut counter).map_err(io_error_at(&path))?;
         files.insert(name, record);
     }
     let manifest = BackupManifest {
         node: node.to_owned(),
-        standing,
+        standing: summary,
         files,
     };
     manifest.write(dir)?;
@@ -165,24 +165,24 @@ impl BackupManifest {
         progress: BackupProgress<'_>,
     ) -> Result<Vec<(String, FileMismatch)>, BackupError> {
         let data = dir.join(STORE_DIR);
-        let mut found = file_lengths(&data)?;
-        let mut counted = ProgressCounter::new(self.length(), progress);
-        let mut faults = BTreeMap::new();
+        let mut on_disk = file_lengths(&data)?;
+        let mut counter = ProgressCounter::new(self.length(), progress);
+        let mut mismatches = BTreeMap::new();
         for (name, expected) in &self.files {
-            let length = found.remove(name);
-            let fault = match length {
+            let length = on_disk.remove(name);
+            let mismatch = match length {
                 None => Some(FileMismatch::Missing),
                 Some(length) if length != expected.length => Some(expected.length_mismatch(length)),
                 Some(_) => {
                     let path = data.join(name);
-                    let record = copy_and_hash(&path, &mut io::sink(), &mut counted).map_err(io_error_at(&path))?;
+                    let record = copy_and_hash(&path, &mut io::sink(), &mut counter).map_err(io_error_at(&path))?;
                     expected.mismatch(record)
                 }
             };
-            faults.extend(fault.map(|fault| (name.clone(), fault)));
+            mismatches.extend(mismatch.map(|mismatch| (name.clone(), mismatch)));
         }
-        faults.extend(found.into_keys().map(|name| (name, FileMismatch::Unknown)));
-        Ok(faults.into_iter().collect())
+        mismatches.extend(on_disk.into_keys().map(|name| (name, FileMismatch::Unknown)));
+        Ok(mismatches.into_iter().collect())
     }
 
     /// Copies the store of the backup in `dir` into the existing directory `data`, checking each file against the
@@ -191,18 +191,21 @@ impl BackupManifest {
     /// # Errors
     /// Stops at the first file that does not match or cannot be copied. The caller must then discard `data`.
     pub fn copy_store(&self, dir: &Path, data: &Path, progress: BackupProgress<'_>) -> Result<(), BackupError> {
-        let mut counted = ProgressCounter::new(self.length(), progress);
+        let mut counter = ProgressCounter::new(self.length(), progress);
         for (name, expected) in &self.files {
             let (from, to) = (dir.join(STORE_DIR).join(name), data.join(name));
             let mut copy = File::create_new(&to).map_err(io_error_at(&to))?;
-            let fault = match copy_and_hash(&from, &mut copy, &mut counted) {
+            let mismatch = match copy_and_hash(&from, &mut copy, &mut counter) {
                 Ok(record) => expected.mismatch(record),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileMismatch::Missing),
                 Err(error) if is_out_of_space(&error) => return Err(io_error_at(&to)(error)),
                 Err(error) => return Err(io_error_at(&from)(error)),
             };
-            if let Some(fault) = fault {
-                return Err(BackupError::WrongFile { path: from, fault });
+            if let Some(mismatch) = mismatch {
+                return Err(BackupError::WrongFile {
+                    path: from,
+                    fault: mismatch,
+                });
             }
             copy.sync_all().map_err(io_error_at(&to))?;
         }
@@ -237,17 +240,17 @@ impl<'p> ProgressCounter<'p> {
 }
 
 /// Copies a file to `sink` and returns its length and hash.
-fn copy_and_hash(path: &Path, sink: &mut impl Write, counted: &mut ProgressCounter<'_>) -> io::Result<FileRecord> {
+fn copy_and_hash(path: &Path, sink: &mut impl Write, counter: &mut ProgressCounter<'_>) -> io::Result<FileRecord> {
     let mut file = File::open(path)?;
-    let mut piece = vec![0; READ_BUFFER_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     let mut hasher = Hasher::new(Context::BackupFile);
     let mut length = 0_u64;
     loop {
-        let count = match file.read(&mut piece) {
+        let count = match file.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             read => read?,
         };
-        let bytes = piece.get(..count).unwrap_or_default();
+        let bytes = buffer.get(..count).unwrap_or_default();
         if bytes.is_empty() {
             let hash = hasher.finish();
             return Ok(FileRecord { length, hash });
@@ -256,7 +259,7 @@ fn copy_and_hash(path: &Path, sink: &mut impl Write, counted: &mut ProgressCount
         sink.write_all(bytes)?;
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         length = length.saturating_add(count);
-        counted.add(count);
+        counter.add(count);
     }
 }
 

@@ -193,9 +193,9 @@ impl Body {
     }
 }
 
-fn check_count(count: usize, cap: usize, what: &'static str) -> Result<(), DecodeError> {
+fn check_count(count: usize, cap: usize, message: &'static str) -> Result<(), DecodeError> {
     if count > cap {
-        Err(DecodeError::OutOfBounds(what))
+        Err(DecodeError::OutOfBounds(message))
     } else {
         Ok(())
     }

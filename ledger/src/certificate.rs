@@ -130,7 +130,7 @@ pub fn verify(certificate: &Certificate, header: &Header, membership: &Membershi
 pub fn verify_with_voter_set(
     certificate: &Certificate,
     header: &Header,
-    electorate: &VoterSet,
+    voter_set: &VoterSet,
     verified: bool,
 ) -> Result<(), CertificateError> {
     if (certificate.height, certificate.hash) != (header.height, header.hash()) {
@@ -149,7 +149,7 @@ pub fn verify_with_voter_set(
     let digest = certificate.statement(header.network).digest();
     let statement = |_| digest;
     Ok(quorum::check_with_voter_set(
-        electorate,
+        voter_set,
         &certificate.signatures,
         &statement,
         verified,

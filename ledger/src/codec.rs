@@ -60,7 +60,7 @@ pub fn encode_sized<T: Serialize + ?Sized>(value: &T, length: usize) -> Vec<u8> 
     }
 }
 
-/// Like [`decode`], for a type whose first byte is `version`. `other` is the error message for any other first byte.
+/// Like [`decode`], for a type whose first byte is `version`. `message` is the error message for any other first byte.
 ///
 /// # Errors
 /// [`DecodeError::Version`] if the first byte differs, otherwise the errors of [`decode`].
@@ -68,10 +68,10 @@ pub fn decode_version<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     cap: usize,
     version: u8,
-    other: &'static str,
+    message: &'static str,
 ) -> Result<T, DecodeError> {
     if bytes.len() <= cap && bytes.first().is_some_and(|first| *first != version) {
-        return Err(DecodeError::Version(other));
+        return Err(DecodeError::Version(message));
     }
     decode(bytes, cap)
 }

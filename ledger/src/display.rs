@@ -15,12 +15,15 @@ pub fn escape_inline(bytes: &[u8]) -> String {
 /// characters need escaping.
 #[must_use]
 pub fn escape_multiline(bytes: &[u8]) -> String {
-    escape_with(bytes, |letter| is_escaped(letter) && letter != '\n' && letter != '\t')
+    escape_with(bytes, |character| {
+        is_escaped(character) && character != '\n' && character != '\t'
+    })
 }
 
-fn is_escaped(letter: char) -> bool {
-    let turns = matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    letter.is_control() || turns || matches!(letter, '\u{2028}' | '\u{2029}')
+fn is_escaped(character: char) -> bool {
+    let is_bidi_control =
+        matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control() || is_bidi_control || matches!(character, '\u{2028}' | '\u{2029}')
 }
 
 fn escape_with(bytes: &[u8], is_escaped: fn(char) -> bool) -> String {

@@ -83,10 +83,10 @@ impl fmt::Display for VerifiedEvidence {
 impl Evidence {
     /// Creates evidence without voter set transitions, which suffices if the node signed with its genesis key.
     #[must_use]
-    pub const fn of_founder(lie: Misbehaviour) -> Self {
+    pub const fn of_founder(misbehaviour: Misbehaviour) -> Self {
         Self {
             version: EVIDENCE_VERSION,
-            lie,
+            lie: misbehaviour,
             steps: Vec::new(),
         }
     }
@@ -102,8 +102,8 @@ impl Evidence {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "unsupported evidence version";
-        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, EVIDENCE_VERSION, other)
+        let message = "unsupported evidence version";
+        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, EVIDENCE_VERSION, message)
     }
 
     /// Verifies the evidence against a trusted genesis block, and returns which node misbehaved and how.
@@ -111,7 +111,7 @@ impl Evidence {
     /// # Errors
     /// The first check that fails.
     pub fn verify(&self, genesis: &Block) -> Result<VerifiedEvidence, EvidenceError> {
-        let said = self.lie.check_conflict(genesis.header().network)?;
+        let offence = self.lie.check_conflict(genesis.header().network)?;
         let slot = self.lie.by;
         let mut voters = TrustedVoters::from_genesis(genesis.clone());
         let mut keys = voters.keys(slot);
@@ -129,6 +129,11 @@ impl Evidence {
             signer(second)?;
         }
         self.lie.check_certified(voters)?;
-        Ok(VerifiedEvidence { slot, node, key, said })
+        Ok(VerifiedEvidence {
+            slot,
+            node,
+            key,
+            said: offence,
+        })
     }
 }

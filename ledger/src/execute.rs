@@ -41,7 +41,7 @@ pub trait StateView {
     ///
     /// # Errors
     /// If the state cannot be read.
-    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, Self::Error>;
+    fn values(&self, keys: &[StateKey], digest_mode: DigestMode) -> Result<Vec<Option<PriorValue>>, Self::Error>;
 
     /// Returns, for each of `ids` in order, whether it is in the replay-protection set.
     ///
@@ -118,7 +118,7 @@ pub struct KeyWrite {
 #[must_use]
 pub const fn replay_boundary(time: TimeMs) -> TimeMs {
     match time.0.checked_rem(REPLAY_PURGE_STEP_MS) {
-        Some(beyond) => TimeMs(time.0.saturating_sub(beyond)),
+        Some(remainder) => TimeMs(time.0.saturating_sub(remainder)),
         None => time,
     }
 }
@@ -136,21 +136,24 @@ impl ExecutionProgress {
     /// The progress after the genesis block.
     #[must_use]
     pub fn genesis() -> Self {
-        let lattice = LtHash::new();
+        let state_hash = LtHash::new();
         let executed = ExecutionCommitment::genesis();
-        Self { executed, lattice }
+        Self {
+            executed,
+            lattice: state_hash,
+        }
     }
 
     /// Returns the progress after the next block, given its effects. `state_root` is the journal's new root, or zero in
     /// a network without state proofs.
     #[must_use]
     pub fn after(&self, effects: &Effects<'_>, state_root: Hash) -> Self {
-        let mut lattice = self.lattice.clone();
-        lattice.combine(&effects.difference);
+        let mut state_hash = self.lattice.clone();
+        state_hash.combine(&effects.difference);
         let state_digest = if effects.changes.is_empty() {
             self.executed.state_digest
         } else {
-            lattice.digest()
+            state_hash.digest()
         };
         let executed = ExecutionCommitment {
             height: self.executed.height.next(),
@@ -158,7 +161,10 @@ impl ExecutionProgress {
             results_chain: BlockResults::of(&effects.leaves).link(&self.executed.results_chain),
             state_root,
         };
-        Self { executed, lattice }
+        Self {
+            executed,
+            lattice: state_hash,
+        }
     }
 }
 
@@ -202,12 +208,12 @@ where
     execute_with(&Sequential, view, block, membership)
 }
 
-/// Like [`execute`], but runs the block on the threads of `crew` if it is large enough. The effects are the same.
+/// Like [`execute`], but runs the block on the threads of `pool` if it is large enough. The effects are the same.
 ///
 /// # Errors
 /// Only if `view` fails.
 pub fn execute_with<'b, V>(
-    crew: &impl Parallelism,
+    pool: &impl Parallelism,
     view: &V,
     block: &'b Block,
     membership: &'b Membership,
@@ -218,47 +224,47 @@ where
 {
     let ids: Vec<ReplayKey> = block.transactions().iter().map(ReplayKey::of).collect();
     let (keys, operands) = plan::collect_keys(block);
-    let digesting = block.header().digesting();
-    if crew.worth(keys.len(), operands.len()) {
-        return crew.enter(|| {
-            let (values, seen) = parallel::load_parallel(crew, view, digesting, &keys, &ids)?;
+    let digest_mode = block.header().digesting();
+    if pool.worth(keys.len(), operands.len()) {
+        return pool.enter(|| {
+            let (values, seen) = parallel::load_parallel(pool, view, digest_mode, &keys, &ids)?;
             let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
-            let ran = parallel::run_parallel(crew, &plan, KeyCell::from_loaded(keys, values));
-            Ok(collect_effects(plan, ran))
+            let output = parallel::run_parallel(pool, &plan, KeyCell::from_loaded(keys, values));
+            Ok(collect_effects(plan, output))
         });
     }
-    let (values, seen) = (view.values(&keys, digesting)?, view.seen(&ids)?);
+    let (values, seen) = (view.values(&keys, digest_mode)?, view.seen(&ids)?);
     let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
-    let ran = run_sequentially(&plan, KeyCell::from_loaded(keys, values));
-    Ok(collect_effects(plan, ran))
+    let output = run_sequentially(&plan, KeyCell::from_loaded(keys, values));
+    Ok(collect_effects(plan, output))
 }
 
 /// Runs all transactions of a block in order, on the calling thread.
-fn run_sequentially<'b>(plan: &ExecutionPlan<'b>, mut slots: Vec<KeyCell<'b>>) -> BlockOutput<'b> {
+fn run_sequentially<'b>(plan: &ExecutionPlan<'b>, mut cells: Vec<KeyCell<'b>>) -> BlockOutput<'b> {
     let mut pending = Vec::new();
-    let settled = plan
+    let outputs = plan
         .transactions
         .iter()
-        .map(|planned| plan.execute_transaction(planned, &mut slots, &mut pending));
-    let settled = settled.collect();
+        .map(|planned| plan.execute_transaction(planned, &mut cells, &mut pending));
+    let outputs = outputs.collect();
     let mut difference = LtHash::new();
-    for slot in &slots {
+    for slot in &cells {
         slot.update_state_hash(plan.digesting, &mut difference);
     }
     BlockOutput {
-        settled,
-        slots,
+        settled: outputs,
+        slots: cells,
         difference,
     }
 }
 
-fn collect_effects<'b>(plan: ExecutionPlan<'b>, ran: BlockOutput<'b>) -> Effects<'b> {
-    let written = ran.slots.into_iter().filter(|slot| !slot.written.is_empty());
+fn collect_effects<'b>(plan: ExecutionPlan<'b>, output: BlockOutput<'b>) -> Effects<'b> {
+    let written = output.slots.into_iter().filter(|slot| !slot.written.is_empty());
     Effects {
-        results: ran.settled.iter().map(|settled| settled.result).collect(),
-        leaves: ran.settled.iter().map(|settled| settled.leaf).collect(),
+        results: output.settled.iter().map(|transaction| transaction.result).collect(),
+        leaves: output.settled.iter().map(|transaction| transaction.leaf).collect(),
         changes: written.map(KeyChange::from).collect(),
-        difference: ran.difference,
+        difference: output.difference,
         first: plan.first,
         expired: plan.expired,
     }

@@ -137,14 +137,14 @@ impl Membership {
         nodes.iter().map(|node| node.slot).max().unwrap_or_default().next()
     }
 
-    /// Builds the joint membership for a change from `self` to `asked`. It has the nodes of `asked`, the current voters
-    /// as `outgoing`, and the current organisations, members, rights and parameters.
+    /// Builds the joint membership for a change from `self` to `requested`. It has the nodes of `requested`, the
+    /// current voters as `outgoing`, and the current organisations, members, rights and parameters.
     #[must_use]
-    pub fn joined_with(&self, asked: &Self) -> Self {
+    pub fn joined_with(&self, requested: &Self) -> Self {
         Self {
-            nodes: asked.nodes.clone(),
+            nodes: requested.nodes.clone(),
             outgoing: self.voters().cloned().collect(),
-            next_slot: asked.next_slot,
+            next_slot: requested.next_slot,
             ..self.clone()
         }
     }
@@ -155,11 +155,11 @@ impl Membership {
     #[must_use]
     pub fn recovered(&self, survivor: Slot, learners: &[Slot]) -> Option<Self> {
         // During joint consensus, prefer a node's outgoing record, which has its previous key.
-        let known = |slot: Slot| self.outgoing.iter().chain(&self.nodes).find(|node| node.slot == slot);
-        let with = |slot: Slot, role| known(slot).map(|node| Node { role, ..node.clone() });
-        let learners = learners.iter().map(|slot| with(*slot, NodeRole::Learner));
+        let record_of = |slot: Slot| self.outgoing.iter().chain(&self.nodes).find(|node| node.slot == slot);
+        let with_role = |slot: Slot, role| record_of(slot).map(|node| Node { role, ..node.clone() });
+        let learners = learners.iter().map(|slot| with_role(*slot, NodeRole::Learner));
         let mut nodes: Vec<Node> = learners
-            .chain([with(survivor, NodeRole::Voter)])
+            .chain([with_role(survivor, NodeRole::Voter)])
             .collect::<Option<_>>()?;
         nodes.sort_by_key(|node| node.slot);
         Some(Self {

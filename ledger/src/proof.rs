@@ -142,9 +142,11 @@ impl StateQuery {
                 prefix,
                 after,
             } => {
-                let space = namespace_prefix(namespace);
-                let first = [space.as_slice(), prefix].concat();
-                let after = after.as_ref().map(|after| [space.as_slice(), after, &[0]].concat());
+                let namespace_bytes = namespace_prefix(namespace);
+                let first = [namespace_bytes.as_slice(), prefix].concat();
+                let after = after
+                    .as_ref()
+                    .map(|after| [namespace_bytes.as_slice(), after, &[0]].concat());
                 after.map_or(first.clone(), |after| after.max(first))
             }
         }
@@ -153,7 +155,7 @@ impl StateQuery {
     /// Whether `key` matches the query. Ignores the `after` cursor.
     pub(crate) fn matches_key(&self, key: &StateKey) -> bool {
         match self {
-            Self::Key(asked) => asked == key,
+            Self::Key(queried) => queried == key,
             Self::Prefix { namespace, prefix, .. } => {
                 key.namespace() == namespace.as_str() && key.key().starts_with(prefix)
             }
@@ -173,29 +175,29 @@ impl StateProof {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "unsupported state proof version";
-        codec::decode_version(bytes, MAX_PROOF_BYTES, PROOF_VERSION, other)
+        let message = "unsupported state proof version";
+        codec::decode_version(bytes, MAX_PROOF_BYTES, PROOF_VERSION, message)
     }
 
     /// Verifies the proof against a trusted genesis block.
     ///
     /// # Errors
-    /// The first check that fails, or the first requirement of `demands` that is not met.
-    pub fn verify(&self, genesis: &Block, demands: &VerifyPolicy) -> Result<VerifiedState, StateProofError> {
-        let certified = self.certification.verify(genesis, demands.trust)?;
+    /// The first check that fails, or the first requirement of `policy` that is not met.
+    pub fn verify(&self, genesis: &Block, policy: &VerifyPolicy) -> Result<VerifiedState, StateProofError> {
+        let certified = self.certification.verify(genesis, policy.trust)?;
         if certified.same_state_to < self.height {
             return Err(StateProofError::Later(self.height));
         }
         let first = self.shown.first().ok_or(StateProofError::Incomplete)?;
-        let entries = self.path_root(&first.entry)?;
-        if state_root(self.size, &entries, &self.bits) != certified.executed.state_root {
+        let entries_root = self.path_root(&first.entry)?;
+        if state_root(self.size, &entries_root, &self.bits) != certified.executed.state_root {
             return Err(StateProofError::StateRoot);
         }
-        let shown = self.shown.iter().map(|shown| self.verify_entry(shown, &entries));
-        let shown = shown.collect::<Result<Vec<JournalEntry>, StateProofError>>()?;
-        let (answer, next) = self.verify_coverage(&shown)?;
-        certified.check_policy(demands)?;
-        if let Some(not_before) = demands.not_before {
+        let decoded = self.shown.iter().map(|entry| self.verify_entry(entry, &entries_root));
+        let decoded = decoded.collect::<Result<Vec<JournalEntry>, StateProofError>>()?;
+        let (matches, next) = self.verify_coverage(&decoded)?;
+        certified.check_policy(policy)?;
+        if let Some(not_before) = policy.not_before {
             // A recent certificate can cover an old state, so check the state's age too.
             if certified.executed_by < not_before {
                 let time = certified.executed_by;
@@ -208,35 +210,35 @@ impl StateProof {
         Ok(VerifiedState {
             question: self.question.clone(),
             height: self.height,
-            entries: answer,
+            entries: matches,
             next,
             certified,
         })
     }
 
-    fn path_root(&self, place: &EntryInclusion) -> Result<Hash, StateProofError> {
+    fn path_root(&self, inclusion: &EntryInclusion) -> Result<Hash, StateProofError> {
         let proof = InclusionProof {
-            index: place.index,
+            index: inclusion.index,
             count: self.size,
-            path: place.path.clone(),
+            path: inclusion.path.clone(),
         };
         proof
-            .root(JournalEntry::leaf(&place.entry))
+            .root(JournalEntry::leaf(&inclusion.entry))
             .ok_or(StateProofError::StateRoot)
     }
 
-    /// Checks that the entry is in the tree with root `entries` and was active at the proof's height or later, and
+    /// Checks that the entry is in the tree with root `entries_root` and was active at the proof's height or later, and
     /// decodes it.
-    fn verify_entry(&self, shown: &ProofEntry, entries: &Hash) -> Result<JournalEntry, StateProofError> {
-        let read = |place: &EntryInclusion| {
-            if self.path_root(place)? != *entries {
+    fn verify_entry(&self, proof_entry: &ProofEntry, entries_root: &Hash) -> Result<JournalEntry, StateProofError> {
+        let read = |inclusion: &EntryInclusion| {
+            if self.path_root(inclusion)? != *entries_root {
                 return Err(StateProofError::StateRoot);
             }
-            JournalEntry::decode(&place.entry).map_err(StateProofError::Entry)
+            JournalEntry::decode(&inclusion.entry).map_err(StateProofError::Entry)
         };
-        let entry = read(&shown.entry)?;
-        let index = shown.entry.index;
-        let held = match &shown.held {
+        let entry = read(&proof_entry.entry)?;
+        let index = proof_entry.entry.index;
+        let was_active = match &proof_entry.held {
             EntryValidity::Still { bits, path } => {
                 let proof = InclusionProof {
                     index: index.div_euclid(SUBTREE_ENTRIES),
@@ -245,12 +247,12 @@ impl StateProof {
                 };
                 proof.root(Subtree::leaf(bits)) == Some(self.bits) && Subtree::is_active(bits, index)
             }
-            EntryValidity::Until(place) => {
-                let later = read(place)?;
+            EntryValidity::Until(inclusion) => {
+                let later = read(inclusion)?;
                 later.supersedes == Some(index) && later.height > self.height
             }
         };
-        if held && entry.starts_active() {
+        if was_active && entry.starts_active() {
             Ok(entry)
         } else {
             Err(StateProofError::Superseded)
@@ -258,42 +260,46 @@ impl StateProof {
     }
 
     /// Checks that the entries cover the query without gaps or extras, and returns the result.
-    fn verify_coverage(&self, shown: &[JournalEntry]) -> Result<QueryResult, StateProofError> {
-        let mut shown = shown.iter().zip(self.shown.iter().map(|shown| &shown.value));
-        let (first, value) = shown.next().ok_or(StateProofError::Incomplete)?;
-        let begin = self.question.start_key();
-        let mut answer = Vec::new();
-        match (first.key.as_ref().filter(|key| key.as_bytes() == begin), value) {
-            (Some(key), Some(value)) => answer.push(self.verify_value(key, first, value)?),
-            (None, None) if first.key.as_ref().is_none_or(|key| key.as_bytes() < begin.as_slice()) => {}
+    fn verify_coverage(&self, entries: &[JournalEntry]) -> Result<QueryResult, StateProofError> {
+        let mut entries = entries.iter().zip(self.shown.iter().map(|entry| &entry.value));
+        let (first, value) = entries.next().ok_or(StateProofError::Incomplete)?;
+        let start_key = self.question.start_key();
+        let mut matches = Vec::new();
+        match (first.key.as_ref().filter(|key| key.as_bytes() == start_key), value) {
+            (Some(key), Some(value)) => matches.push(self.verify_value(key, first, value)?),
+            (None, None)
+                if first
+                    .key
+                    .as_ref()
+                    .is_none_or(|key| key.as_bytes() < start_key.as_slice()) => {}
             _ => return Err(StateProofError::Value),
         }
-        if let (StateQuery::Key(_), [_]) = (&self.question, answer.as_slice()) {
-            return shown
+        if let (StateQuery::Key(_), [_]) = (&self.question, matches.as_slice()) {
+            return entries
                 .next()
-                .map_or(Ok((answer, None)), |_| Err(StateProofError::Superfluous));
+                .map_or(Ok((matches, None)), |_| Err(StateProofError::Superfluous));
         }
         let mut next = self.successor(first)?;
-        if next.is_some_and(|next| next.as_bytes() < begin.as_slice()) {
+        if next.is_some_and(|next| next.as_bytes() < start_key.as_slice()) {
             return Err(StateProofError::Incomplete);
         }
         // Each key must be the successor of the previous one, so none can be omitted.
-        for (entry, value) in shown {
-            let asked = next
+        for (entry, value) in entries {
+            let queried = next
                 .filter(|next| self.question.matches_key(next))
                 .ok_or(StateProofError::Superfluous)?;
             let value = value.as_ref().ok_or(StateProofError::Value)?;
-            if entry.key.as_ref() != Some(asked) {
+            if entry.key.as_ref() != Some(queried) {
                 return Err(StateProofError::Incomplete);
             }
-            answer.push(self.verify_value(asked, entry, value)?);
+            matches.push(self.verify_value(queried, entry, value)?);
             next = self.successor(entry)?;
         }
         if !next.is_some_and(|next| self.question.matches_key(next)) {
-            return Ok((answer, None));
+            return Ok((matches, None));
         }
-        let last = answer.last().map(|entry| entry.key.clone());
-        last.map_or(Err(StateProofError::Incomplete), |last| Ok((answer, Some(last))))
+        let last = matches.last().map(|entry| entry.key.clone());
+        last.map_or(Err(StateProofError::Incomplete), |last| Ok((matches, Some(last))))
     }
 
     /// The successor of `entry`'s key. Fails if that link is newer than the proof's height.
@@ -357,8 +363,8 @@ impl fmt::Display for VerifiedState {
                 )?;
             }
             (StateQuery::Key(key), _) => write!(f, "after block {height}, {key} held nothing")?,
-            (asked, entries) => {
-                write!(f, "after block {height}, there were {} {asked}", entries.len())?;
+            (query, entries) => {
+                write!(f, "after block {height}, there were {} {query}", entries.len())?;
                 if self.next.is_some() {
                     f.write_str(" in this page, and more follow")?;
                 }

@@ -66,7 +66,7 @@ pub fn check(
 /// # Errors
 /// See [`check`].
 pub fn check_with_voter_set(
-    electorate: &VoterSet,
+    voter_set: &VoterSet,
     entries: &[SignatureEntry],
     statement: &dyn Fn(Slot) -> Hash,
     verified: bool,
@@ -79,34 +79,34 @@ pub fn check_with_voter_set(
             return Err(QuorumError::Unsorted(later.slot));
         }
     }
-    let mut claims = Vec::with_capacity(entries.len());
+    let mut signed_hashes = Vec::with_capacity(entries.len());
     for entry in entries {
-        claims.push(SignedHash {
-            key: signer_key(electorate, entry)?,
+        signed_hashes.push(SignedHash {
+            key: signer_key(voter_set, entry)?,
             hash: statement(entry.slot),
             signature: entry.signature,
         });
     }
-    let verdicts = if verified {
+    let results = if verified {
         Vec::new()
     } else {
-        signature::verify_each(&claims)
+        signature::verify_each(&signed_hashes)
     };
-    if let Some((entry, _)) = entries.iter().zip(verdicts).find(|(_, good)| !good) {
+    if let Some((entry, _)) = entries.iter().zip(results).find(|(_, valid)| !valid) {
         return Err(QuorumError::WrongSignature(entry.slot));
     }
     let signed = |voter: &Voter| {
         let mut of_slot = entries
             .iter()
-            .zip(&claims)
+            .zip(&signed_hashes)
             .filter(|(entry, _)| entry.slot == voter.slot);
-        of_slot.any(|(_, claim)| claim.key == voter.key)
+        of_slot.any(|(_, signed_hash)| signed_hash.key == voter.key)
     };
-    require_majority(&electorate.voters, signed)?;
-    if electorate.outgoing.is_empty() {
+    require_majority(&voter_set.voters, signed)?;
+    if voter_set.outgoing.is_empty() {
         return Ok(());
     }
-    require_majority(&electorate.outgoing, signed)
+    require_majority(&voter_set.outgoing, signed)
 }
 
 /// Checks that `signed` is true for a majority of `voters`.
@@ -123,11 +123,11 @@ pub fn require_majority(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Re
 }
 
 /// The key that must verify `entry`.
-fn signer_key(electorate: &VoterSet, entry: &SignatureEntry) -> Result<PublicKey, QuorumError> {
-    let named = electorate.signer(entry).ok_or(QuorumError::NotAVoter(entry.slot))?;
-    let mut others = electorate.voters.iter().filter(|voter| voter.slot == entry.slot);
-    if entry.outgoing && others.any(|other| other.key == named.key) {
+fn signer_key(voter_set: &VoterSet, entry: &SignatureEntry) -> Result<PublicKey, QuorumError> {
+    let signer = voter_set.signer(entry).ok_or(QuorumError::NotAVoter(entry.slot))?;
+    let mut others = voter_set.voters.iter().filter(|voter| voter.slot == entry.slot);
+    if entry.outgoing && others.any(|other| other.key == signer.key) {
         return Err(QuorumError::NotOutgoing(entry.slot));
     }
-    Ok(named.key)
+    Ok(signer.key)
 }

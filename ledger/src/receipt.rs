@@ -82,23 +82,23 @@ impl Receipt {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "unsupported receipt version";
-        codec::decode_version(bytes, MAX_RECEIPT_BYTES, RECEIPT_VERSION, other)
+        let message = "unsupported receipt version";
+        codec::decode_version(bytes, MAX_RECEIPT_BYTES, RECEIPT_VERSION, message)
     }
 
     /// Verifies the receipt against a trusted genesis block.
     ///
     /// # Errors
-    /// The first check that fails, or the first requirement of `demands` that is not met.
-    pub fn verify(&self, genesis: &Block, demands: &VerifyPolicy) -> Result<VerifiedReceipt, ReceiptError> {
+    /// The first check that fails, or the first requirement of `policy` that is not met.
+    pub fn verify(&self, genesis: &Block, policy: &VerifyPolicy) -> Result<VerifiedReceipt, ReceiptError> {
         let transaction = SignedTransaction::decode(self.transaction.as_slice()).map_err(ReceiptError::Transaction)?;
         if transaction.body().network != genesis.header().network {
             return Err(ReceiptError::WrongNetwork);
         }
         let transaction = transaction.verify().map_err(|_| ReceiptError::SenderSignature)?;
-        let certified = self.certification.verify(genesis, demands.trust)?;
+        let certified = self.certification.verify(genesis, policy.trust)?;
         let version = self.verify_result(transaction.id(), &certified.executed)?;
-        certified.check_policy(demands)?;
+        certified.check_policy(policy)?;
         Ok(VerifiedReceipt {
             transaction,
             outcome: self.outcome,
@@ -114,14 +114,14 @@ impl Receipt {
             outcome: self.outcome,
         };
         let root = self.place.root(result.leaf()).ok_or(ReceiptError::Result)?;
-        let own = BlockResults {
+        let block_results = BlockResults {
             count: self.place.count,
             root,
         };
         let chain = self
             .after
             .iter()
-            .fold(own.link(&self.before), |chain, results| results.link(&chain));
+            .fold(block_results.link(&self.before), |chain, results| results.link(&chain));
         if chain != executed.results_chain {
             return Err(ReceiptError::Result);
         }

@@ -54,7 +54,7 @@ impl ActiveMembership {
         let Items::Membership(record) = &block.body().items else {
             return Err(BlockValidationError::NoMembership(block.header().height));
         };
-        let asked = match record.as_ref() {
+        let pending_change = match record.as_ref() {
             MembershipRecord::Joint { request, .. } => Some(PendingMembershipChange {
                 request: request.request.hash(),
                 membership: Arc::new(request.request.membership.clone()),
@@ -66,7 +66,7 @@ impl ActiveMembership {
             height: block.header().height,
             hash: block.hash(),
             membership: Arc::new(record.membership().clone()),
-            pending_change: asked,
+            pending_change,
         })
     }
 }
@@ -329,8 +329,8 @@ impl ChainTip {
                     return Err(BlockValidationError::TooManyTransactions(transactions.len()));
                 }
                 let latest = self.in_force.membership.parameters.latest_expiry(header.time);
-                if let Some(beyond) = transactions.iter().find(|tx| tx.body().expires_at > latest) {
-                    return Err(BlockValidationError::ExpiryBeyondMemory(beyond.body().expires_at));
+                if let Some(too_late) = transactions.iter().find(|tx| tx.body().expires_at > latest) {
+                    return Err(BlockValidationError::ExpiryBeyondMemory(too_late.body().expires_at));
                 }
             }
             Items::Membership(record) => self.check_change(block, record, ancestors)?,
@@ -371,7 +371,7 @@ impl ChainTip {
 
     /// A term starts with an opening block, and all its blocks have the same proposer. The term of a forced recovery
     /// contains only the recovery block.
-    fn check_term(&self, header: &Header, recovers: bool) -> Result<(), BlockValidationError> {
+    fn check_term(&self, header: &Header, is_recovery: bool) -> Result<(), BlockValidationError> {
         let parent = &self.header;
         if header.term < parent.term {
             return Err(BlockValidationError::TermFalls {
@@ -379,14 +379,14 @@ impl ChainTip {
                 parent: parent.term,
             });
         }
-        if header.kind == BlockKind::Opening || recovers {
+        if header.kind == BlockKind::Opening || is_recovery {
             if header.term == parent.term {
                 return Err(BlockValidationError::TermOpenedTwice(header.term));
             }
             return Ok(());
         }
-        let led = self.in_force.has_leader || self.in_force.height < parent.height;
-        if header.term != parent.term || !led {
+        let has_leader = self.in_force.has_leader || self.in_force.height < parent.height;
+        if header.term != parent.term || !has_leader {
             return Err(BlockValidationError::TermNotOpened(header.term));
         }
         if header.proposer != parent.proposer {
@@ -399,18 +399,18 @@ impl ChainTip {
     }
 
     fn check_executed(&self, header: &Header) -> Result<(), BlockValidationError> {
-        let (found, parent) = (&header.executed, &self.header.executed);
-        if found.height >= header.height {
-            return Err(BlockValidationError::ExecutedAhead(found.height));
+        let (executed, parent) = (&header.executed, &self.header.executed);
+        if executed.height >= header.height {
+            return Err(BlockValidationError::ExecutedAhead(executed.height));
         }
-        if found.height < parent.height {
+        if executed.height < parent.height {
             return Err(BlockValidationError::ExecutedFalls {
-                found: found.height,
+                found: executed.height,
                 parent: parent.height,
             });
         }
-        if found.height == parent.height && found != parent {
-            return Err(BlockValidationError::ExecutedChanged(found.height));
+        if executed.height == parent.height && executed != parent {
+            return Err(BlockValidationError::ExecutedChanged(executed.height));
         }
         Ok(())
     }

@@ -14,13 +14,13 @@ use crate::codec;
 use crate::limits::{MAX_BLOCK_TRANSACTIONS, MAX_HEADER_BATCH};
 use crate::result::Outcome;
 
-/// Consecutive headers, with a certificate that proves the last one final.
+/// Consecutive headers, with a certificate that proves that the last one is committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderBatch {
     /// The headers, in ascending order of height.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_BATCH>")]
     pub links: Vec<HeaderLink>,
-    /// Of the last one.
+    /// The commit certificate of the last header.
     pub certificate: Certificate,
 }
 

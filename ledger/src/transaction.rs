@@ -212,11 +212,11 @@ impl VerifiedTransaction {
     #[must_use]
     pub fn verify_all(transactions: Vec<SignedTransaction>) -> Vec<Result<Self, SignedTransaction>> {
         let hashes: Vec<SignedHash> = transactions.iter().map(SignedTransaction::signed_hash).collect();
-        let verdicts = signature::verify_each(&hashes);
-        let judge = |(transaction, good): (SignedTransaction, bool)| {
-            if good { Ok(Self(transaction)) } else { Err(transaction) }
+        let results = signature::verify_each(&hashes);
+        let to_result = |(transaction, valid): (SignedTransaction, bool)| {
+            if valid { Ok(Self(transaction)) } else { Err(transaction) }
         };
-        transactions.into_iter().zip(verdicts).map(judge).collect()
+        transactions.into_iter().zip(results).map(to_result).collect()
     }
 
     /// The underlying signed transaction.

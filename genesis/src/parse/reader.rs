@@ -45,12 +45,12 @@ pub(crate) struct TableReader<'a> {
 }
 
 impl<'a> TableReader<'a> {
-    pub(crate) fn new(place: TomlLocation, table: Table, findings: &'a mut DiagnosticCollector) -> Self {
+    pub(crate) fn new(location: TomlLocation, table: Table, diagnostics: &'a mut DiagnosticCollector) -> Self {
         Self {
-            location: place,
+            location,
             table,
             known_fields: Vec::new(),
-            diagnostics: findings,
+            diagnostics,
         }
     }
 
@@ -58,12 +58,12 @@ impl<'a> TableReader<'a> {
         self.diagnostics.push(self.location.field(field), problem);
     }
 
-    /// Removes and returns the field. If it is missing, records a diagnostic that shows `what` as an example.
-    fn take(&mut self, field: &'static str, what: &'static str) -> Option<Value> {
+    /// Removes and returns the field. If it is missing, records a diagnostic that shows `example`.
+    fn take(&mut self, field: &'static str, example: &'static str) -> Option<Value> {
         self.known_fields.push(field);
         let value = self.table.remove(field);
         if value.is_none() {
-            self.report(field, GenesisProblem::Missing(what));
+            self.report(field, GenesisProblem::Missing(example));
         }
         value
     }
@@ -76,14 +76,14 @@ impl<'a> TableReader<'a> {
         self.report(field, problem);
     }
 
-    /// Reads a string field and parses it with `read`. `what` is the example to show if the field is missing.
+    /// Reads a string field and parses it with `read`. `example` is shown if the field is missing.
     pub(crate) fn string<T>(
         &mut self,
         field: &'static str,
-        what: &'static str,
+        example: &'static str,
         read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
-        match self.take(field, what)? {
+        match self.take(field, example)? {
             Value::String(text) => self.ok_or_report(field, read(&text)),
             other => {
                 self.report_wrong_type(field, &other, "a quoted string");
@@ -96,10 +96,10 @@ impl<'a> TableReader<'a> {
     pub(crate) fn string_or_scalar<T>(
         &mut self,
         field: &'static str,
-        what: &'static str,
+        example: &'static str,
         read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
     ) -> Option<T> {
-        match self.take(field, what)? {
+        match self.take(field, example)? {
             Value::String(text) => self.ok_or_report(field, read(&text)),
             Value::Integer(number) => self.ok_or_report(field, read(&number.to_string())),
             Value::Datetime(time) => self.ok_or_report(field, read(&time.to_string())),
@@ -115,8 +115,8 @@ impl<'a> TableReader<'a> {
     }
 
     /// Reads an integer field that must fit in a `u32`.
-    pub(crate) fn number(&mut self, field: &'static str, what: &'static str) -> Option<u32> {
-        let value = self.take(field, what)?;
+    pub(crate) fn number(&mut self, field: &'static str, example: &'static str) -> Option<u32> {
+        let value = self.take(field, example)?;
         let number = value.as_integer().and_then(|number| u32::try_from(number).ok());
         if number.is_none() {
             self.report_wrong_type(field, &value, "an integer from 0 to 4294967295");
@@ -125,8 +125,8 @@ impl<'a> TableReader<'a> {
     }
 
     /// Reads a boolean field.
-    pub(crate) fn boolean(&mut self, field: &'static str, what: &'static str) -> Option<bool> {
-        let value = self.take(field, what)?;
+    pub(crate) fn boolean(&mut self, field: &'static str, example: &'static str) -> Option<bool> {
+        let value = self.take(field, example)?;
         if value.as_bool().is_none() {
             self.report_wrong_type(field, &value, "true or false");
         }
@@ -137,10 +137,10 @@ impl<'a> TableReader<'a> {
     pub(crate) fn strings<T>(
         &mut self,
         field: &'static str,
-        what: &'static str,
+        example: &'static str,
         read: impl Fn(&str) -> Result<T, GenesisProblem>,
     ) -> Vec<T> {
-        let values = match self.take(field, what) {
+        let values = match self.take(field, example) {
             Some(Value::Array(values)) => values,
             Some(other) => {
                 self.report_wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
@@ -148,31 +148,37 @@ impl<'a> TableReader<'a> {
             }
             None => return Vec::new(),
         };
-        let mut texts = Vec::new();
+        let mut parsed = Vec::new();
         for value in values {
             match value {
-                Value::String(text) => texts.extend(self.ok_or_report(field, read(&text))),
+                Value::String(text) => parsed.extend(self.ok_or_report(field, read(&text))),
                 other => {
                     self.report_wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
                     break;
                 }
             }
         }
-        texts
+        parsed
     }
 
-    /// Reads the `format` field, which must be from 1 to `latest`. `what` is the example to show if it is missing.
+    /// Reads the `format` field, which must be from 1 to `latest`. `example` is shown if it is missing.
     ///
     /// An unsupported format is returned as the file's only diagnostic, because the other fields cannot be interpreted.
-    pub(crate) fn format(&mut self, latest: u8, what: &'static str) -> Result<u8, GenesisDiagnostics> {
-        match self.take("format", what) {
+    pub(crate) fn format(&mut self, latest: u8, example: &'static str) -> Result<u8, GenesisDiagnostics> {
+        match self.take("format", example) {
             Some(Value::Integer(found)) => {
-                let known = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
-                let (place, problem) = (
+                let supported = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
+                let (location, problem) = (
                     self.location.field("format"),
                     GenesisProblem::UnknownFormat { found, latest },
                 );
-                return known.ok_or_else(|| GenesisDiagnostic { place, problem }.into());
+                return supported.ok_or_else(|| {
+                    GenesisDiagnostic {
+                        place: location,
+                        problem,
+                    }
+                    .into()
+                });
             }
             Some(other) => self.report_wrong_type("format", &other, "an integer"),
             None => {}
@@ -181,8 +187,8 @@ impl<'a> TableReader<'a> {
     }
 
     /// Takes the required table `[field]`. Records a diagnostic and returns `None` if it is missing or is not a table.
-    pub(crate) fn table(&mut self, field: &'static str, what: &'static str) -> Option<Table> {
-        match self.take(field, what)? {
+    pub(crate) fn table(&mut self, field: &'static str, example: &'static str) -> Option<Table> {
+        match self.take(field, example)? {
             Value::Table(table) => Some(table),
             other => {
                 self.report_wrong_type(field, &other, "a table in [brackets]");
@@ -217,20 +223,20 @@ impl<'a> TableReader<'a> {
                 .get("name")
                 .or_else(|| table.get("organisation"))
                 .and_then(Value::as_str);
-            let place = TomlLocation::entry(field, index, name.unwrap_or_default());
-            entries.push(self.read_nested(place, table, |fields| read(index, fields)));
+            let location = TomlLocation::entry(field, index, name.unwrap_or_default());
+            entries.push(self.read_nested(location, table, |fields| read(index, fields)));
         }
         entries
     }
 
-    /// Reads the nested `table` at `place` with `read`, then reports its unknown fields.
+    /// Reads the nested `table` at `location` with `read`, then reports its unknown fields.
     pub(crate) fn read_nested<T>(
         &mut self,
-        place: TomlLocation,
+        location: TomlLocation,
         table: Table,
         read: impl FnOnce(&mut TableReader<'_>) -> T,
     ) -> T {
-        let mut fields = TableReader::new(place, table, self.diagnostics);
+        let mut fields = TableReader::new(location, table, self.diagnostics);
         let value = read(&mut fields);
         fields.finish();
         value

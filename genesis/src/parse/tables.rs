@@ -23,9 +23,9 @@ pub(crate) fn parse_name(fields: &mut TableReader<'_>) -> String {
 }
 
 fn parse_organisation_name(fields: &mut TableReader<'_>) -> String {
-    let what = "organisation = \"...\", the name of an organisation in this file";
+    let example = "organisation = \"...\", the name of an organisation in this file";
     fields
-        .string("organisation", what, |name| Ok(name.to_owned()))
+        .string("organisation", example, |name| Ok(name.to_owned()))
         .unwrap_or_default()
 }
 
@@ -52,21 +52,21 @@ pub(crate) fn parse_node_role(fields: &mut TableReader<'_>) -> NodeRole {
 }
 
 pub(crate) fn parse_incarnation(fields: &mut TableReader<'_>) -> Incarnation {
-    let what = "incarnation = \"...\" from the file that `quipu-node init` wrote";
+    let example = "incarnation = \"...\" from the file that `quipu-node init` wrote";
     fields
-        .string("incarnation", what, text::read_incarnation)
+        .string("incarnation", example, text::read_incarnation)
         .unwrap_or_default()
 }
 
 pub(crate) fn parse_address(fields: &mut TableReader<'_>) -> String {
-    let what = "address = \"host:port\", where other nodes can reach this node";
+    let example = "address = \"host:port\", where other nodes can reach this node";
     fields
-        .string("address", what, |address| Ok(address.to_owned()))
+        .string("address", example, |address| Ok(address.to_owned()))
         .unwrap_or_default()
 }
 
 pub(crate) fn parse_parameters(top: &mut TableReader<'_>) -> Parameters {
-    let standing_in = Parameters {
+    let placeholder = Parameters {
         max_lifetime_ms: DEFAULT_MAX_LIFETIME_MS,
         certificates: false,
         approvals: 1,
@@ -76,21 +76,21 @@ pub(crate) fn parse_parameters(top: &mut TableReader<'_>) -> Parameters {
         "parameters",
         "[parameters] with max_lifetime, certificates, approvals, state_proofs",
     ) else {
-        return standing_in;
+        return placeholder;
     };
     top.read_nested(TomlLocation::table("parameters"), table, |fields| {
         let lifetime = fields.string_or_scalar("max_lifetime", "max_lifetime = \"10min\"", text::read_lifetime);
         Parameters {
-            max_lifetime_ms: lifetime.unwrap_or(standing_in.max_lifetime_ms),
+            max_lifetime_ms: lifetime.unwrap_or(placeholder.max_lifetime_ms),
             certificates: fields
                 .boolean("certificates", "certificates = false")
-                .unwrap_or(standing_in.certificates),
+                .unwrap_or(placeholder.certificates),
             approvals: fields
                 .number("approvals", "approvals = 1")
-                .unwrap_or(standing_in.approvals),
+                .unwrap_or(placeholder.approvals),
             state_proofs: fields
                 .boolean("state_proofs", "state_proofs = true")
-                .unwrap_or(standing_in.state_proofs),
+                .unwrap_or(placeholder.state_proofs),
         }
     })
 }
@@ -124,9 +124,9 @@ pub(crate) fn parse_namespace(index: usize, fields: &mut TableReader<'_>) -> Opt
         text::read_grant,
     );
     // The placeholder is a valid namespace name that is unlikely to clash with a real one.
-    let standing_in = || Namespace::new(format!("..{index}")).ok();
+    let placeholder = || Namespace::new(format!("..{index}")).ok();
     Some(NamespaceRights {
-        name: name.or_else(standing_in)?,
+        name: name.or_else(placeholder)?,
         writers,
     })
 }
@@ -134,9 +134,9 @@ pub(crate) fn parse_namespace(index: usize, fields: &mut TableReader<'_>) -> Opt
 pub(crate) fn parse_node(index: usize, fields: &mut TableReader<'_>) -> Node {
     let slot = fields.number("slot", "slot = 1, a number that no other node has or had");
     // Placeholder slots count down from `u32::MAX`, so they are unlikely to clash with real ones.
-    let standing_in = || u32::MAX.saturating_sub(u32::try_from(index).unwrap_or(u32::MAX));
+    let placeholder = || u32::MAX.saturating_sub(u32::try_from(index).unwrap_or(u32::MAX));
     Node {
-        slot: Slot(slot.unwrap_or_else(standing_in)),
+        slot: Slot(slot.unwrap_or_else(placeholder)),
         name: parse_name(fields),
         organisation: parse_organisation_name(fields),
         key: parse_key(fields),

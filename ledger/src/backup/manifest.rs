@@ -119,11 +119,11 @@ impl BackupManifest {
         if text.lines().next() != Some(TITLE) {
             return Err(ManifestError::Title);
         }
-        let told = text.rfind("end ").and_then(|end| text.split_at_checked(end));
-        let (told, _) = told
-            .filter(|(told, end)| checksum_line(told) == *end)
+        let body = text.rfind("end ").and_then(|end| text.split_at_checked(end));
+        let (body, _) = body
+            .filter(|(body, end)| checksum_line(body) == *end)
             .ok_or(ManifestError::Hash)?;
-        let manifest = Self::parse_lines(told)?;
+        let manifest = Self::parse_lines(body)?;
         (manifest.encode() == text)
             .then_some(manifest)
             .ok_or(ManifestError::Form)
@@ -142,7 +142,7 @@ impl BackupManifest {
         let node = is_valid_name(node)
             .then(|| node.to_owned())
             .ok_or(ManifestError::Line("node"))?;
-        let standing = StoreSummary {
+        let summary = StoreSummary {
             network,
             incarnation: parse_value(next("incarnation")?, "incarnation")?,
             tip: parse_block_id(next("tip")?).ok_or(ManifestError::Line("tip"))?,
@@ -155,7 +155,11 @@ impl BackupManifest {
                 .ok_or(ManifestError::Line("file"))
         });
         let files = files.collect::<Result<_, _>>()?;
-        Ok(Self { node, standing, files })
+        Ok(Self {
+            node,
+            standing: summary,
+            files,
+        })
     }
 }
 

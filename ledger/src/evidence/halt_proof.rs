@@ -91,8 +91,8 @@ impl HaltProof {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "not a contradiction or divergence file of a supported version";
-        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, HALT_PROOF_VERSION, other)
+        let message = "not a contradiction or divergence file of a supported version";
+        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, HALT_PROOF_VERSION, message)
     }
 
     /// Verifies the proof against a trusted genesis block.
@@ -102,21 +102,26 @@ impl HaltProof {
     pub fn verify(&self, genesis: &Block) -> Result<VerifiedHaltProof, EvidenceError> {
         let certified = self.certified.verify(genesis, None)?;
         let mut guilty = Vec::new();
-        let held = match &self.held {
+        let claim = match &self.held {
             LocalClaim::Block { hash, .. } if *hash == certified.naming.hash => {
                 return Err(EvidenceError::NoLie(
                     "the certified block is the same as the node's block",
                 ));
             }
-            LocalClaim::Block { hash, certified: own } => {
-                let own = own.as_deref().map(|own| {
-                    guilty = self.find_equivocators(own, genesis);
-                    let judged = own.verify(genesis, None)?;
-                    let is_it = (judged.naming.height, judged.naming.hash) == (certified.naming.height, *hash);
-                    let other = EvidenceError::NoLie("the two histories do not diverge at the stated block");
-                    if is_it { Ok(Box::new(judged)) } else { Err(other) }
+            LocalClaim::Block { hash, certified: local } => {
+                let local = local.as_deref().map(|local| {
+                    guilty = self.find_equivocators(local, genesis);
+                    let verified = local.verify(genesis, None)?;
+                    let is_stated_block =
+                        (verified.naming.height, verified.naming.hash) == (certified.naming.height, *hash);
+                    let error = EvidenceError::NoLie("the two histories do not diverge at the stated block");
+                    if is_stated_block {
+                        Ok(Box::new(verified))
+                    } else {
+                        Err(error)
+                    }
                 });
-                VerifiedLocalClaim::Block(*hash, own.transpose()?)
+                VerifiedLocalClaim::Block(*hash, local.transpose()?)
             }
             LocalClaim::Result { found, block, path } => {
                 self.check_result(found, block, path, &certified)?;
@@ -125,15 +130,15 @@ impl HaltProof {
         };
         Ok(VerifiedHaltProof {
             certified,
-            held,
+            held: claim,
             guilty,
         })
     }
 
-    /// Checks that the certified result differs from `found` and is for the same blocks.
+    /// Checks that the certified result differs from `computed` and is for the same blocks.
     fn check_result(
         &self,
-        found: &ExecutionCommitment,
+        computed: &ExecutionCommitment,
         block: &[u8],
         path: &[Hash],
         certified: &VerifiedCertification,
@@ -144,8 +149,8 @@ impl HaltProof {
                 "the included block has a signature, which no hash covers",
             ));
         }
-        let heights = [found.height, certified.executed.height];
-        if heights != [block.header().height; 2] || *found == certified.executed {
+        let heights = [computed.height, certified.executed.height];
+        if heights != [block.header().height; 2] || *computed == certified.executed {
             return Err(EvidenceError::NoLie(
                 "the certified result is the same, or is for another height",
             ));
@@ -156,35 +161,35 @@ impl HaltProof {
     }
 
     /// Finds the voters that signed both certificates, if these have the same height and term.
-    fn find_equivocators(&self, own: &Certification, genesis: &Block) -> Vec<VerifiedEvidence> {
-        let [one, other] = [own, &self.certified].map(|side| &side.certified.certificate);
-        let lies = Misbehaviour::in_certificates(genesis.header().network, one, other).into_iter();
-        let proven = |lie| {
-            let mut evidence = Evidence::of_founder(lie);
+    fn find_equivocators(&self, local: &Certification, genesis: &Block) -> Vec<VerifiedEvidence> {
+        let [one, other] = [local, &self.certified].map(|side| &side.certified.certificate);
+        let equivocations = Misbehaviour::in_certificates(genesis.header().network, one, other).into_iter();
+        let proven = |misbehaviour| {
+            let mut evidence = Evidence::of_founder(misbehaviour);
             evidence.steps.clone_from(&self.certified.steps);
             evidence
                 .steps
                 .push(VoterSetTransition::Signed(Box::new(self.certified.certified.clone())));
             evidence.verify(genesis).ok()
         };
-        lies.filter_map(proven).collect()
+        equivocations.filter_map(proven).collect()
     }
 }
 
 impl fmt::Display for VerifiedHaltProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (naming, executed) = (self.certified.naming, self.certified.executed);
-        let height = naming.height;
+        let (result_header, executed) = (self.certified.naming, self.certified.executed);
+        let height = result_header.height;
         match &self.held {
-            VerifiedLocalClaim::Block(hash, own) => {
-                write!(f, "block {height} is {}. {}. ", naming.hash, self.certified)?;
+            VerifiedLocalClaim::Block(hash, local) => {
+                write!(f, "block {height} is {}. {}. ", result_header.hash, self.certified)?;
                 write!(f, "The halted node had {hash} at that height")?;
-                match own {
-                    Some(own) => write!(f, ", which is also certified. {own}")?,
+                match local {
+                    Some(local) => write!(f, ", which is also certified. {local}")?,
                     None => f.write_str(", without a certificate")?,
                 }
             }
-            VerifiedLocalClaim::Result(found) => write!(
+            VerifiedLocalClaim::Result(computed) => write!(
                 f,
                 "executing the chain up to block {} gives the state {} and the results {}. {}. The halted \
                      node computed the state {} and the results {}: its data is corrupt, or it runs a different \
@@ -193,8 +198,8 @@ impl fmt::Display for VerifiedHaltProof {
                 executed.state_digest,
                 executed.results_chain,
                 self.certified,
-                found.state_digest,
-                found.results_chain,
+                computed.state_digest,
+                computed.results_chain,
             )?,
         }
         if self.guilty.is_empty() {

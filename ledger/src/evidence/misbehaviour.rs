@@ -77,9 +77,9 @@ impl Misbehaviour {
     /// Returns the proposer's equivocation, if the two headers conflict.
     #[must_use]
     pub fn in_headers(one: SignedHeader, other: SignedHeader) -> Option<Self> {
-        let by = one.header.proposer;
+        let offender = one.header.proposer;
         let (first, second) = order_by_hash(one, other, |signed| signed.header.hash());
-        Self::if_conflicting(by, MisbehaviourProof::Blocks(Box::new(first), Box::new(second)))
+        Self::if_conflicting(offender, MisbehaviourProof::Blocks(Box::new(first), Box::new(second)))
     }
 
     /// Returns an equivocation for each voter that voted for the proposers of both opening blocks in the same term.
@@ -87,47 +87,52 @@ impl Misbehaviour {
     #[must_use]
     pub fn in_openings(one: (&Block, BlockId), other: (&Block, BlockId)) -> Vec<Self> {
         let others = votes_in(other.0, other.1);
-        let lie = |one: (VoteStatement, Signature)| others.iter().find_map(|other| Self::in_votes(one, *other));
-        let mut lies: Vec<Self> = votes_in(one.0, one.1).into_iter().filter_map(lie).collect();
+        let equivocation =
+            |one: (VoteStatement, Signature)| others.iter().find_map(|other| Self::in_votes(one, *other));
+        let mut equivocations: Vec<Self> = votes_in(one.0, one.1).into_iter().filter_map(equivocation).collect();
         // During joint consensus, a voter with two keys has two signatures.
-        lies.dedup_by_key(|lie| lie.by);
-        lies
+        equivocations.dedup_by_key(|equivocation| equivocation.by);
+        equivocations
     }
 
     /// Returns the voter's equivocation, if the two votes conflict.
     #[must_use]
     pub fn in_votes(one: (VoteStatement, Signature), other: (VoteStatement, Signature)) -> Option<Self> {
-        let by = one.0.voter;
+        let offender = one.0.voter;
         let (first, second) = order_by_hash(one, other, |(vote, _)| vote.hash());
-        Self::if_conflicting(by, MisbehaviourProof::Votes(first, second))
+        Self::if_conflicting(offender, MisbehaviourProof::Votes(first, second))
     }
 
     /// Returns an equivocation for each voter that signed both certificates, if they conflict.
     #[must_use]
     pub fn in_certificates(network: NetworkId, one: &Certificate, other: &Certificate) -> Vec<Self> {
-        let lie = |entry: &SignatureEntry| {
-            let same = |found: &&SignatureEntry| found.slot == entry.slot;
+        let equivocation = |entry: &SignatureEntry| {
+            let same_slot = |candidate: &&SignatureEntry| candidate.slot == entry.slot;
             let signed =
                 |certificate: &Certificate, entry: &SignatureEntry| (certificate.statement(network), entry.signature);
-            let entry_there = other.signatures.iter().find(same)?;
-            Self::in_stored(entry.slot, signed(one, entry), signed(other, entry_there))
+            let other_entry = other.signatures.iter().find(same_slot)?;
+            Self::in_stored(entry.slot, signed(one, entry), signed(other, other_entry))
         };
-        let mut lies: Vec<Self> = one.signatures.iter().filter_map(lie).collect();
-        lies.dedup_by_key(|lie| lie.by);
-        lies
+        let mut equivocations: Vec<Self> = one.signatures.iter().filter_map(equivocation).collect();
+        equivocations.dedup_by_key(|equivocation| equivocation.by);
+        equivocations
     }
 
-    /// Returns the equivocation of the node in slot `by`, if its two commit statements conflict.
+    /// Returns the equivocation of the node in slot `offender`, if its two commit statements conflict.
     #[must_use]
-    pub fn in_stored(by: Slot, one: (CommitStatement, Signature), other: (CommitStatement, Signature)) -> Option<Self> {
-        let (first, second) = order_by_hash(one, other, |(stored, _)| stored.digest());
-        Self::if_conflicting(by, MisbehaviourProof::Stored(first, second))
+    pub fn in_stored(
+        offender: Slot,
+        one: (CommitStatement, Signature),
+        other: (CommitStatement, Signature),
+    ) -> Option<Self> {
+        let (first, second) = order_by_hash(one, other, |(statement, _)| statement.digest());
+        Self::if_conflicting(offender, MisbehaviourProof::Stored(first, second))
     }
 
     /// Returns the misbehaviour if the statements conflict. Does not verify their signatures.
-    fn if_conflicting(by: Slot, proof: MisbehaviourProof) -> Option<Self> {
-        let lie = Self { by, proof };
-        lie.find_conflict().is_ok().then_some(lie)
+    fn if_conflicting(offender: Slot, proof: MisbehaviourProof) -> Option<Self> {
+        let equivocation = Self { by: offender, proof };
+        equivocation.find_conflict().is_ok().then_some(equivocation)
     }
 
     /// Checks that the statements belong to `network` and conflict, and summarises them. Does not verify their
@@ -178,11 +183,11 @@ impl Misbehaviour {
     pub(crate) fn signatures(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
         let header = |signed: &SignedHeader| (signed.header.hash(), signed.signature);
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
-        let stored = |(stored, signature): &(CommitStatement, Signature)| (stored.digest(), *signature);
+        let statement = |(statement, signature): &(CommitStatement, Signature)| (statement.digest(), *signature);
         match &self.proof {
             MisbehaviourProof::Blocks(first, second) => (header(first), Some(header(second))),
             MisbehaviourProof::Votes(first, second) => (vote(first), Some(vote(second))),
-            MisbehaviourProof::Stored(first, second) => (stored(first), Some(stored(second))),
+            MisbehaviourProof::Stored(first, second) => (statement(first), Some(statement(second))),
             MisbehaviourProof::Result(result) => (header(&result.said), None),
         }
     }
@@ -199,9 +204,9 @@ impl SignedHeader {
     }
 }
 
-/// Reconstructs the signed votes in an opening block whose parent is `last`. Empty for other kinds of block.
+/// Reconstructs the signed votes in an opening block whose parent is `parent`. Empty for other kinds of block.
 #[must_use]
-pub fn votes_in(opening: &Block, last: BlockId) -> Vec<(VoteStatement, Signature)> {
+pub fn votes_in(opening: &Block, parent: BlockId) -> Vec<(VoteStatement, Signature)> {
     let Items::Votes(entries) = &opening.body().items else {
         return Vec::new();
     };
@@ -213,7 +218,7 @@ pub fn votes_in(opening: &Block, last: BlockId) -> Vec<(VoteStatement, Signature
             term: header.term,
             candidate: header.proposer,
             voter: entry.slot,
-            last,
+            last: parent,
         };
         (statement, entry.signature)
     };
@@ -237,8 +242,8 @@ pub(super) fn header_id(header: &Header) -> BlockId {
 }
 
 /// An honest leader proposes one block for each height of its term, and opens the term once.
-fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Offence, &'static str> {
-    if [first.proposer, second.proposer] != [by, by] {
+fn check_two_blocks(offender: Slot, first: &Header, second: &Header) -> Result<Offence, &'static str> {
+    if [first.proposer, second.proposer] != [offender, offender] {
         return Err("a block was proposed by another node");
     }
     if first.term != second.term {
@@ -261,8 +266,8 @@ fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Offence
 
 /// An honest voter votes for one candidate in a term. It may repeat the vote, even if the candidate now reports a
 /// different last block. That is the candidate's misbehaviour, which its two opening blocks would prove.
-fn check_two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Offence, &'static str> {
-    if [first.voter, second.voter] != [by, by] {
+fn check_two_votes(offender: Slot, first: VoteStatement, second: VoteStatement) -> Result<Offence, &'static str> {
+    if [first.voter, second.voter] != [offender, offender] {
         return Err("a vote was cast by another node");
     }
     if (first.engine, first.term) != (second.engine, second.term) {
@@ -285,10 +290,10 @@ fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement
     if first.hash == second.hash {
         return Err("both statements are for the same block");
     }
-    let id = |stored: &CommitStatement| BlockId {
-        height: stored.height,
-        term: stored.view,
-        hash: stored.hash,
+    let id = |statement: &CommitStatement| BlockId {
+        height: statement.height,
+        term: statement.view,
+        hash: statement.hash,
     };
     Ok(Offence::Stored {
         first: id(first),

@@ -47,22 +47,22 @@ impl WrongResultProof {
     /// Checks that a majority, verified starting from `voters`, certified a different result for the same blocks.
     pub(super) fn check_certified(&self, voters: TrustedVoters) -> Result<(), EvidenceError> {
         let (_, certified) = voters.verify_certified_header(&self.certified)?;
-        let naming = certified.result_header(self.naming.as_ref())?;
-        let last = BlockId {
+        let result_header = certified.result_header(self.naming.as_ref())?;
+        let last_executed = BlockId {
             height: self.executed_height(),
             term: Term::ZERO,
             hash: self.executed,
         };
-        let said = DecodedHeader {
+        let accused = DecodedHeader {
             id: header_id(&self.said.header),
             header: self.said.header.clone(),
         };
-        said.check_ancestor(last, &self.path)?;
-        naming.check_ancestor(last, &self.naming_path)?;
-        if naming.header.executed.height != self.executed_height() {
+        accused.check_ancestor(last_executed, &self.path)?;
+        result_header.check_ancestor(last_executed, &self.naming_path)?;
+        if result_header.header.executed.height != self.executed_height() {
             return Err(EvidenceError::NoLie("the certified result is for another height"));
         }
-        if naming.header.executed == self.said.header.executed {
+        if result_header.header.executed == self.said.header.executed {
             return Err(EvidenceError::NoLie("the certified result is the same"));
         }
         Ok(())

@@ -100,13 +100,13 @@ impl Locks {
     /// Runs transactions until none is runnable for this thread. Several threads may call this concurrently; when all
     /// have returned, every transaction has run exactly once.
     ///
-    /// `run` is called for a transaction once it holds all its locks. `last` is called for a lock after its final
-    /// release.
-    pub(super) fn work(&self, mut run: impl FnMut(usize), mut last: impl FnMut(usize)) {
+    /// `run` is called for a transaction once it holds all its locks. `on_final_release` is called for a lock after its
+    /// final release.
+    pub(super) fn work(&self, mut run: impl FnMut(usize), mut on_final_release: impl FnMut(usize)) {
         let mut ready = Vec::new();
         while let Some(transaction) = ready.pop().or_else(|| self.take()) {
             run(transaction);
-            self.release(transaction, &mut ready, &mut last);
+            self.release(transaction, &mut ready, &mut on_final_release);
         }
     }
 
@@ -117,7 +117,7 @@ impl Locks {
 
     /// Releases the locks of a finished transaction. Transactions that become runnable are pushed to `ready`, and the
     /// caller must run them because no other thread learns of them.
-    fn release(&self, transaction: usize, ready: &mut Vec<usize>, last: &mut impl FnMut(usize)) {
+    fn release(&self, transaction: usize, ready: &mut Vec<usize>, on_final_release: &mut impl FnMut(usize)) {
         for request in self.requests_of(transaction) {
             let Some(queue) = self.queues.get(request.lock) else {
                 continue;
@@ -129,7 +129,7 @@ impl Locks {
             let start = queue.next.load(Ordering::Relaxed);
             let group = front(self.queued.get(start..queue.end).unwrap_or_default());
             if group.is_empty() {
-                last(request.lock);
+                on_final_release(request.lock);
                 continue;
             }
             queue.next.store(start.saturating_add(group.len()), Ordering::Relaxed);

@@ -23,8 +23,8 @@ pub trait Parallelism: Sync {
     /// calling thread.
     fn worth(&self, keys: usize, operations: usize) -> bool;
 
-    /// Runs `lead` on one of the pool's threads and returns its result.
-    fn enter<R: Send>(&self, lead: impl FnOnce() -> R + Send) -> R;
+    /// Runs `task` on one of the pool's threads and returns its result.
+    fn enter<R: Send>(&self, task: impl FnOnce() -> R + Send) -> R;
 
     /// Runs `job` on the current thread and on any other available threads of the pool, and returns when all have
     /// finished. Called from within [`Self::enter`].
@@ -40,8 +40,8 @@ impl Parallelism for Sequential {
         false
     }
 
-    fn enter<R: Send>(&self, lead: impl FnOnce() -> R + Send) -> R {
-        lead()
+    fn enter<R: Send>(&self, task: impl FnOnce() -> R + Send) -> R {
+        task()
     }
 
     fn share(&self, job: impl Fn() + Sync) {
@@ -63,9 +63,9 @@ pub(super) type LoadedState = (Vec<Option<PriorValue>>, Vec<bool>);
 
 /// Reads a block's keys and replay-protection entries in parallel batches.
 pub(super) fn load_parallel<V>(
-    crew: &impl Parallelism,
+    pool: &impl Parallelism,
     view: &V,
-    digesting: DigestMode,
+    digest_mode: DigestMode,
     keys: &[StateKey],
     ids: &[ReplayKey],
 ) -> Result<LoadedState, V::Error>
@@ -74,14 +74,14 @@ where
     V::Error: Send,
 {
     let values = keys.chunks(LOAD_BATCH_SIZE).map(LoadBatch::Values);
-    let pieces: Vec<_> = values.chain(ids.chunks(LOAD_BATCH_SIZE).map(LoadBatch::Seen)).collect();
-    let answers = map_parallel(crew, &pieces, |piece| match piece {
-        LoadBatch::Values(keys) => view.values(keys, digesting).map(LoadBatch::Values),
+    let batches: Vec<_> = values.chain(ids.chunks(LOAD_BATCH_SIZE).map(LoadBatch::Seen)).collect();
+    let responses = map_parallel(pool, &batches, |batch| match batch {
+        LoadBatch::Values(keys) => view.values(keys, digest_mode).map(LoadBatch::Values),
         LoadBatch::Seen(ids) => view.seen(ids).map(LoadBatch::Seen),
     });
     let mut loaded = (Vec::with_capacity(keys.len()), Vec::with_capacity(ids.len()));
-    for answer in answers {
-        match answer? {
+    for response in responses {
+        match response? {
             LoadBatch::Values(values) => loaded.0.extend(values),
             LoadBatch::Seen(seen) => loaded.1.extend(seen),
         }
@@ -90,59 +90,59 @@ where
 }
 
 /// Applies `work` to each item in parallel and returns the results in input order.
-fn map_parallel<P: Sync, T: Send>(crew: &impl Parallelism, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
+fn map_parallel<P: Sync, T: Send>(pool: &impl Parallelism, items: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
-    let done = Mutex::new(Vec::with_capacity(pieces.len()));
-    crew.share(|| {
-        while let Some((index, piece)) = claim_next(&next, pieces) {
-            let made = work(piece);
-            done.lock().push((index, made));
+    let done = Mutex::new(Vec::with_capacity(items.len()));
+    pool.share(|| {
+        while let Some((index, item)) = claim_next(&next, items) {
+            let result = work(item);
+            done.lock().push((index, result));
         }
     });
     let mut done = done.into_inner();
     done.sort_unstable_by_key(|(index, _)| *index);
-    done.into_iter().map(|(_, made)| made).collect()
+    done.into_iter().map(|(_, result)| result).collect()
 }
 
-fn claim_next<'p, P>(next: &AtomicUsize, pieces: &'p [P]) -> Option<(usize, &'p P)> {
+fn claim_next<'p, P>(next: &AtomicUsize, items: &'p [P]) -> Option<(usize, &'p P)> {
     let index = next.fetch_add(1, Ordering::Relaxed);
-    pieces.get(index).map(|piece| (index, piece))
+    items.get(index).map(|item| (index, item))
 }
 
 /// Runs each transaction under its locks, and adds each key to the state hash once its last transaction has finished.
 pub(super) fn run_parallel<'b>(
-    crew: &impl Parallelism,
+    pool: &impl Parallelism,
     plan: &ExecutionPlan<'b>,
-    slots: Vec<KeyCell<'b>>,
+    cells: Vec<KeyCell<'b>>,
 ) -> BlockOutput<'b> {
-    let locks = Locks::new(plan.transactions.len(), slots.len(), plan.lock_requests());
-    let slots: Vec<Mutex<KeyCell<'b>>> = slots.into_iter().map(Mutex::new).collect();
+    let locks = Locks::new(plan.transactions.len(), cells.len(), plan.lock_requests());
+    let cells: Vec<Mutex<KeyCell<'b>>> = cells.into_iter().map(Mutex::new).collect();
     let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LtHash::new()));
-    crew.share(|| {
-        let (mut settled, mut difference) = (Vec::new(), LtHash::new());
+    pool.share(|| {
+        let (mut outputs, mut difference) = (Vec::new(), LtHash::new());
         let mut pending = Vec::new();
         let run = |number: usize| {
             if let Some(planned) = plan.transactions.get(number) {
-                let mut slots = slots.as_slice();
-                settled.push((number, plan.execute_transaction(planned, &mut slots, &mut pending)));
+                let mut cells = cells.as_slice();
+                outputs.push((number, plan.execute_transaction(planned, &mut cells, &mut pending)));
             }
         };
-        let last = |slot: usize| {
-            slots
+        let on_final_release = |slot: usize| {
+            cells
                 .as_slice()
                 .visit(slot, |slot| slot.update_state_hash(plan.digesting, &mut difference));
         };
-        locks.work(run, last);
+        locks.work(run, on_final_release);
         let mut done = done.lock();
-        done.0.append(&mut settled);
+        done.0.append(&mut outputs);
         done.1.combine(&difference);
     });
-    let (mut settled, difference) = done.into_inner();
-    settled.sort_unstable_by_key(|(number, _)| *number);
-    let slots = slots.into_iter().map(Mutex::into_inner);
+    let (mut outputs, difference) = done.into_inner();
+    outputs.sort_unstable_by_key(|(number, _)| *number);
+    let cells = cells.into_iter().map(Mutex::into_inner);
     BlockOutput {
-        settled: settled.into_iter().map(|(_, settled)| settled).collect(),
-        slots: slots.collect(),
+        settled: outputs.into_iter().map(|(_, output)| output).collect(),
+        slots: cells.collect(),
         difference,
     }
 }

@@ -33,14 +33,14 @@ pub(super) struct KeyCell<'b> {
 impl KeyCell<'_> {
     /// Creates a cell for each key, with its value from before the block.
     pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<PriorValue>>) -> Vec<Self> {
-        let slots = keys.into_iter().zip(values);
+        let cells = keys.into_iter().zip(values);
         let slot = |(key, before)| Self {
             key,
             before,
             now: None,
             written: Vec::new(),
         };
-        slots.map(slot).collect()
+        cells.map(slot).collect()
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -51,7 +51,7 @@ impl KeyCell<'_> {
     }
 
     /// If the key was written, removes its old value from `difference` and adds its new one.
-    pub(super) fn update_state_hash(&self, digesting: DigestMode, difference: &mut LtHash) {
+    pub(super) fn update_state_hash(&self, digest_mode: DigestMode, difference: &mut LtHash) {
         if self.written.is_empty() {
             return;
         }
@@ -59,7 +59,7 @@ impl KeyCell<'_> {
             difference.remove_element(&before.element(&self.key));
         }
         if let Some(now) = self.now {
-            difference.add_element(&digesting.element(&self.key, now));
+            difference.add_element(&digest_mode.element(&self.key, now));
         }
     }
 }
@@ -126,21 +126,21 @@ pub(super) struct ExecutionPlan<'b> {
     pub(super) transactions: Vec<PlannedTransaction<'b>>,
     /// For each operation of the block, in order, the index of its key's cell.
     operands: Vec<usize>,
-    /// [`super::Effects::first`].
+    /// The positions of transactions that are neither expired nor duplicates; see [`super::Effects::first`].
     pub(super) first: Vec<u32>,
-    /// [`super::Effects::expired`].
+    /// The positions of expired transactions; see [`super::Effects::expired`].
     pub(super) expired: Vec<u32>,
 }
 
 /// Returns the block's distinct keys in sorted order, and for each operation the index of its key in that list.
 pub(super) fn collect_keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
     let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
-    let mut named: Vec<(&Operation, usize)> = operations.zip(0..).collect();
-    let mut operands = vec![0; named.len()];
-    named.sort_unstable_by(|(a, at), (b, bt)| compare_keys(a, b).then(at.cmp(bt)));
-    let mut keys: Vec<StateKey> = Vec::with_capacity(named.len());
+    let mut sorted: Vec<(&Operation, usize)> = operations.zip(0..).collect();
+    let mut operands = vec![0; sorted.len()];
+    sorted.sort_unstable_by(|(a, at), (b, bt)| compare_keys(a, b).then(at.cmp(bt)));
+    let mut keys: Vec<StateKey> = Vec::with_capacity(sorted.len());
     let mut last: Option<&Operation> = None;
-    for (operation, at) in named {
+    for (operation, at) in sorted {
         if last.is_none_or(|last| compare_keys(last, operation).is_ne()) {
             keys.push(StateKey::new(operation.namespace(), operation.key()));
             last = Some(operation);
@@ -179,16 +179,18 @@ impl<'b> ExecutionPlan<'b> {
             first: Vec::new(),
             expired: Vec::new(),
         };
-        let again = mark_duplicates(ids);
-        let known = ids.iter().zip(seen.iter().zip(again));
+        let repeated = mark_duplicates(ids);
+        let replay_info = ids.iter().zip(seen.iter().zip(repeated));
         let mut start: usize = 0;
-        for ((transaction, position), (entry, (seen, again))) in block.transactions().iter().zip(0..).zip(known) {
+        for ((transaction, position), (entry, (seen, repeated))) in
+            block.transactions().iter().zip(0..).zip(replay_info)
+        {
             let end = start.saturating_add(transaction.body().operations.len());
-            let decided = plan.check_expiry_and_replay(*entry, position, *seen, again);
+            let early_failure = plan.check_expiry_and_replay(*entry, position, *seen, repeated);
             plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
-                early_failure: decided,
+                early_failure,
                 operands: start..end,
             });
             start = end;
@@ -196,14 +198,20 @@ impl<'b> ExecutionPlan<'b> {
         plan
     }
 
-    fn check_expiry_and_replay(&mut self, entry: ReplayKey, position: u32, seen: bool, again: bool) -> Option<Reason> {
+    fn check_expiry_and_replay(
+        &mut self,
+        entry: ReplayKey,
+        position: u32,
+        seen: bool,
+        repeated: bool,
+    ) -> Option<Reason> {
         if self.time >= entry.expires_at {
-            if !again {
+            if !repeated {
                 self.expired.push(position);
             }
             return Some(Reason::Expired);
         }
-        if seen || again {
+        if seen || repeated {
             return Some(Reason::Duplicate);
         }
         self.first.push(position);
@@ -246,12 +254,12 @@ impl<'b> ExecutionPlan<'b> {
     pub(super) fn execute_transaction(
         &self,
         planned: &PlannedTransaction<'b>,
-        slots: &mut impl KeyCells<'b>,
+        cells: &mut impl KeyCells<'b>,
         pending: &mut Vec<PendingWrite<'b>>,
     ) -> TransactionOutput {
         let outcome = match planned.early_failure {
             Some(reason) => Err(reason),
-            None => self.check_and_apply(planned, slots, pending),
+            None => self.check_and_apply(planned, cells, pending),
         };
         let outcome = outcome.map_or_else(Outcome::Failed, |()| Outcome::Applied);
         let result = TransactionResult {
@@ -268,7 +276,7 @@ impl<'b> ExecutionPlan<'b> {
     fn check_and_apply(
         &self,
         planned: &PlannedTransaction<'b>,
-        slots: &mut impl KeyCells<'b>,
+        cells: &mut impl KeyCells<'b>,
         pending: &mut Vec<PendingWrite<'b>>,
     ) -> Result<(), Reason> {
         let body = planned.transaction.body();
@@ -287,8 +295,8 @@ impl<'b> ExecutionPlan<'b> {
                 Operation::Put { value, .. } => Some(StoredRef { version, value }),
                 Operation::Delete { .. } => None,
                 Operation::Require { condition, .. } => {
-                    if !test_current_value(*slot, slots, pending, |found| {
-                        is_satisfied(condition, found, self.digesting)
+                    if !test_current_value(*slot, cells, pending, |current| {
+                        is_satisfied(condition, current, self.digesting)
                     }) {
                         return Err(Reason::RequirementFailed { operation: index });
                     }
@@ -305,7 +313,7 @@ impl<'b> ExecutionPlan<'b> {
             );
         }
         for write in pending.drain(..) {
-            slots.visit(write.slot, |slot| {
+            cells.visit(write.slot, |slot| {
                 slot.written.push(KeyWrite {
                     position: planned.position,
                     operation: write.operation,
@@ -328,16 +336,16 @@ impl<'b> PlannedTransaction<'b> {
 fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
     let mut sorted: Vec<(&ReplayKey, usize)> = ids.iter().zip(0..).collect();
     sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
-    let mut again = vec![false; ids.len()];
+    let mut repeated = vec![false; ids.len()];
     for pair in sorted.windows(2) {
         let [(before, _), (entry, at)] = pair else { continue };
         if before.id == entry.id
-            && let Some(again) = again.get_mut(*at)
+            && let Some(repeated) = repeated.get_mut(*at)
         {
-            *again = true;
+            *repeated = true;
         }
     }
-    again
+    repeated
 }
 
 /// Deduplicates `requests[from..]`, keeping the strongest mode for each lock.
@@ -345,22 +353,22 @@ fn dedup_requests(requests: &mut Vec<Request>, from: usize) {
     if requests.len().saturating_sub(from) < 2 {
         return;
     }
-    let mut own = requests.split_off(from);
-    own.sort_unstable_by_key(|request| (request.lock, std::cmp::Reverse(request.mode)));
-    own.dedup_by_key(|request| request.lock);
-    requests.append(&mut own);
+    let mut tail = requests.split_off(from);
+    tail.sort_unstable_by_key(|request| (request.lock, std::cmp::Reverse(request.mode)));
+    tail.dedup_by_key(|request| request.lock);
+    requests.append(&mut tail);
 }
 
-/// Evaluates `judge` on a key's current value, taking the transaction's own buffered writes into account.
+/// Evaluates `predicate` on a key's current value, taking the transaction's own buffered writes into account.
 fn test_current_value<'b>(
     slot: usize,
-    slots: &mut impl KeyCells<'b>,
+    cells: &mut impl KeyCells<'b>,
     pending: &[PendingWrite<'b>],
-    judge: impl FnOnce(Option<CurrentValue<'_>>) -> bool,
+    predicate: impl FnOnce(Option<CurrentValue<'_>>) -> bool,
 ) -> bool {
     match pending.iter().find(|write| write.slot == slot) {
-        Some(write) => judge(write.value.map(CurrentValue::Written)),
-        None => slots.visit(slot, |slot| judge(slot.current())).unwrap_or(false),
+        Some(write) => predicate(write.value.map(CurrentValue::Written)),
+        None => cells.visit(slot, |slot| predicate(slot.current())).unwrap_or(false),
     }
 }
 
@@ -371,14 +379,16 @@ fn buffer_write<'b>(pending: &mut Vec<PendingWrite<'b>>, write: PendingWrite<'b>
     }
 }
 
-fn is_satisfied(condition: &Condition, found: Option<CurrentValue<'_>>, digesting: DigestMode) -> bool {
-    match (condition, found) {
-        (Condition::Absent, found) => found.is_none(),
-        (Condition::Present, found) => found.is_some(),
-        (Condition::Version(version), Some(CurrentValue::Before(found))) => found.version == *version,
-        (Condition::Version(version), Some(CurrentValue::Written(found))) => found.version == *version,
-        (Condition::Value(value), Some(CurrentValue::Before(found))) => found.stand_in == *digesting.stand_in(value),
-        (Condition::Value(value), Some(CurrentValue::Written(found))) => found.value == *value,
+fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
+    match (condition, current) {
+        (Condition::Absent, current) => current.is_none(),
+        (Condition::Present, current) => current.is_some(),
+        (Condition::Version(version), Some(CurrentValue::Before(current))) => current.version == *version,
+        (Condition::Version(version), Some(CurrentValue::Written(current))) => current.version == *version,
+        (Condition::Value(value), Some(CurrentValue::Before(current))) => {
+            current.stand_in == *digest_mode.stand_in(value)
+        }
+        (Condition::Value(value), Some(CurrentValue::Written(current))) => current.value == *value,
         (Condition::Version(_) | Condition::Value(_), None) => false,
     }
 }

@@ -164,7 +164,7 @@ impl<R: Read> ExportReader<R> {
             ExportRecord::Certificate(_) => return Err(self.record_error(ExportRecordError::Certificate)),
             ExportRecord::End { height, hash } => return self.check_end_marker(height, hash).map(|()| None),
         };
-        let mut block = self.parse_block(&bytes).map_err(|fault| self.record_error(fault))?;
+        let mut block = self.parse_block(&bytes).map_err(|error| self.record_error(error))?;
         self.last = Some(block.id);
         match self.read_record() {
             Ok(ExportRecord::Certificate(certificate))
@@ -251,11 +251,11 @@ impl<R: Read> ExportReader<R> {
         }
     }
 
-    const fn record_error(&self, fault: ExportRecordError) -> ExportError {
+    const fn record_error(&self, error: ExportRecordError) -> ExportError {
         ExportError::Fault {
             begins: self.record_offset,
             last: self.last,
-            fault,
+            fault: error,
         }
     }
 }

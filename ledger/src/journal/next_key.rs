@@ -69,34 +69,34 @@ impl ActiveEntries for InMemoryEntries {
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), Infallible> {
         let below = self.0.range(..Some(key.clone())).next_back();
-        let (key, place) = below.unwrap_or_else(|| unreachable!("the sentinel entry always exists"));
-        Ok((key.clone(), place.clone()))
+        let (key, active) = below.unwrap_or_else(|| unreachable!("the sentinel entry always exists"));
+        Ok((key.clone(), active.clone()))
     }
 }
 
 /// Computes the entries that the block at `height` appends, in key order. `changes` must be sorted by key.
 ///
 /// # Errors
-/// Only if `places` fails.
+/// Only if `active_entries` fails.
 pub fn entries_for_block<P: ActiveEntries>(
-    places: &mut P,
+    active_entries: &mut P,
     height: Height,
     changes: &[KeyChange<'_>],
 ) -> Result<Vec<JournalEntry>, P::Error> {
-    let known = changes.iter().filter(|change| change.before.is_some());
-    let known: Vec<&StateKey> = known.map(|change| &change.key).collect();
-    let mut before = places.places(&known)?.into_iter();
-    let mut links = EntryBuilder {
-        places,
+    let existing = changes.iter().filter(|change| change.before.is_some());
+    let existing: Vec<&StateKey> = existing.map(|change| &change.key).collect();
+    let mut before = active_entries.places(&existing)?.into_iter();
+    let mut builder = EntryBuilder {
+        places: active_entries,
         height,
         entries: Vec::with_capacity(changes.len()),
         last: None,
     };
     for change in changes {
-        let place = change.before.as_ref().and_then(|_| before.next()).flatten();
-        links.apply(change, place)?;
+        let active = change.before.as_ref().and_then(|_| before.next()).flatten();
+        builder.apply(change, active)?;
     }
-    Ok(links.entries)
+    Ok(builder.entries)
 }
 
 /// Accumulates the entries of one block.
@@ -112,7 +112,7 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
     fn apply(&mut self, change: &KeyChange<'_>, before: Option<ActiveEntry>) -> Result<(), P::Error> {
         let key = &change.key;
         let value = change.after.map(|stored| value_hash(stored.value));
-        let supersedes = before.as_ref().map(|place| place.index);
+        let supersedes = before.as_ref().map(|active| active.index);
         let (next, since) = match (before, value.is_some()) {
             (Some(ActiveEntry { link, .. }), true) => (link.next, link.since),
             (Some(ActiveEntry { link, .. }), false) => {
@@ -145,9 +145,9 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
         let reaches = |entry: &JournalEntry| entry.link.next.as_ref().is_none_or(|next| next >= key);
         let last = self.last.and_then(|last| self.entries.get(last));
         if !last.is_some_and(reaches) {
-            let (below, ActiveEntry { index, link }) = self.places.below(key)?;
+            let (predecessor, ActiveEntry { index, link }) = self.places.below(key)?;
             self.push(JournalEntry {
-                key: below,
+                key: predecessor,
                 link,
                 height: self.height,
                 supersedes: Some(index),

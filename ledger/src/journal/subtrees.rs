@@ -70,10 +70,10 @@ impl Subtree {
     }
 
     /// Sets or clears the active bit of the entry at `index`.
-    pub(crate) fn set_active(&mut self, index: u64, holds: bool) {
+    pub(crate) fn set_active(&mut self, index: u64, active: bool) {
         let (byte, mask) = bit_position(index);
         if let Some(byte) = self.bits.get_mut(byte) {
-            *byte = if holds { *byte | mask } else { *byte & !mask };
+            *byte = if active { *byte | mask } else { *byte & !mask };
         }
     }
 }
@@ -126,21 +126,21 @@ impl Journal {
     /// Rebuilds a journal from all its stored subtrees. `open` is the frontier over the entries of the last subtree,
     /// and is empty if that subtree is full.
     #[must_use]
-    pub fn restore(pieces: Vec<Subtree>, open: Frontier) -> Self {
-        let count = u64::try_from(pieces.len()).unwrap_or(u64::MAX);
-        let whole = if open.count() == 0 {
+    pub fn restore(subtrees: Vec<Subtree>, open: Frontier) -> Self {
+        let count = u64::try_from(subtrees.len()).unwrap_or(u64::MAX);
+        let full_count = if open.count() == 0 {
             count
         } else {
             count.saturating_sub(1)
         };
         let mut journal = Self {
-            bits: Tree::new(pieces.iter().map(|piece| Subtree::leaf(&piece.bits)).collect()),
+            bits: Tree::new(subtrees.iter().map(|subtree| Subtree::leaf(&subtree.bits)).collect()),
             full: Frontier::new(),
             open,
-            size: whole.saturating_mul(SUBTREE_ENTRIES),
-            subtrees: pieces,
+            size: full_count.saturating_mul(SUBTREE_ENTRIES),
+            subtrees,
         };
-        let roots = journal.subtrees.iter().map(|piece| piece.root).zip(0..whole);
+        let roots = journal.subtrees.iter().map(|subtree| subtree.root).zip(0..full_count);
         roots.for_each(|(root, _)| journal.full.push(root));
         journal.size = journal.size.saturating_add(journal.open.count());
         journal
@@ -165,7 +165,7 @@ impl Journal {
     ) -> BTreeMap<u64, Subtree> {
         let mut changed = BTreeMap::new();
         for (entry, bytes) in entries {
-            let (piece, _) = subtree_of(self.size);
+            let (number, _) = subtree_of(self.size);
             if let Some(index) = entry.supersedes {
                 self.set_active(index, false, &mut changed);
             }
@@ -174,18 +174,18 @@ impl Journal {
             if self.open.count() == SUBTREE_ENTRIES {
                 let root = std::mem::take(&mut self.open).root();
                 self.full.push(root);
-                if let Some(piece) = self.subtree_mut(piece) {
-                    piece.root = root;
+                if let Some(subtree) = self.subtree_mut(number) {
+                    subtree.root = root;
                 }
             }
             self.size = self.size.saturating_add(1);
         }
-        for (number, piece) in &mut changed {
-            *piece = self.subtree_mut(*number).copied().unwrap_or_default();
+        for (number, subtree) in &mut changed {
+            *subtree = self.subtree_mut(*number).copied().unwrap_or_default();
         }
-        let leaves = changed.iter().filter_map(|(number, piece)| {
+        let leaves = changed.iter().filter_map(|(number, subtree)| {
             let number = usize::try_from(*number).ok()?;
-            Some((number, Subtree::leaf(&piece.bits)))
+            Some((number, Subtree::leaf(&subtree.bits)))
         });
         self.bits.set(leaves);
         changed
@@ -198,10 +198,10 @@ impl Journal {
         self.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
     }
 
-    fn set_active(&mut self, index: u64, holds: bool, changed: &mut BTreeMap<u64, Subtree>) {
+    fn set_active(&mut self, index: u64, active: bool, changed: &mut BTreeMap<u64, Subtree>) {
         let (number, within) = subtree_of(index);
-        if let Some(piece) = self.subtree_mut(number) {
-            piece.set_active(within, holds);
+        if let Some(subtree) = self.subtree_mut(number) {
+            subtree.set_active(within, active);
             changed.entry(number).or_default();
         }
     }

@@ -43,7 +43,7 @@ impl StateProofError {
     #[must_use]
     pub const fn is_invalid(&self) -> bool {
         match self {
-            Self::Certification(fault) => fault.is_invalid(),
+            Self::Certification(error) => error.is_invalid(),
             Self::Past(_) => false,
             _ => true,
         }

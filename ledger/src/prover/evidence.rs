@@ -19,82 +19,84 @@ use crate::receipt::{Certification, CertifiedHeader, MembershipAnchor, ResultHea
 use crate::store::{Store, StoreError};
 
 impl Store {
-    /// Builds and verifies evidence for `lie`. Returns `None` if it does not verify under any current or former key of
-    /// the accused node.
+    /// Builds and verifies evidence for `misbehaviour`. Returns `None` if it does not verify under any current or
+    /// former key of the accused node.
     ///
     /// # Errors
     /// If a membership block or a header is corrupt or missing.
-    pub fn evidence(&self, lie: Misbehaviour) -> Result<Option<(Evidence, VerifiedEvidence)>, StoreError> {
+    pub fn evidence(&self, misbehaviour: Misbehaviour) -> Result<Option<(Evidence, VerifiedEvidence)>, StoreError> {
         let Some(genesis) = self.block(Height::ZERO)? else {
             return Ok(None);
         };
-        let mut evidence = Evidence::of_founder(lie);
+        let mut evidence = Evidence::of_founder(misbehaviour);
         // Try the genesis voters first, then the membership blocks from newest to oldest.
-        let mut with_key = Height::ZERO;
+        let mut key_height = Height::ZERO;
         let mut next = self.header_at(self.view()?.height())?.membership;
         loop {
-            if self.is_signed_by_accused(&evidence.lie, with_key)? {
-                let mut way = VoterPath::starting_at(self, Height::ZERO)?;
-                way.advance_to(with_key)?;
+            if self.is_signed_by_accused(&evidence.lie, key_height)? {
+                let mut voter_path = VoterPath::starting_at(self, Height::ZERO)?;
+                voter_path.advance_to(key_height)?;
                 if let MisbehaviourProof::Result(result) = &evidence.lie.proof {
-                    way.certified_header(&result.certified.certificate)?;
+                    voter_path.certified_header(&result.certified.certificate)?;
                 }
-                evidence.steps = way.into_steps();
-                if let Ok(guilty) = evidence.verify(&genesis) {
-                    return Ok(Some((evidence, guilty)));
+                evidence.steps = voter_path.into_steps();
+                if let Ok(verified) = evidence.verify(&genesis) {
+                    return Ok(Some((evidence, verified)));
                 }
             }
             let Some(below) = next.previous() else {
                 return Ok(None);
             };
-            (with_key, next) = (next, self.header_at(below)?.membership);
+            (key_height, next) = (next, self.header_at(below)?.membership);
         }
     }
 
     /// Whether the first signature verifies under a key that the accused node has in the membership block at `height`.
-    fn is_signed_by_accused(&self, lie: &Misbehaviour, height: Height) -> Result<bool, StoreError> {
-        let electorate = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
-        let ((hash, signature), _) = lie.signatures();
-        let mut voters = electorate.in_slot(lie.by);
+    fn is_signed_by_accused(&self, misbehaviour: &Misbehaviour, height: Height) -> Result<bool, StoreError> {
+        let voter_set = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
+        let ((hash, signature), _) = misbehaviour.signatures();
+        let mut voters = voter_set.in_slot(misbehaviour.by);
         Ok(voters.any(|voter| signature::verify(&voter.key, &hash, &signature)))
     }
 
-    /// Builds proof that the signed header `said` commits to a wrong execution result. Returns `None` if the result is
-    /// correct, or if no certified header of the local chain commits to a result for the same height.
+    /// Builds proof that the signed header `accused` commits to a wrong execution result. Returns `None` if the result
+    /// is correct, or if no certified header of the local chain commits to a result for the same height.
     ///
     /// # Errors
     /// If a header is corrupt.
-    pub fn false_result(&self, said: SignedHeader) -> Result<Option<Misbehaviour>, StoreError> {
-        let (executed, end) = (said.header.executed, self.view()?.height());
-        let is_here = executed.height < said.header.height && said.header.height <= end;
-        let Some(naming) = self.first_result_header(executed.height, end)?.filter(|_| is_here) else {
+    pub fn false_result(&self, accused: SignedHeader) -> Result<Option<Misbehaviour>, StoreError> {
+        let (executed, end) = (accused.header.executed, self.view()?.height());
+        let is_in_range = executed.height < accused.header.height && accused.header.height <= end;
+        let Some(result_height) = self.first_result_header(executed.height, end)?.filter(|_| is_in_range) else {
             return Ok(None);
         };
-        let named = self.header_at(naming)?.executed;
-        if named.height != executed.height || named == executed {
+        let local_result = self.header_at(result_height)?.executed;
+        if local_result.height != executed.height || local_result == executed {
             return Ok(None);
         }
-        let certified = self.certified_from(naming)?.filter(|certified| *certified <= end);
+        let certified = self
+            .certified_from(result_height)?
+            .filter(|certified| *certified <= end);
         let certificate = certified.map(|certified| self.certificate(certified)).transpose()?;
         let Some(certificate) = certificate.flatten() else {
             return Ok(None);
         };
         let certified = certificate.height;
-        let below = ResultHeaderProof {
-            header: self.header_record(naming)?.header,
-            path: self.chain_path(naming, certified)?,
+        let result_header = ResultHeaderProof {
+            header: self.header_record(result_height)?.header,
+            path: self.chain_path(result_height, certified)?,
         };
-        let by: Slot = said.header.proposer;
+        let offender: Slot = accused.header.proposer;
         let result = WrongResultProof {
             executed: self.header_at(executed.height)?.hash(),
-            path: self.chain_path(executed.height, said.header.height)?,
-            naming_path: self.chain_path(executed.height, naming)?,
-            naming: (naming < certified).then_some(below),
+            path: self.chain_path(executed.height, accused.header.height)?,
+            naming_path: self.chain_path(executed.height, result_height)?,
+            naming: (result_height < certified).then_some(result_header),
             certified: self.certified_header(&certificate)?,
-            said,
+            said: accused,
         };
         let proof = MisbehaviourProof::Result(Box::new(result));
-        Ok(Some(Misbehaviour { by, proof }))
+        Ok(Some(Misbehaviour { by: offender, proof }))
     }
 
     /// Builds the certification of `branch`, a sequence of headers whose last one `certificate` certifies. Returns
@@ -114,16 +116,16 @@ impl Store {
         if !follows || last.membership > parent {
             return Ok(None);
         }
-        let mut below: Vec<Hash> = branch.iter().map(Header::hash).collect();
-        below.pop();
-        let path = |height| self.branch_path(height, first.height, &below);
-        let naming = if below.is_empty() {
+        let mut ancestors: Vec<Hash> = branch.iter().map(Header::hash).collect();
+        ancestors.pop();
+        let path = |height| self.branch_path(height, first.height, &ancestors);
+        let result_header = if ancestors.is_empty() {
             None
         } else {
             let (header, path) = (codec::encode(first), path(first.height)?);
             Some(ResultHeaderProof { header, path })
         };
-        let footing = MembershipAnchor {
+        let anchor = MembershipAnchor {
             header: codec::encode(last),
             path: if last.membership > Height::ZERO {
                 path(last.membership)?
@@ -131,10 +133,10 @@ impl Store {
                 Vec::new()
             },
         };
-        let mut way = VoterPath::starting_at(self, Height::ZERO)?;
-        let is_new = way.advance_towards(last.membership, certificate)?;
+        let mut voter_path = VoterPath::starting_at(self, Height::ZERO)?;
+        let is_new = voter_path.advance_towards(last.membership, certificate)?;
         let certified = CertifiedHeader {
-            footing,
+            footing: anchor,
             certificate: certificate.clone(),
             roll: if is_new {
                 self.voter_set_proof(last.membership, false)?
@@ -143,10 +145,10 @@ impl Store {
             },
         };
         Ok(Some(Certification {
-            naming,
+            naming: result_header,
             certified,
             since: None,
-            steps: way.into_steps(),
+            steps: voter_path.into_steps(),
         }))
     }
 
@@ -165,48 +167,48 @@ impl Store {
             return Ok(None);
         };
         // Prefer a certificate for the same height: the two then show which voters signed both blocks.
-        let own = match self.certificate(certificate.height)? {
-            Some(own) => Some(own.height),
+        let local = match self.certificate(certificate.height)? {
+            Some(local) => Some(local.height),
             None => self.certified_from(height)?,
         };
         let end = self.view()?.height();
-        let own = own.filter(|own| *own <= end);
-        let own = own.map(|own| self.certification(height, own, None)).transpose()?;
-        let held = LocalClaim::Block {
+        let local = local.filter(|local| *local <= end);
+        let local = local.map(|local| self.certification(height, local, None)).transpose()?;
+        let claim = LocalClaim::Block {
             hash: self.header_at(height)?.hash(),
-            certified: own.map(Box::new),
+            certified: local.map(Box::new),
         };
         Ok(Some(HaltProof {
             version: HALT_PROOF_VERSION,
-            held,
+            held: claim,
             certified,
         }))
     }
 
     /// Builds proof that the first header of the certified `branch` commits to a result other than the locally computed
-    /// `found`. Returns `None` if the branch does not extend a local block, or contains a membership block.
+    /// `computed`. Returns `None` if the branch does not extend a local block, or contains a membership block.
     ///
     /// # Errors
     /// If a block is corrupt or missing.
     pub fn overruled_result(
         &self,
-        found: ExecutionCommitment,
+        computed: ExecutionCommitment,
         branch: &[Header],
         certificate: &Certificate,
     ) -> Result<Option<HaltProof>, StoreError> {
         let certified = self.branch_certification(branch, certificate)?;
-        let block = self.block(found.height)?;
+        let block = self.block(computed.height)?;
         let (Some(certified), Some(first), Some(block)) = (certified, branch.first(), block) else {
             return Ok(None);
         };
-        let held = LocalClaim::Result {
-            found,
+        let claim = LocalClaim::Result {
+            found: computed,
             block: block.unsigned().encode(),
-            path: self.branch_path(found.height, first.height, &[])?,
+            path: self.branch_path(computed.height, first.height, &[])?,
         };
         Ok(Some(HaltProof {
             version: HALT_PROOF_VERSION,
-            held,
+            held: claim,
             certified,
         }))
     }

@@ -59,32 +59,32 @@ impl Store {
     /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn scan_at(
         &self,
-        question: &StateQuery,
+        query: &StateQuery,
         height: Height,
         limit: usize,
         max_bytes: usize,
     ) -> Result<HistoricalPage, StoreError> {
-        self.scan_before(question, None, height, limit, max_bytes)
+        self.scan_before(query, None, height, limit, max_bytes)
     }
 
     /// Like [`Self::scan_at`], but only for the keys that sort before `end`.
     fn scan_before(
         &self,
-        question: &StateQuery,
+        query: &StateQuery,
         end: Option<&[u8]>,
         height: Height,
         limit: usize,
         max_bytes: usize,
     ) -> Result<HistoricalPage, StoreError> {
-        let is_wanted = |key: &StateKey| question.matches_key(key) && end.is_none_or(|end| key.key() < end);
+        let is_wanted = |key: &StateKey| query.matches_key(key) && end.is_none_or(|end| key.key() < end);
         let view = self.view()?;
         let size = view.journal_size()?;
         if size == 0 {
             return Ok(HistoricalPage::NoJournal);
         }
-        let past = HistoricalReader::new(view, size, size, height);
-        let begin = question.start_key();
-        let Some(mut found) = past.find(&begin, true)? else {
+        let reader = HistoricalReader::new(view, size, size, height);
+        let start_key = query.start_key();
+        let Some(mut found) = reader.find(&start_key, true)? else {
             return Ok(HistoricalPage::TooLongAgo);
         };
         let mut page = Page {
@@ -92,13 +92,13 @@ impl Store {
             next: None,
         };
         let mut bytes = 0_usize;
-        let mut key = found.entry.key.clone().filter(|key| key.as_bytes() == begin);
+        let mut key = found.entry.key.clone().filter(|key| key.as_bytes() == start_key);
         loop {
             if let Some(key) = key.filter(is_wanted) {
                 let version = found.entry.link.version;
-                let value = past
+                let value = reader
                     .value(&key, version)?
-                    .ok_or_else(|| past.view.missing_entry_error(height))?;
+                    .ok_or_else(|| reader.view.missing_entry_error(height))?;
                 bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
                 page.items.push(state::StateEntry {
                     key: key.key().to_vec(),
@@ -113,7 +113,7 @@ impl Store {
             let following = if is_full {
                 None
             } else {
-                past.find(next.as_bytes(), true)?
+                reader.find(next.as_bytes(), true)?
             };
             let Some(following) = following else {
                 // The page is full, or its budget of steps is spent. The next page has a new budget.
@@ -160,28 +160,28 @@ impl<'s> HistoricalReader<'s> {
         let Ok(namespace) = Namespace::new(key.namespace()) else {
             return Ok(None);
         };
-        let now = self.view.get(&namespace, key.key())?;
-        let written = match now.filter(|now| now.version == version) {
-            Some(now) => Some(now),
+        let current = self.view.get(&namespace, key.key())?;
+        let written = match current.filter(|current| current.version == version) {
+            Some(current) => Some(current),
             None => self.view.get_at(&namespace, key.key(), version.height)?,
         };
         Ok(written.map(|entry| entry.value.into()))
     }
 
     /// Finds the entry that covers `key` at the reader's height: the key's own entry, or else its predecessor's. If
-    /// `next` is true, the entry's successor link must also be valid at that height. Returns `None` if the budget of
-    /// steps runs out.
-    pub(crate) fn find(&self, key: &[u8], next: bool) -> Result<Option<HistoricalEntry>, StoreError> {
-        let place = self.view.current_entry(key)?;
+    /// `needs_successor` is true, the entry's successor link must also be valid at that height. Returns `None` if the
+    /// budget of steps runs out.
+    pub(crate) fn find(&self, key: &[u8], needs_successor: bool) -> Result<Option<HistoricalEntry>, StoreError> {
+        let active = self.view.current_entry(key)?;
         let mut found = HistoricalEntry {
-            entry: self.view.entry(place.index)?,
-            index: place.index,
+            entry: self.view.entry(active.index)?,
+            index: active.index,
             superseded_by: None,
         };
         let mut after = self.height;
-        while let Some(left) = self.steps.get().checked_sub(1) {
-            self.steps.set(left);
-            let Some(height) = self.first_change(&found.entry, key, next, after)? else {
+        while let Some(remaining) = self.steps.get().checked_sub(1) {
+            self.steps.set(remaining);
+            let Some(height) = self.first_change(&found.entry, key, needs_successor, after)? else {
                 return self.rewind_to_size(found).map(Some);
             };
             match self.entry_before(height, key)? {
@@ -200,20 +200,20 @@ impl<'s> HistoricalReader<'s> {
         &self,
         entry: &JournalEntry,
         key: &[u8],
-        next: bool,
+        needs_successor: bool,
         after: Height,
     ) -> Result<Option<Height>, StoreError> {
-        let own = entry.key.as_ref().filter(|own| own.as_bytes() == key);
-        match own {
+        let exact_key = entry.key.as_ref().filter(|exact_key| exact_key.as_bytes() == key);
+        match exact_key {
             // The key may have been written many times since, so use its history to jump to the first write.
-            Some(own) if entry.link.version.height > self.height => {
-                let first = self.view.first_written(own, after)?;
+            Some(exact_key) if entry.link.version.height > self.height => {
+                let first = self.view.first_written(exact_key, after)?;
                 let first = first.unwrap_or(entry.link.version.height);
                 // With a gap in the history, the search would find the same block forever.
                 self.view.check_known(self.height.next(), first)?;
                 Ok(Some(first))
             }
-            Some(_) if !next => Ok(None),
+            Some(_) if !needs_successor => Ok(None),
             _ => Ok(Some(entry.link.since).filter(|since| *since > self.height)),
         }
     }
@@ -238,8 +238,8 @@ impl<'s> HistoricalReader<'s> {
             if let Some(index) = self.view.entry(later)?.supersedes {
                 let entry = self.view.entry(index)?;
                 // If the entry's successor is not beyond `key`, another entry covered `key`, and still does.
-                let answered = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
-                return Ok(answered.then_some(HistoricalEntry {
+                let covers_key = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
+                return Ok(covers_key.then_some(HistoricalEntry {
                     entry,
                     index,
                     superseded_by: Some(later),

@@ -43,24 +43,24 @@ impl Store {
     /// # Errors
     /// [`StoreError::NotHere`] if this node has pruned the block or lacks that part of the history, or another error if
     /// a record is corrupt.
-    pub fn receipt(&self, id: TransactionId, reach: ReceiptOptions) -> Result<AssembledReceipt, StoreError> {
+    pub fn receipt(&self, id: TransactionId, options: ReceiptOptions) -> Result<AssembledReceipt, StoreError> {
         let view = self.view()?;
         let Some(found) = view.transaction(id)? else {
             self.check_known(Height::ZERO, Height::MAX)?;
             return Ok(AssembledReceipt::Unknown);
         };
-        let Some(naming) = self.first_result_header(found.version.height, view.height())? else {
+        let Some(result_height) = self.first_result_header(found.version.height, view.height())? else {
             return Ok(AssembledReceipt::NotCertified);
         };
-        let lowest = naming.max(reach.since.unwrap_or_default());
-        let certified = if reach.newest {
+        let lowest = result_height.max(options.since.unwrap_or_default());
+        let certified = if options.newest {
             self.certified_to(view.height())?
         } else {
             self.certified_from(lowest)?
         };
         match certified.filter(|certified| (lowest..=view.height()).contains(certified)) {
             Some(certified) => {
-                let receipt = self.build_receipt(&view, found, naming, certified, reach.since)?;
+                let receipt = self.build_receipt(&view, found, result_height, certified, options.since)?;
                 Ok(AssembledReceipt::Receipt(Box::new(receipt)))
             }
             None => Ok(AssembledReceipt::NotCertified),
@@ -73,38 +73,38 @@ impl Store {
         if self.header_at(last)?.executed.height < height {
             return Ok(None);
         }
-        let naming = self.first_header_where(height, last, |header| header.executed.height >= height)?;
-        Ok(Some(naming))
+        let result_height = self.first_header_where(height, last, |header| header.executed.height >= height)?;
+        Ok(Some(result_height))
     }
 
-    /// Builds a receipt that ends at the block at `certified`. It goes through the result header at `naming` only if
-    /// that makes it smaller.
+    /// Builds a receipt that ends at the block at `certified`. It goes through the result header at `result_height`
+    /// only if that makes it smaller.
     fn build_receipt(
         &self,
         view: &ReadView<'_>,
         found: FoundTransaction,
-        naming: Height,
+        result_height: Height,
         certified: Height,
         since: Option<Height>,
     ) -> Result<Receipt, StoreError> {
         let height = found.version.height;
-        let top = self.header_at(certified)?;
-        let naming = if top.executed.height.since(height) > MAX_DIRECT_LINKS {
-            naming
+        let certified_header = self.header_at(certified)?;
+        let result_height = if certified_header.executed.height.since(height) > MAX_DIRECT_LINKS {
+            result_height
         } else {
             certified
         };
         let block = self.block_at(height)?;
         let position = u64::from(found.version.position);
-        let place = merkle::prove_inclusion(&result_leaves(view, &block)?, position);
+        let inclusion = merkle::prove_inclusion(&result_leaves(view, &block)?, position);
         let transaction = usize::try_from(position).map(|position| block.transactions().get(position));
-        let (Ok(Some(transaction)), Some(place)) = (transaction, place) else {
+        let (Ok(Some(transaction)), Some(inclusion)) = (transaction, inclusion) else {
             return Err(missing_header_error(height));
         };
         let below = height.previous().unwrap_or_default();
         let before = view.results(below)?.ok_or_else(|| missing_header_error(below))?;
         let mut after = Vec::new();
-        let (mut at, last) = (height, self.header_at(naming)?.executed.height);
+        let (mut at, last) = (height, self.header_at(result_height)?.executed.height);
         while at < last {
             at = at.next();
             after.push(self.block_results(view, at)?);
@@ -113,23 +113,26 @@ impl Store {
             version: RECEIPT_VERSION,
             transaction: transaction.bytes().to_vec(),
             outcome: found.result.outcome,
-            place,
+            place: inclusion,
             before: before.executed.results_chain,
             after,
-            certification: self.certification(naming, certified, since)?,
+            certification: self.certification(result_height, certified, since)?,
         })
     }
 
-    /// Builds proof that the certificate at height `certified` covers the header at height `naming`, for a verifier
+    /// Builds proof that the certificate at height `certified` covers the header at `result_height`, for a verifier
     /// that trusts the block at `since` or else the genesis.
     pub(crate) fn certification(
         &self,
-        naming: Height,
+        result_height: Height,
         certified: Height,
         since: Option<Height>,
     ) -> Result<Certification, StoreError> {
-        let naming = if naming < certified {
-            let (header, path) = (self.header_record(naming)?.header, self.chain_path(naming, certified)?);
+        let result_header = if result_height < certified {
+            let (header, path) = (
+                self.header_record(result_height)?.header,
+                self.chain_path(result_height, certified)?,
+            );
             Some(ResultHeaderProof { header, path })
         } else {
             None
@@ -137,16 +140,16 @@ impl Store {
         let certificate = self
             .certificate(certified)?
             .ok_or_else(|| missing_header_error(certified))?;
-        let begin = match since {
+        let start = match since {
             Some(since) => self.header_at(since)?.membership,
             None => Height::ZERO,
         };
-        let mut way = VoterPath::starting_at(self, begin)?;
+        let mut voter_path = VoterPath::starting_at(self, start)?;
         Ok(Certification {
-            naming,
-            certified: way.certified_header(&certificate)?,
+            naming: result_header,
+            certified: voter_path.certified_header(&certificate)?,
             since: since.map(|since| self.trusted_checkpoint(since)).transpose()?,
-            steps: way.into_steps(),
+            steps: voter_path.into_steps(),
         })
     }
 

@@ -42,7 +42,7 @@ impl Store {
     /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn prove_state(
         &self,
-        question: StateQuery,
+        query: StateQuery,
         at: Option<Height>,
         since: Option<Height>,
         limit: usize,
@@ -57,8 +57,8 @@ impl Store {
         }
         let certified = self.certified_to(executed)?.unwrap_or_default();
         let header = self.header(certified)?;
-        let named = header.filter(|header| header.executed.height > Height::ZERO && Some(certified) >= since);
-        let Some(header) = named else {
+        let Some(header) = header.filter(|header| header.executed.height > Height::ZERO && Some(certified) >= since)
+        else {
             return Ok(AssembledProof::NotCertified);
         };
         let is_covered = match at {
@@ -68,32 +68,33 @@ impl Store {
         if !is_covered {
             return Ok(AssembledProof::NotCertified);
         }
-        let named = header.executed.height;
+        let root_height = header.executed.height;
         let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
-        let trees = JournalTrees::at_height(&view, named)?;
+        let trees = JournalTrees::at_height(&view, root_height)?;
         let total = view.journal_size()?;
-        let proving = StateProofBuilder {
+        let builder = StateProofBuilder {
             past: HistoricalReader::new(view, total, trees.size, height),
             trees,
             limit: limit.clamp(1, MAX_PROOF_ENTRIES.saturating_sub(1)),
         };
-        let Some(shown) = proving.collect_entries(&question)? else {
+        let Some(entries) = builder.collect_entries(&query)? else {
             return Ok(AssembledProof::TooLongAgo);
         };
-        let trees = proving.trees;
+        let trees = builder.trees;
         Ok(AssembledProof::Proof(Box::new(trees.build_proof(
-            question,
+            query,
             height,
-            shown,
+            entries,
             certification,
         ))))
     }
 
-    /// The time of the newest certified block that is executed here, which is the block that a new proof would use.
+    /// The time of the newest certified block that this node has executed, which is the block that a new proof would
+    /// use.
     ///
     /// # Errors
-    /// If the certificate or the header is damaged.
+    /// If the certificate or the header is corrupt.
     pub fn certified_time(&self) -> Result<Option<TimeMs>, StoreError> {
         let Some(certified) = self.certified_to(self.view()?.height())? else {
             return Ok(None);
@@ -127,26 +128,28 @@ impl JournalTrees {
     fn at_height(view: &ReadView<'_>, height: Height) -> Result<Self, StoreError> {
         let total = view.journal_size()?;
         let size = first_entry_above(view, 0, total, height)?;
-        let mut pieces = view.journal_subtrees()?;
+        let mut subtrees = view.journal_subtrees()?;
         // Undo the entries that were appended after `height`.
         for (bytes, index) in view.entries(size, total)?.iter().zip(size..) {
             let entry = JournalEntry::decode(bytes).ok();
             let before = entry.and_then(|entry| entry.supersedes).filter(|before| *before < size);
-            for (index, holds) in [(index, false)].into_iter().chain(before.map(|before| (before, true))) {
+            for (index, active) in [(index, false)].into_iter().chain(before.map(|before| (before, true))) {
                 let (number, within) = subtree_of(index);
-                let piece = usize::try_from(number).ok().and_then(|number| pieces.get_mut(number));
-                piece.into_iter().for_each(|piece| piece.set_active(within, holds));
+                let subtree = usize::try_from(number).ok().and_then(|number| subtrees.get_mut(number));
+                subtree
+                    .into_iter()
+                    .for_each(|subtree| subtree.set_active(within, active));
             }
         }
-        pieces.truncate(usize::try_from(size.div_ceil(SUBTREE_ENTRIES)).unwrap_or(usize::MAX));
+        subtrees.truncate(usize::try_from(size.div_ceil(SUBTREE_ENTRIES)).unwrap_or(usize::MAX));
         let (last, open) = subtree_of(size);
-        let mut roots: Vec<Hash> = pieces.iter().map(|piece| piece.root).collect();
+        let mut roots: Vec<Hash> = subtrees.iter().map(|subtree| subtree.root).collect();
         if open > 0 {
             let leaves: Vec<Hash> = subtree_leaves(view, last, size)?;
             roots.pop();
             roots.push(merkle::root(&leaves));
         }
-        let bits: Vec<[u8; 32]> = pieces.iter().map(|piece| piece.bits).collect();
+        let bits: Vec<[u8; 32]> = subtrees.iter().map(|subtree| subtree.bits).collect();
         Ok(Self {
             size,
             subtree_roots: Tree::new(roots),
@@ -194,18 +197,18 @@ impl JournalTrees {
 
     fn build_proof(
         &self,
-        question: StateQuery,
+        query: StateQuery,
         height: Height,
-        shown: Vec<ProofEntry>,
+        entries: Vec<ProofEntry>,
         certification: Certification,
     ) -> StateProof {
         StateProof {
             version: PROOF_VERSION,
-            question,
+            question: query,
             height,
             size: self.size,
             bits: self.bits_tree.root(),
-            shown,
+            shown: entries,
             certification,
         }
     }
@@ -231,34 +234,34 @@ struct StateProofBuilder<'s> {
 
 impl StateProofBuilder<'_> {
     /// The entries that cover the query, or `None` if the search runs out of steps before it has a result.
-    fn collect_entries(&self, question: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
-        let begin = question.start_key();
-        let by_key = matches!(question, StateQuery::Key(_));
-        let Some(first) = self.past.find(&begin, !by_key)? else {
+    fn collect_entries(&self, query: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
+        let start_key = query.start_key();
+        let is_single_key = matches!(query, StateQuery::Key(_));
+        let Some(first) = self.past.find(&start_key, !is_single_key)? else {
             return Ok(None);
         };
         let mut next = first.entry.link.next.clone();
-        let mut shown = vec![self.prove_entry(&first, &begin)?];
+        let mut entries = vec![self.prove_entry(&first, &start_key)?];
         let mut bytes = 0_usize;
-        while let Some(key) = next.filter(|key| !by_key && question.matches_key(key)) {
-            if shown.len() > self.limit || bytes >= PAGE_BYTES {
+        while let Some(key) = next.filter(|key| !is_single_key && query.matches_key(key)) {
+            if entries.len() > self.limit || bytes >= PAGE_BYTES {
                 break;
             }
             let Some(found) = self.past.find(key.as_bytes(), true)? else {
                 // A short page is still a valid proof, and the next page gets a new budget of steps.
-                return Ok((shown.len() > 1).then_some(shown));
+                return Ok((entries.len() > 1).then_some(entries));
             };
-            let one = self.prove_entry(&found, &begin)?;
-            bytes = bytes.saturating_add(codec::encode(&one).len());
-            shown.push(one);
+            let entry = self.prove_entry(&found, &start_key)?;
+            bytes = bytes.saturating_add(codec::encode(&entry).len());
+            entries.push(entry);
             next = found.entry.link.next;
         }
-        Ok(Some(shown))
+        Ok(Some(entries))
     }
 
-    /// Builds a proof entry with its Merkle paths. The value is included if the key is `begin` or greater.
-    fn prove_entry(&self, found: &HistoricalEntry, begin: &[u8]) -> Result<ProofEntry, StoreError> {
-        let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= begin);
+    /// Builds a proof entry with its Merkle paths. The value is included if the key is `start_key` or greater.
+    fn prove_entry(&self, found: &HistoricalEntry, start_key: &[u8]) -> Result<ProofEntry, StoreError> {
+        let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= start_key);
         let value = key
             .map(|key| self.past.value(key, found.entry.link.version))
             .transpose()?;

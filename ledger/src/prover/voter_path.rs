@@ -20,7 +20,7 @@ pub(crate) struct VoterPath<'s> {
     store: &'s Store,
     steps: Vec<VoterSetTransition>,
     in_force: Height,
-    /// The term from which the verifier detects a forced recovery.
+    /// The last term that the verifier trusts. A jump of [`RECOVERY_TERM_JUMP`] from it indicates a forced recovery.
     term: Term,
     electorate: VoterSet,
     /// Whether the verifier knows that the membership block in force is committed.
@@ -55,15 +55,15 @@ impl<'s> VoterPath<'s> {
             return Ok(());
         }
         // A forced recovery cannot be skipped. After it, signed transitions work again.
-        while let Some(leap) = self.next_recovery(last)?.filter(|leap| *leap < last) {
-            self.advance_to(leap)?;
+        while let Some(recovery) = self.next_recovery(last)?.filter(|recovery| *recovery < last) {
+            self.advance_to(recovery)?;
         }
         if self.next_recovery(last)?.is_none()
             && let Some(certificate) = self.certificate_under(last)?
         {
-            let attested = self.certified_header(&certificate)?;
+            let certified = self.certified_header(&certificate)?;
             return if self.in_force < last {
-                self.push_signed(attested, last)
+                self.push_signed(certified, last)
             } else {
                 Ok(())
             };
@@ -77,23 +77,26 @@ impl<'s> VoterPath<'s> {
     pub(crate) fn certified_header(&mut self, certificate: &Certificate) -> Result<CertifiedHeader, StoreError> {
         let last = self.store.header_at(certificate.height)?.membership;
         let is_new = self.advance_towards(last, certificate)?;
-        let attested = self.store.certified_header(certificate)?;
-        let roll = attested.roll.filter(|_| is_new);
-        Ok(CertifiedHeader { roll, ..attested })
+        let certified = self.store.certified_header(certificate)?;
+        let voter_proof = certified.roll.filter(|_| is_new);
+        Ok(CertifiedHeader {
+            roll: voter_proof,
+            ..certified
+        })
     }
 
     /// Adds transitions until `certificate` suffices to establish the voters of the membership block at `last`. Returns
     /// whether the verifier has yet to learn those voters.
     pub(crate) fn advance_towards(&mut self, last: Height, certificate: &Certificate) -> Result<bool, StoreError> {
-        while let Some(leap) = self.next_recovery(last)? {
-            self.advance_to(leap)?;
+        while let Some(recovery) = self.next_recovery(last)? {
+            self.advance_to(recovery)?;
         }
         while self.in_force < last && !self.can_skip_to(&self.store.block_at(last)?, certificate) {
             let Some((joint, certificate)) = self.furthest_reachable_change(last)? else {
                 break;
             };
-            let attested = self.store.certified_header(&certificate)?;
-            self.push_signed(attested, joint)?;
+            let certified = self.store.certified_header(&certificate)?;
+            self.push_signed(certified, joint)?;
         }
         Ok(self.in_force < last)
     }
@@ -103,10 +106,10 @@ impl<'s> VoterPath<'s> {
         check_voter_overlap(&self.electorate, self.committed, &later.electorate(), certificate).is_ok()
     }
 
-    fn push_signed(&mut self, attested: CertifiedHeader, last: Height) -> Result<(), StoreError> {
+    fn push_signed(&mut self, certified: CertifiedHeader, last: Height) -> Result<(), StoreError> {
         let block = self.store.block_at(last)?;
         self.set_trusted(&block, block.header().term, true, false);
-        self.steps.push(VoterSetTransition::Signed(Box::new(attested)));
+        self.steps.push(VoterSetTransition::Signed(Box::new(certified)));
         Ok(())
     }
 
@@ -128,25 +131,25 @@ impl<'s> VoterPath<'s> {
         Ok(())
     }
 
-    fn set_trusted(&mut self, block: &Block, term: Term, settled: bool, whole: bool) {
+    fn set_trusted(&mut self, block: &Block, term: Term, committed: bool, has_full_block: bool) {
         (self.in_force, self.term) = (block.header().height, term);
         self.electorate = block.electorate();
-        (self.committed, self.has_full_block) = (settled, whole);
+        (self.committed, self.has_full_block) = (committed, has_full_block);
     }
 
     /// The next membership block up to `last` that signatures alone cannot reach, because it is a forced recovery.
     fn next_recovery(&self, last: Height) -> Result<Option<Height>, StoreError> {
-        let far = self.term.plus(RECOVERY_TERM_JUMP);
-        if last <= self.in_force || self.store.header_at(last)?.term < far {
+        let recovery_term = self.term.plus(RECOVERY_TERM_JUMP);
+        if last <= self.in_force || self.store.header_at(last)?.term < recovery_term {
             return Ok(None);
         }
-        let lifted = self
+        let first_in_term = self
             .store
-            .first_header_where(self.in_force, last, |header| header.term >= far)?;
-        let leap = self
+            .first_header_where(self.in_force, last, |header| header.term >= recovery_term)?;
+        let recovery = self
             .store
-            .first_header_where(self.in_force, last, |header| header.membership >= lifted)?;
-        Ok(Some(leap))
+            .first_header_where(self.in_force, last, |header| header.membership >= first_in_term)?;
+        Ok(Some(recovery))
     }
 
     /// A certificate made under the membership block at `height`, if the store has one.
@@ -213,19 +216,23 @@ impl Store {
         self.voter_set_proof(in_force, in_force == height)
     }
 
-    /// Builds the proof of the voter set of the membership block at `in_force`, or `None` for the genesis. If `beside`
-    /// is true, the header is omitted because the accompanying anchor contains it.
-    pub(crate) fn voter_set_proof(&self, in_force: Height, beside: bool) -> Result<Option<VoterSetProof>, StoreError> {
+    /// Builds the proof of the voter set of the membership block at `in_force`, or `None` for the genesis. If
+    /// `omit_header` is true, the header is omitted because the accompanying anchor contains it.
+    pub(crate) fn voter_set_proof(
+        &self,
+        in_force: Height,
+        omit_header: bool,
+    ) -> Result<Option<VoterSetProof>, StoreError> {
         let block = self.block_at(in_force)?;
         let Items::Membership(record) = &block.body().items else {
             return Err(missing_header_error(in_force));
         };
-        let roll = || VoterSetProof {
-            header: (!beside).then(|| block.header_bytes().to_vec().into()),
+        let voter_proof = || VoterSetProof {
+            header: (!omit_header).then(|| block.header_bytes().to_vec().into()),
             electorate: record.membership().electorate(),
             record: record.leaf(),
         };
-        Ok((in_force > Height::ZERO).then(roll))
+        Ok((in_force > Height::ZERO).then(voter_proof))
     }
 
     /// Builds the proof of a membership block. `before` is the height of the previous one, if the verifier lacks it.
@@ -252,18 +259,18 @@ impl Store {
         })
     }
 
-    /// Binary search for the first block above `before` whose header satisfies the predicate `so`. The predicate must
+    /// Binary search for the first block above `before` whose header satisfies `predicate`. The predicate must
     /// be monotonic and true at `last`.
     pub(crate) fn first_header_where(
         &self,
         before: Height,
         last: Height,
-        so: impl Fn(&Header) -> bool,
+        predicate: impl Fn(&Header) -> bool,
     ) -> Result<Height, StoreError> {
         let (mut before, mut first) = (before, last);
         while first.since(before) > 1 {
             let middle = before.plus(first.since(before).div_euclid(2));
-            if so(&self.header_at(middle)?) {
+            if predicate(&self.header_at(middle)?) {
                 first = middle;
             } else {
                 before = middle;

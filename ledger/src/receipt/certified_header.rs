@@ -190,17 +190,17 @@ impl Certification {
             voters = voters.apply_transition(step)?;
         }
         let (voters, certified) = voters.verify_certified_header(&self.certified)?;
-        let naming = certified.result_header(self.naming.as_ref())?;
+        let result = certified.result_header(self.naming.as_ref())?;
         Ok(VerifiedCertification {
-            executed: naming.header.executed,
-            same_state_to: naming.header.same_state_to(),
-            executed_by: naming.header.time,
-            naming: naming.id,
+            executed: result.header.executed,
+            same_state_to: result.header.same_state_to(),
+            executed_by: result.header.time,
+            naming: result.id,
             block: certified.id,
             time: certified.header.time,
             signers: voters.signers(&self.certified.certificate),
             in_force: voters.in_force(),
-            proven_blocks: [voters.passed(), &[naming.id, certified.id]].concat(),
+            proven_blocks: [voters.passed(), &[result.id, certified.id]].concat(),
             recoveries: voters.into_recoveries(),
         })
     }
@@ -211,8 +211,8 @@ impl VerifiedCertification {
     ///
     /// # Errors
     /// The first requirement that is not met.
-    pub fn check_policy(&self, demands: &VerifyPolicy) -> Result<(), ReceiptError> {
-        if let Some((height, hash)) = demands.trust {
+    pub fn check_policy(&self, policy: &VerifyPolicy) -> Result<(), ReceiptError> {
+        if let Some((height, hash)) = policy.trust {
             let found = self.proven_blocks.iter().find(|id| id.height == height);
             let found = found.ok_or(ReceiptError::NotShown {
                 height,
@@ -222,7 +222,7 @@ impl VerifiedCertification {
                 return Err(ReceiptError::AnotherChain(*found));
             }
         }
-        match demands.not_before {
+        match policy.not_before {
             Some(not_before) if self.time < not_before => Err(ReceiptError::TooOld {
                 time: self.time,
                 not_before,
@@ -270,18 +270,18 @@ impl DecodedHeader {
         Ok(Self { id, header })
     }
 
-    /// Returns the result header: `naming` after checking that it is an ancestor, or this header if it is `None`.
-    pub(crate) fn result_header(&self, naming: Option<&ResultHeaderProof>) -> Result<Self, ReceiptError> {
-        let Some(naming) = naming else { return Ok(self.clone()) };
-        let named = Self::decode(&naming.header)?;
-        self.check_ancestor(named.id, &naming.path)?;
-        Ok(named)
+    /// Returns the result header: the one in `proof`, which must be an ancestor, or this header if `proof` is `None`.
+    pub(crate) fn result_header(&self, proof: Option<&ResultHeaderProof>) -> Result<Self, ReceiptError> {
+        let Some(proof) = proof else { return Ok(self.clone()) };
+        let ancestor = Self::decode(&proof.header)?;
+        self.check_ancestor(ancestor.id, &proof.path)?;
+        Ok(ancestor)
     }
 
     /// Checks that `path` leads from `block` to this header's `chain_root`. If `block` is this header's own block, the
     /// path must be empty.
     pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptError> {
-        let leads = if block.height == self.id.height {
+        let is_ancestor = if block.height == self.id.height {
             path.is_empty() && block.hash == self.id.hash
         } else {
             let proof = InclusionProof {
@@ -292,7 +292,7 @@ impl DecodedHeader {
             let root = proof.root(rules::chain_leaf(&block.hash));
             root.is_some_and(|root| merkle::bind(Context::ChainRoot, proof.count, root) == self.header.chain_root)
         };
-        if leads {
+        if is_ancestor {
             Ok(())
         } else {
             Err(ReceiptError::NotBelow {

@@ -60,20 +60,20 @@ impl TrustedVoters {
 
     /// Starts with the voters in force at a checkpoint, which must be the block in `trust`.
     pub(super) fn from_checkpoint(
-        since: &TrustedCheckpoint,
+        checkpoint: &TrustedCheckpoint,
         genesis: &Block,
         trust: Option<(Height, Hash)>,
     ) -> Result<Self, ReceiptError> {
         let mut voters = Self::from_genesis(genesis.clone());
-        if let Some(roll) = &since.roll {
-            let (block, electorate) = roll.verify(&since.footing)?;
+        if let Some(voter_proof) = &checkpoint.roll {
+            let (block, voter_set) = voter_proof.verify(&checkpoint.footing)?;
             // Reject a claimed genesis voter set. No Merkle path is required for block 0, so it could list any keys.
             if block.height == Height::ZERO {
                 return Err(ReceiptError::WrongVoters(block.height));
             }
-            voters.advance_to(block, electorate);
+            voters.advance_to(block, voter_set);
         }
-        let trusted = voters.verify_anchor(&since.footing)?.id;
+        let trusted = voters.verify_anchor(&checkpoint.footing)?.id;
         if trust != Some((trusted.height, trusted.hash)) {
             return Err(ReceiptError::NeedsTrust(trusted));
         }
@@ -84,7 +84,7 @@ impl TrustedVoters {
     /// Verifies one transition and returns the voters after it.
     pub(crate) fn apply_transition(self, step: &VoterSetTransition) -> Result<Self, ReceiptError> {
         match step {
-            VoterSetTransition::Signed(attested) => Ok(self.verify_certified_header(attested)?.0),
+            VoterSetTransition::Signed(certified) => Ok(self.verify_certified_header(certified)?.0),
             VoterSetTransition::Ruled(change) => self.apply_membership_block(change),
         }
     }
@@ -92,26 +92,26 @@ impl TrustedVoters {
     /// Verifies a certified header, and returns it with the voters in force there, which may be later ones.
     pub(crate) fn verify_certified_header(
         mut self,
-        attested: &CertifiedHeader,
+        certified: &CertifiedHeader,
     ) -> Result<(Self, DecodedHeader), ReceiptError> {
         let CertifiedHeader {
-            footing,
+            footing: anchor,
             certificate,
-            roll,
-        } = attested;
-        if let Some(roll) = roll {
-            let (block, later) = roll.verify(footing)?;
+            roll: voter_proof,
+        } = certified;
+        if let Some(voter_proof) = voter_proof {
+            let (block, later) = voter_proof.verify(anchor)?;
             if block != self.in_force {
                 self.check_reachable(block)?;
-                check_voter_overlap(&self.electorate, self.committed, &later, certificate).map_err(|fault| {
+                check_voter_overlap(&self.electorate, self.committed, &later, certificate).map_err(|error| {
                     let height = certificate.height;
-                    ReceiptError::Strangers { height, fault }
+                    ReceiptError::Strangers { height, fault: error }
                 })?;
                 self.advance_to(block, later);
             }
         }
-        let named = self.verify_certificate(footing, certificate)?;
-        Ok((self, named))
+        let decoded = self.verify_certificate(anchor, certificate)?;
+        Ok((self, decoded))
     }
 
     /// Checks that a single step can reach this membership block: it must be a later one, and its term must show that
@@ -124,30 +124,30 @@ impl TrustedVoters {
         }
     }
 
-    fn advance_to(&mut self, in_force: BlockId, electorate: VoterSet) {
+    fn advance_to(&mut self, in_force: BlockId, voter_set: VoterSet) {
         (self.in_force, self.term) = (in_force, in_force.term);
-        self.electorate = electorate;
+        self.electorate = voter_set;
         (self.committed, self.block) = (true, None);
         self.passed.push(in_force);
     }
 
     /// Advances to the next membership block after checking it by the block validity rules.
-    fn apply_membership_block(mut self, change: &MembershipBlockProof) -> Result<Self, ReceiptError> {
-        let parent = DecodedHeader::decode(&change.parent)?;
-        let block = Block::decode(&change.block).map_err(ReceiptError::Block)?;
+    fn apply_membership_block(mut self, proof: &MembershipBlockProof) -> Result<Self, ReceiptError> {
+        let parent = DecodedHeader::decode(&proof.parent)?;
+        let block = Block::decode(&proof.block).map_err(ReceiptError::Block)?;
         let height = block.header().height;
-        let rule = |fault: BlockValidationError| ReceiptError::Change {
+        let rule_error = |error: BlockValidationError| ReceiptError::Change {
             height,
-            fault: Box::new(fault),
+            fault: Box::new(error),
         };
         let Items::Membership(record) = &block.body().items else {
-            return Err(rule(BlockValidationError::NoMembership(height)));
+            return Err(rule_error(BlockValidationError::NoMembership(height)));
         };
-        let before = self.membership_block(change)?;
-        let tip = ChainTip::restore(parent.header, parent.id.hash, change.frontier.clone(), &before);
+        let before = self.membership_block(proof)?;
+        let tip = ChainTip::restore(parent.header, parent.id.hash, proof.frontier.clone(), &before);
         // Check certificates below instead: the rules would accept any header supplied as an ancestor.
-        tip.and_then(|tip| tip.check_stored(&block)).map_err(rule)?;
-        match (record.as_ref(), &change.certified) {
+        tip.and_then(|tip| tip.check_stored(&block)).map_err(rule_error)?;
+        match (record.as_ref(), &proof.certified) {
             (MembershipRecord::Final { certificate, .. }, Some(certified)) if certificate.height < height => {
                 self.term = self.verify_certificate(certified, certificate)?.id.term;
             }
@@ -164,52 +164,52 @@ impl TrustedVoters {
         Ok(self)
     }
 
-    /// The complete membership block in force. `change` must include it if and only if the verifier lacks it.
-    fn membership_block(&self, change: &MembershipBlockProof) -> Result<Block, ReceiptError> {
-        let refused = || ReceiptError::NotDecided(self.in_force.height);
-        match (&self.block, &change.before) {
+    /// The complete membership block in force. `proof` must include it if and only if the verifier lacks it.
+    fn membership_block(&self, proof: &MembershipBlockProof) -> Result<Block, ReceiptError> {
+        let not_decided = || ReceiptError::NotDecided(self.in_force.height);
+        match (&self.block, &proof.before) {
             (Some(block), None) => Ok(block.clone()),
             (None, Some(bytes)) => {
                 let block = Block::decode(bytes).map_err(ReceiptError::Block)?;
                 // A signature here would not be verified, so forbid it. The hash covers everything else.
-                let known = block.id() == self.in_force && block.signature().is_none();
-                known.then_some(block).ok_or_else(refused)
+                let is_in_force = block.id() == self.in_force && block.signature().is_none();
+                is_in_force.then_some(block).ok_or_else(not_decided)
             }
-            _ => Err(refused()),
+            _ => Err(not_decided()),
         }
     }
 
     /// Verifies a header's certificate against exactly this voter set.
     fn verify_certificate(
         &self,
-        certified: &MembershipAnchor,
+        anchor: &MembershipAnchor,
         certificate: &Certificate,
     ) -> Result<DecodedHeader, ReceiptError> {
-        let named = self.verify_anchor(certified)?;
-        let height = named.id.height;
-        certificate::verify_with_voter_set(certificate, &named.header, &self.electorate, false)
-            .map_err(|fault| ReceiptError::Certificate { height, fault })?;
-        Ok(named)
+        let decoded = self.verify_anchor(anchor)?;
+        let height = decoded.id.height;
+        certificate::verify_with_voter_set(certificate, &decoded.header, &self.electorate, false)
+            .map_err(|error| ReceiptError::Certificate { height, fault: error })?;
+        Ok(decoded)
     }
 
     /// Decodes the header and checks that it commits to the trusted membership block.
-    fn verify_anchor(&self, footing: &MembershipAnchor) -> Result<DecodedHeader, ReceiptError> {
-        let named = DecodedHeader::decode(&footing.header)?;
-        if named.header.network != self.network {
+    fn verify_anchor(&self, anchor: &MembershipAnchor) -> Result<DecodedHeader, ReceiptError> {
+        let decoded = DecodedHeader::decode(&anchor.header)?;
+        if decoded.header.network != self.network {
             return Err(ReceiptError::WrongNetwork);
         }
-        if named.header.membership != self.in_force.height {
+        if decoded.header.membership != self.in_force.height {
             return Err(ReceiptError::AnotherMembership {
-                height: named.id.height,
-                in_force: named.header.membership,
+                height: decoded.id.height,
+                in_force: decoded.header.membership,
             });
         }
         match self.in_force.height {
             // All chains of a network share the genesis block, so it needs no path.
-            Height::ZERO if footing.path.is_empty() => {}
-            _ => named.check_ancestor(self.in_force, &footing.path)?,
+            Height::ZERO if anchor.path.is_empty() => {}
+            _ => decoded.check_ancestor(self.in_force, &anchor.path)?,
         }
-        Ok(named)
+        Ok(decoded)
     }
 
     /// The signers of a certificate that has been verified.
@@ -241,8 +241,8 @@ impl TrustedVoters {
 
 impl VoterSetProof {
     /// Checks that the membership block commits to this voter set, and returns both.
-    fn verify(&self, beside: &MembershipAnchor) -> Result<(BlockId, VoterSet), ReceiptError> {
-        let header = self.header.as_ref().map_or(beside.header.as_slice(), |header| header);
+    fn verify(&self, anchor: &MembershipAnchor) -> Result<(BlockId, VoterSet), ReceiptError> {
+        let header = self.header.as_ref().map_or(anchor.header.as_slice(), |header| header);
         let DecodedHeader { id, header } = DecodedHeader::decode(header)?;
         let root = merkle::bind(Context::BodyRoot, 1, self.electorate.root_with(self.record));
         if (header.kind, header.item_count, header.body_root) == (BlockKind::Membership, 1, root) {
@@ -253,20 +253,21 @@ impl VoterSetProof {
     }
 }
 
-/// Checks that a majority of the `known` voters signed a certificate made under the `later` voters. Voters are matched
-/// by key, not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
+/// Checks that a majority of the `trusted` voters signed a certificate made under the `later` voters. Unless their
+/// membership block is `committed`, a majority of its outgoing voters must have signed too. Voters are matched by key,
+/// not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
 pub(crate) fn check_voter_overlap(
-    known: &VoterSet,
-    settled: bool,
+    trusted: &VoterSet,
+    committed: bool,
     later: &VoterSet,
     certificate: &Certificate,
 ) -> Result<(), QuorumError> {
     let signers = certificate.signatures.iter().filter_map(|entry| later.signer(entry));
     let keys: Vec<PublicKey> = signers.map(|signer| signer.key).collect();
     let signed = |voter: &Voter| keys.contains(&voter.key);
-    quorum::require_majority(&known.voters, signed)?;
-    if settled || known.outgoing.is_empty() {
+    quorum::require_majority(&trusted.voters, signed)?;
+    if committed || trusted.outgoing.is_empty() {
         return Ok(());
     }
-    quorum::require_majority(&known.outgoing, signed)
+    quorum::require_majority(&trusted.outgoing, signed)
 }

@@ -64,7 +64,8 @@ pub enum BlockValidationError {
     /// The block opens a term that has already started.
     #[error("term {0} was already opened")]
     TermOpenedTwice(Term),
-    /// A term that does not begin with an opening block.
+    /// The block starts a new term but is not an opening block, or continues the term of the genesis block or of a
+    /// forced recovery, which has no leader.
     #[error("term {0} has no opening block")]
     TermNotOpened(Term),
     /// The proposer is not the leader that opened the term.

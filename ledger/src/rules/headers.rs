@@ -81,8 +81,8 @@ impl ProposerSignatures {
         if signature::verify_batch(&self.claims) {
             return Ok(());
         }
-        let verdicts = signature::verify_each(&self.claims);
-        match self.origins.iter().zip(verdicts).find(|(_, good)| !good) {
+        let results = signature::verify_each(&self.claims);
+        match self.origins.iter().zip(results).find(|(_, valid)| !valid) {
             Some(((height, proposer), _)) => Err((*height, BlockValidationError::WrongSignature(*proposer))),
             None => Ok(()),
         }

@@ -178,15 +178,22 @@ fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> R
 fn check_organisations(membership: &Membership) -> Result<(), MembershipError> {
     let organisations = &membership.organisations;
     check_count("organisations", organisations.len(), MAX_MEMBERS)?;
-    check_sorted("organisations", organisations, |one| &one.name, |one| one.name.clone())?;
+    check_sorted(
+        "organisations",
+        organisations,
+        |organisation| &organisation.name,
+        |organisation| organisation.name.clone(),
+    )?;
     check_unique(
         "organisations",
         "key",
         organisations,
-        |one| one.key,
-        |one| one.name.clone(),
+        |organisation| organisation.key,
+        |organisation| organisation.name.clone(),
     )?;
-    organisations.iter().try_for_each(|one| check_key(&one.name, &one.key))
+    organisations
+        .iter()
+        .try_for_each(|organisation| check_key(&organisation.name, &organisation.key))
 }
 
 fn check_members(membership: &Membership) -> Result<(), MembershipError> {
@@ -231,7 +238,7 @@ fn check_sorted<'a, T, K: Ord + ?Sized + 'a>(
 
 fn check_unique<T, K: Ord>(
     list: &'static str,
-    what: &'static str,
+    field: &'static str,
     entries: &[T],
     key: impl Fn(&T) -> K,
     name: impl Fn(&T) -> String,
@@ -240,7 +247,7 @@ fn check_unique<T, K: Ord>(
     match entries.iter().find(|entry| !seen.insert(key(entry))) {
         Some(entry) => Err(MembershipError::Shared {
             list,
-            what,
+            what: field,
             at: name(entry),
         }),
         None => Ok(()),
@@ -277,7 +284,7 @@ impl ChainTip {
     /// The hash of the change request in progress, if a `Joint` block is in force.
     #[must_use]
     pub fn pending_change(&self) -> Option<Hash> {
-        self.in_force.pending_change.as_ref().map(|asked| asked.request)
+        self.in_force.pending_change.as_ref().map(|change| change.request)
     }
 
     /// Builds the `Joint` record for `request`, to go into the next block.
@@ -291,11 +298,11 @@ impl ChainTip {
     /// not made under the joint membership.
     #[must_use]
     pub fn end_change(&self, certificate: &Certificate) -> Option<MembershipRecord> {
-        let asked = self.in_force.pending_change.as_ref()?;
+        let change = self.in_force.pending_change.as_ref()?;
         (certificate.membership == self.in_force.height).then(|| MembershipRecord::Final {
-            membership: asked.membership.as_ref().clone(),
+            membership: change.membership.as_ref().clone(),
             joint: self.in_force.height,
-            request: asked.request,
+            request: change.request,
             certificate: certificate.clone(),
         })
     }
@@ -329,11 +336,11 @@ impl ChainTip {
         membership: &Membership,
         signed: &SignedRequest,
     ) -> Result<(), MembershipChangeError> {
-        let (before, request) = (&self.in_force, &signed.request);
-        if !before.membership.parameters.certificates {
+        let (current, request) = (&self.in_force, &signed.request);
+        if !current.membership.parameters.certificates {
             return Err(MembershipChangeError::CertificatesOff);
         }
-        if before.pending_change.is_some() {
+        if current.pending_change.is_some() {
             return Err(MembershipChangeError::ChangeUnderWay);
         }
         if request.network != self.header.network {
@@ -342,18 +349,18 @@ impl ChainTip {
         if time >= request.expires_at {
             return Err(MembershipChangeError::RequestExpired(request.expires_at));
         }
-        if (request.expected_height, request.expected_hash) != (before.height, before.hash) {
+        if (request.expected_height, request.expected_hash) != (current.height, current.hash) {
             return Err(MembershipChangeError::RequestExpected(request.expected_height));
         }
-        let asked = &request.membership;
-        if !asked.outgoing.is_empty() || *membership != before.membership.joined_with(asked) {
+        let requested = &request.membership;
+        if !requested.outgoing.is_empty() || *membership != current.membership.joined_with(requested) {
             return Err(MembershipChangeError::NotAsAsked);
         }
-        if asked.parameters.state_proofs != before.membership.parameters.state_proofs {
+        if requested.parameters.state_proofs != current.membership.parameters.state_proofs {
             return Err(MembershipChangeError::StateProofsChange);
         }
-        check_slots(&before.membership, asked)?;
-        check_approvals(&before.membership, &request.hash(), &signed.approvals)
+        check_slots(&current.membership, requested)?;
+        check_approvals(&current.membership, &request.hash(), &signed.approvals)
     }
 
     fn check_final(
@@ -364,12 +371,15 @@ impl ChainTip {
         certificate: &Certificate,
         ancestors: Option<&dyn Ancestors>,
     ) -> Result<(), BlockValidationError> {
-        let before = &self.in_force;
-        let asked = before.pending_change.as_ref().filter(|asked| asked.request == request);
-        let Some(asked) = asked.filter(|_| before.height == joint) else {
+        let current = &self.in_force;
+        let change = current
+            .pending_change
+            .as_ref()
+            .filter(|change| change.request == request);
+        let Some(change) = change.filter(|_| current.height == joint) else {
             return Err(MembershipChangeError::NoJoint(joint).into());
         };
-        if membership != asked.membership.as_ref() {
+        if membership != change.membership.as_ref() {
             return Err(MembershipChangeError::NotTheAsked.into());
         }
         // A certificate under the joint membership is for the `Joint` block or a descendant, so it proves that the
@@ -382,16 +392,16 @@ impl ChainTip {
 }
 
 /// Peers record a node's watermark by slot, so a slot must never refer to a different data directory.
-fn check_slots(before: &Membership, asked: &Membership) -> Result<(), MembershipChangeError> {
-    if asked.next_slot < before.next_slot {
-        return Err(MembershipChangeError::SlotAgain(asked.next_slot));
+fn check_slots(current: &Membership, requested: &Membership) -> Result<(), MembershipChangeError> {
+    if requested.next_slot < current.next_slot {
+        return Err(MembershipChangeError::SlotAgain(requested.next_slot));
     }
-    for node in &asked.nodes {
-        match before.node(node.slot) {
-            Some(known) if known.incarnation != node.incarnation => {
+    for node in &requested.nodes {
+        match current.node(node.slot) {
+            Some(existing) if existing.incarnation != node.incarnation => {
                 return Err(MembershipChangeError::AnotherDirectory(node.slot));
             }
-            None if node.slot < before.next_slot => return Err(MembershipChangeError::SlotAgain(node.slot)),
+            None if node.slot < current.next_slot => return Err(MembershipChangeError::SlotAgain(node.slot)),
             _ => {}
         }
     }

@@ -47,8 +47,11 @@ impl ChainTip {
     /// Builds the membership record for a recovery request. Returns `None` if the request refers to an unknown node.
     #[must_use]
     pub fn recover(&self, request: SignedRecovery) -> Option<MembershipRecord> {
-        let asked = &request.request;
-        let membership = self.in_force.membership.recovered(asked.survivor, &asked.learners)?;
+        let recovery = &request.request;
+        let membership = self
+            .in_force
+            .membership
+            .recovered(recovery.survivor, &recovery.learners)?;
         Some(MembershipRecord::Recovery { membership, request })
     }
 
@@ -58,10 +61,10 @@ impl ChainTip {
         membership: &Membership,
         signed: &SignedRecovery,
     ) -> Result<(), BlockValidationError> {
-        let (header, before, request) = (block.header(), &self.in_force, &signed.request);
+        let (header, current, request) = (block.header(), &self.in_force, &signed.request);
         let certificate = block.body().certificate.as_ref();
         let certified = certificate.map_or(Height::ZERO, |certificate| certificate.height);
-        let faults = [
+        let checks = [
             (
                 header.term < self.header.term.plus(RECOVERY_TERM_JUMP),
                 RecoveryBlockError::TermTooNear,
@@ -73,7 +76,7 @@ impl ChainTip {
             ),
             (request.tip != self.id(), RecoveryBlockError::Tip(request.tip)),
             (
-                (request.expected_height, request.expected_hash) != (before.height, before.hash),
+                (request.expected_height, request.expected_hash) != (current.height, current.hash),
                 RecoveryBlockError::Expected(request.expected_height),
             ),
             (
@@ -81,15 +84,15 @@ impl ChainTip {
                 RecoveryBlockError::Certified(request.certified),
             ),
         ];
-        if let Some((_, fault)) = faults.into_iter().find(|(wrong, _)| *wrong) {
-            return Err(fault.into());
+        if let Some((_, error)) = checks.into_iter().find(|(failed, _)| *failed) {
+            return Err(error.into());
         }
-        let asked = before.membership.recovered(request.survivor, &request.learners);
-        let asked = asked.ok_or(RecoveryBlockError::UnknownNode(request.survivor))?;
-        if *membership != asked {
+        let expected = current.membership.recovered(request.survivor, &request.learners);
+        let expected = expected.ok_or(RecoveryBlockError::UnknownNode(request.survivor))?;
+        if *membership != expected {
             return Err(RecoveryBlockError::NotAsAsked.into());
         }
-        check_approvals(&before.membership, &request.hash(), &signed.approvals)
+        check_approvals(&current.membership, &request.hash(), &signed.approvals)
             .map_err(RecoveryBlockError::Approvals)?;
         Ok(check_membership(membership)?)
     }

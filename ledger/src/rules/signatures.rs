@@ -74,7 +74,7 @@ pub fn check_unverified(
     for block in blocks {
         let header = block.header();
         for (position, transaction) in (0_u32..).zip(block.transactions()) {
-            let place = TransactionLocation {
+            let location = TransactionLocation {
                 height: header.height,
                 position,
                 id: transaction.id(),
@@ -82,10 +82,10 @@ pub fn check_unverified(
             if transaction.body().network != header.network {
                 // Verify the pending batch first, so that the earliest error is reported.
                 verify_pending(&mut batch)?;
-                return Err(place.with_error(TransactionValidationError::WrongNetwork));
+                return Err(location.with_error(TransactionValidationError::WrongNetwork));
             }
             if !verified(transaction) {
-                batch.push((place, transaction.signed_hash()));
+                batch.push((location, transaction.signed_hash()));
             }
             if batch.len() == SIGNATURE_BATCH_SIZE {
                 verify_pending(&mut batch)?;
@@ -105,18 +105,18 @@ pub fn collect_signatures(
     proposers: &ProposerSignatures,
     mut verified: impl FnMut(&SignedTransaction) -> bool,
 ) -> Option<Vec<SignedHash>> {
-    let mut claims = proposers.claims().to_vec();
+    let mut signed_hashes = proposers.claims().to_vec();
     for block in blocks {
         for transaction in block.transactions() {
             if transaction.body().network != block.header().network {
                 return None;
             }
             if !verified(transaction) {
-                claims.push(transaction.signed_hash());
+                signed_hashes.push(transaction.signed_hash());
             }
         }
     }
-    Some(claims)
+    Some(signed_hashes)
 }
 
 #[derive(Clone, Copy)]
@@ -127,24 +127,24 @@ struct TransactionLocation {
 }
 
 impl TransactionLocation {
-    const fn with_error(self, fault: TransactionValidationError) -> BadTransaction {
+    const fn with_error(self, error: TransactionValidationError) -> BadTransaction {
         BadTransaction {
             height: self.height,
             position: self.position,
             id: self.id,
-            fault,
+            fault: error,
         }
     }
 }
 
 fn verify_pending(batch: &mut Vec<(TransactionLocation, SignedHash)>) -> Result<(), BadTransaction> {
-    let (places, claims): (Vec<TransactionLocation>, Vec<SignedHash>) = batch.drain(..).unzip();
-    if signature::verify_batch(&claims) {
+    let (locations, signed_hashes): (Vec<TransactionLocation>, Vec<SignedHash>) = batch.drain(..).unzip();
+    if signature::verify_batch(&signed_hashes) {
         return Ok(());
     }
-    let verdicts = signature::verify_each(&claims);
-    match places.iter().zip(verdicts).find(|(_, good)| !good) {
-        Some((place, _)) => Err(place.with_error(TransactionValidationError::WrongSignature)),
+    let results = signature::verify_each(&signed_hashes);
+    match locations.iter().zip(results).find(|(_, valid)| !valid) {
+        Some((location, _)) => Err(location.with_error(TransactionValidationError::WrongSignature)),
         None => Ok(()),
     }
 }

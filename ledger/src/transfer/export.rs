@@ -84,12 +84,12 @@ impl ExportSource {
     /// # Errors
     /// If there is no usable store, or its chain is incomplete.
     pub fn open(dir: &Path) -> Result<Self, ExportSourceError> {
-        let place = verify::find_database(dir).map_err(|refusal| match refusal {
+        let database = verify::find_database(dir).map_err(|error| match error {
             RawOpenError::Error(error) => ExportSourceError::Place(error),
             RawOpenError::Damage(finding) => ExportSourceError::Damaged(finding),
         })?;
         let scratch = tempfile::tempdir().map_err(ExportSourceError::Scratch)?;
-        let store = Store::open_read_only(&place, scratch.path())?;
+        let store = Store::open_read_only(&database, scratch.path())?;
         if let Some(gap) = store.gap() {
             let (first, last) = (gap.first, gap.last.height);
             return Err(ExportSourceError::Gap { first, last });
@@ -99,11 +99,11 @@ impl ExportSource {
         }
         let certificate = store.newest_certificate()?;
         let certified = certificate.as_ref().map_or(Height::ZERO, |newest| newest.height);
-        let known = certified.max(store.commit_hint()?).max(store.view()?.height());
+        let committed = certified.max(store.commit_hint()?).max(store.view()?.height());
         let tip = store.tip().height;
         let last = store
-            .block_id(known)?
-            .ok_or(ExportSourceError::Truncated { tip, known })?;
+            .block_id(committed)?
+            .ok_or(ExportSourceError::Truncated { tip, known: committed })?;
         if let Some(newest) = &certificate
             && store.block_id(certified)?.is_none_or(|id| id.hash != newest.hash)
         {

@@ -17,8 +17,8 @@ use crate::verify::{
     VerifyPhase, VerifyProgress, VerifyReport,
 };
 
-/// Verifies an export against the genesis block. `length` is the input's size in bytes, if known, and is used only to
-/// report progress.
+/// Verifies an export against the genesis block. `length` is the input's size in bytes, or 0 if unknown, and is used
+/// only to report progress.
 ///
 /// # Errors
 /// If the input is not an export or cannot be read, or if [`verify::run_source`] fails.
@@ -51,8 +51,8 @@ pub fn read<T>(
         Ok(blocks) => blocks,
         Err(finding) => return Ok(Err(finding)),
     };
-    let made = reader(&mut blocks);
-    blocks.finish(made).map(Ok)
+    let output = reader(&mut blocks);
+    blocks.finish(output).map(Ok)
 }
 
 /// Verifies an export like [`verify()`], and builds a backup from it in the empty directory `dir`.
@@ -73,23 +73,23 @@ pub fn import(
         Ok(blocks) => blocks,
         Err(finding) => return Ok(VerifyReport::refused(Level::Replay, vec![finding])),
     };
-    let made = dir.join("made");
-    let into = (made.as_path(), Incarnation::default());
-    let report = verify::import(&mut blocks, genesis, into, options, progress)?;
+    let staging = dir.join("made");
+    let target = (staging.as_path(), Incarnation::default());
+    let report = verify::import(&mut blocks, genesis, target, options, progress)?;
     let report = blocks.finish(report)?;
     if report.ok() {
-        write_backup(&made, dir, progress).map_err(VerifyError::Backup)?;
+        write_backup(&staging, dir, progress).map_err(VerifyError::Backup)?;
     }
     Ok(report)
 }
 
-/// Turns the store in `made` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
-fn write_backup(made: &Path, dir: &Path, progress: &mut dyn FnMut(VerifyProgress)) -> Result<(), BackupError> {
-    let store = Store::open(made)?;
+/// Turns the store in `staging` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
+fn write_backup(staging: &Path, dir: &Path, progress: &mut dyn FnMut(VerifyProgress)) -> Result<(), BackupError> {
+    let store = Store::open(staging)?;
     store.checkpoint(&dir.join(STORE_DIR)).map_err(OpenError::from)?;
     drop(store);
-    fs::remove_dir_all(made).map_err(|source| BackupError::System {
-        path: made.to_owned(),
+    fs::remove_dir_all(staging).map_err(|source| BackupError::System {
+        path: staging.to_owned(),
         source,
     })?;
     let step = VerifyPhase::Files;
@@ -129,10 +129,10 @@ impl<R: Read> ExportBlockSource<R> {
         }))
     }
 
-    /// Returns `made`, unless the input failed with an I/O error.
-    fn finish<T>(self, made: T) -> Result<T, VerifyError> {
+    /// Returns `output`, unless the input failed with an I/O error.
+    fn finish<T>(self, output: T) -> Result<T, VerifyError> {
         self.input_error
-            .map_or(Ok(made), |error| Err(VerifyError::Export(error)))
+            .map_or(Ok(output), |error| Err(VerifyError::Export(error)))
     }
 }
 

@@ -25,12 +25,12 @@ impl Store {
         max_bytes: usize,
     ) -> Result<HistoricalPage, StoreError> {
         if !range.reverse {
-            let question = StateQuery::Prefix {
+            let query = StateQuery::Prefix {
                 namespace: range.namespace.clone(),
                 prefix: range.prefix.clone(),
                 after: after.map(ByteBuf::from),
             };
-            return self.scan_before(&question, range.end.as_deref(), height, limit, max_bytes);
+            return self.scan_before(&query, range.end.as_deref(), height, limit, max_bytes);
         }
         let view = self.view()?;
         let size = view.journal_size()?;
@@ -61,10 +61,10 @@ impl HistoricalReader<'_> {
                 break;
             }
             // The entry shows that the key existed at the height, but it may describe a later value.
-            let Some(own) = self.find(key.as_bytes(), false)? else {
+            let Some(exact) = self.find(key.as_bytes(), false)? else {
                 break;
             };
-            let version = own.entry.link.version;
+            let version = exact.entry.link.version;
             let value = self.value(&key, version)?;
             let value = value
                 .ok_or_else(|| self.view.missing_entry_error(self.height))?
