@@ -117,9 +117,9 @@ impl Store {
         network: NetworkId,
         genesis: &Block,
         incarnation: Incarnation,
-        settings: &StoreOptions,
+        options: &StoreOptions,
     ) -> Result<Self, OpenError> {
-        let database = Database::open(dir, settings, &OpenMode::Create)?;
+        let database = Database::open(dir, options, &OpenMode::Create)?;
         // The format version is written in the first batch, so a database without it is an interrupted creation and is
         // empty.
         if database.format()?.is_some() {
@@ -132,7 +132,7 @@ impl Store {
         batch.put_cf(family, meta::INCARNATION, incarnation.0);
         log::put_block(&database, &mut batch, genesis)?;
         database.write(batch, Durability::Synced)?;
-        Self::load(database, settings)
+        Self::load(database, options)
     }
 
     /// Opens the store in `dir`.
@@ -148,8 +148,8 @@ impl Store {
     ///
     /// # Errors
     /// Like [`Self::open`].
-    pub fn open_with(dir: &Path, settings: &StoreOptions) -> Result<Self, OpenError> {
-        Self::load(Database::open(dir, settings, &OpenMode::Write)?, settings)
+    pub fn open_with(dir: &Path, options: &StoreOptions) -> Result<Self, OpenError> {
+        Self::load(Database::open(dir, options, &OpenMode::Write)?, options)
     }
 
     /// Opens the store in `dir` read-only. RocksDB's info log goes to `scratch`, so nothing is written into `dir`.
@@ -157,11 +157,11 @@ impl Store {
     /// # Errors
     /// Like [`Self::open`], except that use by another process is not detected.
     pub fn open_read_only(dir: &Path, scratch: &Path) -> Result<Self, OpenError> {
-        let settings = StoreOptions::default();
-        Self::load(Database::open(dir, &settings, &OpenMode::Read(scratch))?, &settings)
+        let options = StoreOptions::default();
+        Self::load(Database::open(dir, &options, &OpenMode::Read(scratch))?, &options)
     }
 
-    fn load(database: Database, settings: &StoreOptions) -> Result<Self, OpenError> {
+    fn load(database: Database, options: &StoreOptions) -> Result<Self, OpenError> {
         let dir = || database.dir().to_owned();
         match database.format()? {
             Some(FORMAT_VERSION) => {}
@@ -183,7 +183,7 @@ impl Store {
             log::repair::truncate_corrupt_tail(&database, tip)?;
         }
         let database = Arc::new(database);
-        let trigger = usize::try_from(settings.merge_at).unwrap_or(1);
+        let trigger = usize::try_from(options.merge_at).unwrap_or(1);
         let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
         Ok(Self(Arc::new(StoreInner {
             compactor: compactor.transpose()?,
@@ -242,11 +242,11 @@ impl Store {
     /// # Errors
     /// If the file system cannot be queried.
     pub fn free_space(&self) -> Result<u64, StoreError> {
-        let answer = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
+        let stats = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
             what: "querying free disk space",
             error: error.to_string(),
         })?;
-        Ok(answer.f_bavail.saturating_mul(answer.f_frsize))
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     /// Flushes all memtables, which makes the derived data durable.

@@ -84,16 +84,19 @@ pub fn verify_snapshot(
     signed: SignedManifest,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<(VerifyReport, SnapshotVerdict), VerifyError> {
-    let mut image = Some(SnapshotCheck::new(signed));
-    let report = run_with(dir, genesis, VerifyOptions::default(), &mut image, progress)?;
-    Ok((report, image.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict)))
+    let mut snapshot_check = Some(SnapshotCheck::new(signed));
+    let report = run_with(dir, genesis, VerifyOptions::default(), &mut snapshot_check, progress)?;
+    Ok((
+        report,
+        snapshot_check.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict),
+    ))
 }
 
 fn run_with(
     dir: &Path,
     genesis: &Block,
     options: VerifyOptions,
-    image: &mut Option<SnapshotCheck>,
+    snapshot_check: &mut Option<SnapshotCheck>,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
@@ -103,7 +106,7 @@ fn run_with(
         Err(RawOpenError::Error(error)) => return Err(error),
         Err(RawOpenError::Damage(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding])),
     };
-    let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, image, progress);
+    let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, snapshot_check, progress);
     copy.check_environment()?;
     report
 }
@@ -113,14 +116,14 @@ fn audit_copy(
     scratch: &Path,
     (genesis, tip): (&Block, ChainTip),
     options: VerifyOptions,
-    image: &mut Option<SnapshotCheck>,
+    snapshot_check: &mut Option<SnapshotCheck>,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
     let absent = AbsentBodies::read(copy);
     let mut blocks = match StoredBlocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
-        Err(flaw) => {
-            let finding = FindingKind::DamagedDatabase.at(FindingLocation::Copy, flaw.to_string());
+        Err(error) => {
+            let finding = FindingKind::DamagedDatabase.at(FindingLocation::Copy, error.to_string());
             return Ok(VerifyReport::refused(options.level, vec![finding]));
         }
     };
@@ -130,23 +133,23 @@ fn audit_copy(
     if let Some(finding) = first.and_then(|first| check_genesis_network(first, genesis)) {
         return Ok(VerifyReport::refused(options.level, vec![finding]));
     }
-    let whole = absent.is_empty() && options.level == Level::Replay;
+    let can_replay = absent.is_empty() && options.level == Level::Replay;
     let stored_at = side_data::executed_height(copy);
-    let replay = whole.then(|| match image {
+    let replay = can_replay.then(|| match snapshot_check {
         // Checking a snapshot needs every record that a node stores, including the journal entries.
         Some(_) => Replay::storing_all(&scratch.join("replay"), genesis),
         None => Replay::scratch(scratch, genesis, stored_at),
     });
-    let trail = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
-    let mut audit = Audit::new(&mut blocks, tip, trail, options, progress)?;
+    let ancestors = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
+    let mut audit = Audit::new(&mut blocks, tip, ancestors, options, progress)?;
     audit.replay = replay.transpose()?;
     audit.copy = Some(copy);
-    audit.snapshot_check = image.take();
+    audit.snapshot_check = snapshot_check.take();
     audit.stored_at = stored_at;
     audit.report.executed = audit.stored_at.unwrap_or_default();
     audit.verify_blocks()?;
     audit.check_side_data();
-    *image = audit.snapshot_check.take();
+    *snapshot_check = audit.snapshot_check.take();
     audit.report.unchecked.extend(absent.unchecked_notes());
     audit.report.unchecked.extend(copy.unchecked());
     audit.report.partial = !absent.is_empty() && audit.report.level != Level::Headers;
@@ -203,8 +206,8 @@ fn audit_source(
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
-    let trail = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
-    let mut audit = Audit::new(source, tip, trail, options, progress)?;
+    let ancestors = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
+    let mut audit = Audit::new(source, tip, ancestors, options, progress)?;
     audit.replay = replay;
     audit.verify_blocks()?;
     if let Some(replay) = &mut audit.replay {
@@ -239,9 +242,9 @@ fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<AuditFinding> {
     }
     let keys = |membership: &Membership| -> Vec<_> { membership.nodes.iter().map(|node| node.key).collect() };
     let given = keys(genesis.membership());
-    let kin = found.membership().map(keys).unwrap_or_default();
-    let kin = kin.iter().any(|key| given.contains(key));
-    let (kind, detail) = if kin {
+    let shared = found.membership().map(keys).unwrap_or_default();
+    let shared = shared.iter().any(|key| given.contains(key));
+    let (kind, detail) = if shared {
         let detail = format!(
             "the genesis file is not the one that this network was made from: it defines network \
                  {given_id}, but the copy belongs to network {found_id}"

@@ -33,11 +33,11 @@ impl Store {
         max_bytes: usize,
     ) -> Result<Vec<BackfillBlock>, StoreError> {
         let view = self.view()?;
-        let mut past = Vec::new();
+        let mut blocks = Vec::new();
         let (mut bytes, mut height) = (0_usize, last);
         while height >= first && bytes < max_bytes {
             let block = match self.block(height) {
-                Err(StoreError::NotHere { .. }) if !past.is_empty() => break,
+                Err(StoreError::NotHere { .. }) if !blocks.is_empty() => break,
                 block => block?,
             };
             let results = view.results(height)?;
@@ -47,14 +47,14 @@ impl Store {
             bytes = bytes
                 .saturating_add(block.size())
                 .saturating_add(results.outcomes.len());
-            past.push(BackfillBlock {
+            blocks.push(BackfillBlock {
                 block: block.encode(),
                 outcomes: results.outcomes,
             });
             let Some(below) = height.previous() else { break };
             height = below;
         }
-        Ok(past)
+        Ok(blocks)
     }
 }
 
@@ -93,12 +93,12 @@ impl Backfill {
     /// # Errors
     /// [`StateSyncError::Deceit`] if a block or its results do not match the headers. Any error discards all pending
     /// blocks.
-    pub fn add(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
-        self.add_blocks(past).inspect_err(|_| self.forget())
+    pub fn add(&mut self, blocks: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+        self.add_blocks(blocks).inspect_err(|_| self.forget())
     }
 
-    fn add_blocks(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
-        for BackfillBlock { block, outcomes } in past {
+    fn add_blocks(&mut self, blocks: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+        for BackfillBlock { block, outcomes } in blocks {
             let Some((first, height)) = self.wanted().filter(|(first, last)| first <= last) else {
                 break;
             };
@@ -119,11 +119,11 @@ impl Backfill {
     /// The next known execution commitment below the top of the gap: the one in the header of the gap's last block or,
     /// if that lies below the gap, the stored one just under the gap.
     fn commitment_below(&self, gap: &Gap) -> Result<ExecutionCommitment, StoreError> {
-        let named = header(&self.store, gap.last.height)?.executed;
-        let Some(under) = gap.first.previous().filter(|under| *under >= named.height) else {
-            return Ok(named);
+        let commitment = header(&self.store, gap.last.height)?.executed;
+        let Some(previous) = gap.first.previous().filter(|previous| *previous >= commitment.height) else {
+            return Ok(commitment);
         };
-        Ok(self.store.executed_at(under)?.unwrap_or(named))
+        Ok(self.store.executed_at(previous)?.unwrap_or(commitment))
     }
 
     /// Verifies the pending results between the commitments `below` and `gap.last`, and stores the blocks.
@@ -154,8 +154,8 @@ impl Backfill {
             let height = gap.last.height;
             return Err(InvalidSyncData::Results { height }.into());
         }
-        let rest = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
-        Ok(self.store.put_backfill(&records, rest)?)
+        let remaining_gap = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
+        Ok(self.store.put_backfill(&records, remaining_gap)?)
     }
 }
 
@@ -169,8 +169,11 @@ pub(super) fn expect_block(store: &Store, height: Height, bytes: &[u8]) -> Resul
 }
 
 pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError> {
-    let damage = crate::store::BlockCorruption::NoHeader;
-    store.header(height)?.ok_or(StoreError::DamagedBlock { height, damage })
+    let corruption = crate::store::BlockCorruption::NoHeader;
+    store.header(height)?.ok_or(StoreError::DamagedBlock {
+        height,
+        damage: corruption,
+    })
 }
 
 /// The state digest and state root at heights in `below.height + 1..=last.height`, as far as they are known: from a
@@ -183,21 +186,21 @@ fn known_state_hashes(
     let mut states = BTreeMap::from([(last.height, (last.state_digest, last.state_root))]);
     let mut height = below.height.next();
     loop {
-        let named = header(store, height)?.executed;
-        if named.height >= last.height {
+        let commitment = header(store, height)?.executed;
+        if commitment.height >= last.height {
             break;
         }
-        states.insert(named.height, (named.state_digest, named.state_root));
+        states.insert(commitment.height, (commitment.state_digest, commitment.state_root));
         height = height.next();
     }
     let mut height = last.height;
-    while let Some(under) = height.previous().filter(|under| *under > below.height) {
+    while let Some(previous) = height.previous().filter(|previous| *previous > below.height) {
         if let Some(state) = states.get(&height).copied()
             && !header(store, height)?.has_transactions()
         {
-            states.entry(under).or_insert(state);
+            states.entry(previous).or_insert(state);
         }
-        height = under;
+        height = previous;
     }
     Ok(states)
 }

@@ -48,23 +48,23 @@ impl CertifiedTip {
     ///
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend the current tip, or are not certified.
-    pub fn add(&mut self, run: HeaderBatch) -> Result<(), StateSyncError> {
-        let judged = run.verify(&self.tip, self).map_err(InvalidSyncData::from)?;
-        self.tip = judged.tip;
-        self.known.headers.extend(judged.known.headers);
-        self.known.memberships.extend(judged.known.memberships);
+    pub fn add(&mut self, batch: HeaderBatch) -> Result<(), StateSyncError> {
+        let verified = batch.verify(&self.tip, self).map_err(InvalidSyncData::from)?;
+        self.tip = verified.tip;
+        self.known.headers.extend(verified.known.headers);
+        self.known.memberships.extend(verified.known.memberships);
         Ok(())
     }
 }
 
 impl Ancestors for CertifiedTip {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let known = self.known.headers.get(&height).cloned();
-        known.or_else(|| Ancestors::header(&self.store, height))
+        let verified = self.known.headers.get(&height).cloned();
+        verified.or_else(|| Ancestors::header(&self.store, height))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let known = self.known.memberships.get(&height).cloned();
-        known.or_else(|| self.store.membership(height))
+        let verified = self.known.memberships.get(&height).cloned();
+        verified.or_else(|| self.store.membership(height))
     }
 }

@@ -30,10 +30,13 @@ pub struct Chunk {
 impl Chunk {
     /// Appends a record. Returns whether the chunk ends with it.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
-        let record = key.len().saturating_add(value.len());
+        let record_bytes = key.len().saturating_add(value.len());
         self.records.push((key.to_vec().into(), value.to_vec().into()));
-        self.bytes = self.bytes.saturating_add(record).saturating_add(LENGTH_PREFIX_BYTES);
-        self.bytes >= FULL_CHUNK_BYTES || is_chunk_boundary(key, record)
+        self.bytes = self
+            .bytes
+            .saturating_add(record_bytes)
+            .saturating_add(LENGTH_PREFIX_BYTES);
+        self.bytes >= FULL_CHUNK_BYTES || is_chunk_boundary(key, record_bytes)
     }
 
     /// Whether the chunk has no records.
@@ -90,14 +93,15 @@ impl Chunk {
     }
 }
 
-/// Whether a chunk ends after this record of `record` bytes. The key's hash decides, with a probability proportional to
-/// the record's size, so chunks average about [`CHUNK_BYTES`] whatever the size of the values.
-fn is_chunk_boundary(key: &[u8], record: usize) -> bool {
+/// Whether a chunk ends after this record of `record_bytes` bytes. The key's hash decides, with a probability
+/// proportional to the record's size, so chunks average about [`CHUNK_BYTES`] whatever the size of the values.
+fn is_chunk_boundary(key: &[u8], record_bytes: usize) -> bool {
     let hash = Hash::of(Context::SnapshotCut, &[key]);
-    let draw = hash
+    let sample = hash
         .as_bytes()
         .first_chunk()
         .map_or(0, |first| u32::from_le_bytes(*first));
-    let [usual, record] = [CHUNK_BYTES, record].map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX));
-    u64::from(draw).saturating_mul(usual) < record.saturating_mul(1 << 32)
+    let [target_bytes, record_bytes] =
+        [CHUNK_BYTES, record_bytes].map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX));
+    u64::from(sample).saturating_mul(target_bytes) < record_bytes.saturating_mul(1 << 32)
 }

@@ -71,23 +71,23 @@ pub struct SnapshotDownload {
 }
 
 impl SnapshotDownload {
-    /// Starts or resumes a download in the staging directory `dir`. `own` is the node's current store.
+    /// Starts or resumes a download in the staging directory `dir`. `current` is the node's current store.
     ///
     /// # Errors
     /// If a store or file operation fails.
-    pub fn open(dir: &Path, own: &Store, settings: &StoreOptions) -> Result<Self, StateSyncError> {
-        let place = dir.join(STORE);
+    pub fn open(dir: &Path, current: &Store, options: &StoreOptions) -> Result<Self, StateSyncError> {
+        let store_dir = dir.join(STORE);
         fs::create_dir_all(dir.join(CHUNKS)).map_err(file_error(dir))?;
-        let begun = Store::open_with(&place, settings).ok();
-        let store = match begun.filter(|store| is_resumable(store, own)) {
+        let existing = Store::open_with(&store_dir, options).ok();
+        let store = match existing.filter(|store| is_resumable(store, current)) {
             Some(store) => store,
-            None => create_staging_store(&place, own, settings)?,
+            None => create_staging_store(&store_dir, current, options)?,
         };
         let base = match store.gap() {
             Some(gap) => gap.first.previous().unwrap_or_default(),
             None => store.view()?.height(),
         };
-        let mut arrival = Self {
+        let mut download = Self {
             replay_window_ms: store.replay_window_ms()?,
             tip: chain_tip(&store, store.tip().height)?,
             backfill: Backfill::new(store.clone()),
@@ -96,13 +96,13 @@ impl SnapshotDownload {
             manifest: None,
             missing: BTreeSet::new(),
             base,
-            committed: committed_height(own)?,
+            committed: committed_height(current)?,
         };
         if let Ok(bytes) = fs::read(dir.join(MANIFEST)) {
-            arrival.manifest = SignedManifest::decode(&bytes).ok();
-            arrival.find_missing_chunks();
+            download.manifest = SignedManifest::decode(&bytes).ok();
+            download.find_missing_chunks();
         }
-        Ok(arrival)
+        Ok(download)
     }
 
     /// The last header in the staging store.
@@ -122,7 +122,7 @@ impl SnapshotDownload {
     /// # Errors
     /// If the store fails.
     pub fn wanted(&self) -> Result<NextFetch, StateSyncError> {
-        let Some(image) = self.manifest.as_ref().map(|signed| signed.manifest.height) else {
+        let Some(snapshot_height) = self.manifest.as_ref().map(|signed| signed.manifest.height) else {
             return Ok(NextFetch::Manifest);
         };
         if let Some(hash) = self.missing.first() {
@@ -130,19 +130,19 @@ impl SnapshotDownload {
         }
         // The snapshot can only be verified once a certified header commits to the result at its height or later.
         let tip = self.tip.id().height;
-        if self.tip.header().executed.height < image || tip <= self.base || tip < self.committed {
+        if self.tip.header().executed.height < snapshot_height || tip <= self.base || tip < self.committed {
             return Ok(NextFetch::Headers(tip.next()));
         }
-        let named = self.tip.header().executed.height;
-        let mut above = self.tip.id().height;
-        while above > named.max(self.base) {
-            if !self.store.has_body(above)? {
-                return Ok(NextFetch::Blocks(named.max(self.base).next(), above));
+        let commitment_height = self.tip.header().executed.height;
+        let mut height = self.tip.id().height;
+        while height > commitment_height.max(self.base) {
+            if !self.store.has_body(height)? {
+                return Ok(NextFetch::Blocks(commitment_height.max(self.base).next(), height));
             }
-            above = above.previous().unwrap_or_default();
+            height = height.previous().unwrap_or_default();
         }
         match self.backfill.wanted() {
-            Some((first, last)) if !self.has_replay_window(image)? => Ok(NextFetch::Blocks(first, last)),
+            Some((first, last)) if !self.has_replay_window(snapshot_height)? => Ok(NextFetch::Blocks(first, last)),
             _ => Ok(NextFetch::Nothing),
         }
     }
@@ -151,11 +151,11 @@ impl SnapshotDownload {
     ///
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend it, or are not certified.
-    pub fn add_headers(&mut self, run: HeaderBatch) -> Result<(), StateSyncError> {
-        let judged = run.verify(&self.tip, &self.store).map_err(InvalidSyncData::from)?;
-        let (tip, links) = (judged.tip.id(), &judged.links);
-        self.store.append_headers(links, &judged.certificate, tip)?;
-        self.tip = judged.tip;
+    pub fn add_headers(&mut self, batch: HeaderBatch) -> Result<(), StateSyncError> {
+        let verified = batch.verify(&self.tip, &self.store).map_err(InvalidSyncData::from)?;
+        let (tip, links) = (verified.tip.id(), &verified.links);
+        self.store.append_headers(links, &verified.certificate, tip)?;
+        self.tip = verified.tip;
         self.replay_window_ms = self.store.replay_window_ms()?;
         self.backfill.forget();
         let last = self.tip.header().executed;
@@ -168,11 +168,11 @@ impl SnapshotDownload {
     /// Starts downloading the snapshot that `sender` offers. Chunks that are already on disk are reused.
     ///
     /// # Errors
-    /// [`InvalidSyncData::Manifest`] if the manifest belongs to another network or is not signed by `sender`. With
-    /// throwaway keys, a peer could send false snapshots repeatedly without being blamed.
+    /// [`InvalidSyncData::Manifest`] if the manifest belongs to another network or is not signed by `sender`. If any
+    /// key were accepted, a peer could sign false snapshots with throwaway keys and never be blamed.
     pub fn add_manifest(&mut self, signed: SignedManifest, sender: &PublicKey) -> Result<(), StateSyncError> {
-        let is_own = signed.signer == *sender && signed.is_signed();
-        if signed.manifest.network != self.store.network() || !is_own {
+        let is_from_sender = signed.signer == *sender && signed.is_signed();
+        if signed.manifest.network != self.store.network() || !is_from_sender {
             return Err(InvalidSyncData::Manifest.into());
         }
         let path = self.dir.join(MANIFEST);
@@ -199,16 +199,16 @@ impl SnapshotDownload {
     ///
     /// # Errors
     /// [`InvalidSyncData::Block`] or [`InvalidSyncData::Results`] if they do not match the headers.
-    pub fn add_blocks(&mut self, past: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
+    pub fn add_blocks(&mut self, received: Vec<BackfillBlock>) -> Result<(), StateSyncError> {
         let NextFetch::Blocks(first, last) = self.wanted()? else {
             return Ok(());
         };
         if last <= self.tip.header().executed.height {
-            return self.backfill.add(past);
+            return self.backfill.add(received);
         }
         let mut blocks = Vec::new();
         let mut height = last;
-        for BackfillBlock { block, .. } in past {
+        for BackfillBlock { block, .. } in received {
             if height < first {
                 break;
             }
@@ -225,26 +225,23 @@ impl SnapshotDownload {
     }
 
     /// Atomically replaces the node's store in `data` with the staging store. No other handle to either may be open.
-    /// `beside` names the files in `data` that are not part of the store; they are carried over.
+    /// `keep_files` names the files in `data` that are not part of the store; they are carried over.
     ///
     /// # Errors
     /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
     /// holds either the old store or the new one.
-    pub fn install(self, own: Store, data: &Path, beside: &[&str]) -> Result<(), StateSyncError> {
-        let committed = committed_height(&own)?;
-        if self.store.block_id(committed)? != own.block_id(committed)? {
+    pub fn install(self, current: Store, data: &Path, keep_files: &[&str]) -> Result<(), StateSyncError> {
+        let committed = committed_height(&current)?;
+        if self.store.block_id(committed)? != current.block_id(committed)? {
             return Err(StateSyncError::Conflict(committed));
         }
-        self.store.copy_raft_state(&own)?;
+        self.store.copy_raft_state(&current)?;
         self.store.flush()?;
         let Self {
-            dir,
-            store,
-            backfill: past,
-            ..
+            dir, store, backfill, ..
         } = self;
-        drop((store, past, own));
-        super::install::exchange(&dir.join(STORE), data, beside)?;
+        drop((store, backfill, current));
+        super::install::exchange(&dir.join(STORE), data, keep_files)?;
         fs::remove_dir_all(&dir).map_err(file_error(&dir))
     }
 
@@ -259,8 +256,8 @@ impl SnapshotDownload {
     /// The snapshot's total number of chunks, and the number still missing.
     #[must_use]
     pub fn chunks(&self) -> (usize, usize) {
-        let all = self.manifest.as_ref().map_or(0, |signed| signed.manifest.chunks.len());
-        (all, self.missing.len())
+        let total = self.manifest.as_ref().map_or(0, |signed| signed.manifest.chunks.len());
+        (total, self.missing.len())
     }
 
     /// Discards the manifest, so that another one is requested next. Downloaded chunks are kept for reuse.
@@ -293,17 +290,14 @@ impl SnapshotDownload {
     }
 
     /// Deletes the staging store and recreates it from the node's own store.
-    pub(super) fn reset_staging_store(self, own: &Store, settings: &StoreOptions) -> Result<Self, StateSyncError> {
+    pub(super) fn reset_staging_store(self, current: &Store, options: &StoreOptions) -> Result<Self, StateSyncError> {
         let Self {
-            dir,
-            store,
-            backfill: past,
-            ..
+            dir, store, backfill, ..
         } = self;
-        drop((store, past));
-        let place = dir.join(STORE);
-        fs::remove_dir_all(&place).map_err(file_error(&place))?;
-        Self::open(&dir, own, settings)
+        drop((store, backfill));
+        let store_dir = dir.join(STORE);
+        fs::remove_dir_all(&store_dir).map_err(file_error(&store_dir))?;
+        Self::open(&dir, current, options)
     }
 
     pub(super) const fn store(&self) -> &Store {
@@ -320,47 +314,52 @@ impl SnapshotDownload {
         self.missing = missing.copied().collect();
     }
 
-    /// Whether all blocks needed to rebuild the replay-protection set at height `image` are stored, with their results.
-    fn has_replay_window(&self, image: Height) -> Result<bool, StoreError> {
+    /// Whether all blocks needed to rebuild the replay-protection set at `snapshot_height` are stored, with
+    /// their results.
+    fn has_replay_window(&self, snapshot_height: Height) -> Result<bool, StoreError> {
         match self.store.gap() {
-            Some(gap) => Ok(gap.last.height < image && self.is_outside_replay_window(gap.last.height, image)?),
+            Some(gap) => {
+                Ok(gap.last.height < snapshot_height
+                    && self.is_outside_replay_window(gap.last.height, snapshot_height)?)
+            }
             None => Ok(true),
         }
     }
 
-    /// Whether every transaction of the block at `height` has left the replay-protection set by height `image`.
-    pub(super) fn is_outside_replay_window(&self, height: Height, image: Height) -> Result<bool, StoreError> {
-        let latest = header(&self.store, height)?.time.plus(self.replay_window_ms);
-        Ok(latest <= replay_boundary(header(&self.store, image)?.time))
+    /// Whether every transaction of the block at `height` has left the replay-protection set by height
+    /// `snapshot_height`.
+    pub(super) fn is_outside_replay_window(&self, height: Height, snapshot_height: Height) -> Result<bool, StoreError> {
+        let latest_expiry = header(&self.store, height)?.time.plus(self.replay_window_ms);
+        Ok(latest_expiry <= replay_boundary(header(&self.store, snapshot_height)?.time))
     }
 }
 
-/// The highest block in `own` that is known to be committed.
-pub(super) fn committed_height(own: &Store) -> Result<Height, StoreError> {
-    Ok(own.commit_hint()?.min(own.tip().height))
+/// The highest block in `current` that is known to be committed.
+pub(super) fn committed_height(current: &Store) -> Result<Height, StoreError> {
+    Ok(current.commit_hint()?.min(current.tip().height))
 }
 
-/// Whether `store` is a staging store of the same node as `own`, with a higher, certified tip. After a crash during
+/// Whether `store` is a staging store of the same node as `current`, with a higher, certified tip. After a crash during
 /// installation, the staging directory may instead hold the replaced store, whose tip is not proven final.
-fn is_resumable(store: &Store, own: &Store) -> bool {
+fn is_resumable(store: &Store, current: &Store) -> bool {
     let tip = store.tip();
     let certificate = store.certificate(tip.height).ok().flatten();
-    let same = (store.network(), store.incarnation()) == (own.network(), own.incarnation());
-    same && tip.height > own.tip().height && certificate.is_some_and(|certificate| certificate.hash == tip.hash)
+    let same = (store.network(), store.incarnation()) == (current.network(), current.incarnation());
+    same && tip.height > current.tip().height && certificate.is_some_and(|certificate| certificate.hash == tip.hash)
 }
 
-/// Creates the staging store as a copy of `own`, truncated to its executed height. If `own` has a gap, the copy starts
-/// from block 0 instead, because a store can have only one gap.
-fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, StateSyncError> {
-    if place.exists() {
-        fs::remove_dir_all(place).map_err(file_error(place))?;
+/// Creates the staging store as a copy of `current`, truncated to its executed height. If `current` has a gap, the copy
+/// starts from block 0 instead, because a store can have only one gap.
+fn create_staging_store(store_dir: &Path, current: &Store, options: &StoreOptions) -> Result<Store, StateSyncError> {
+    if store_dir.exists() {
+        fs::remove_dir_all(store_dir).map_err(file_error(store_dir))?;
     }
-    let store = if own.gap().is_some() {
-        let genesis = block(own, Height::ZERO)?;
-        Store::create_with(place, own.network(), &genesis, own.incarnation(), settings)?
+    let store = if current.gap().is_some() {
+        let genesis = block(current, Height::ZERO)?;
+        Store::create_with(store_dir, current.network(), &genesis, current.incarnation(), options)?
     } else {
-        own.checkpoint(place)?;
-        Store::open_with(place, settings)?
+        current.checkpoint(store_dir)?;
+        Store::open_with(store_dir, options)?
     };
     let executed = Executor::open(&store)?.executed().height;
     let from = executed.next();
@@ -373,9 +372,9 @@ fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> R
 /// The chain tip of `store` as of `height`.
 pub(super) fn chain_tip(store: &Store, height: Height) -> Result<ChainTip, StateSyncError> {
     let header = header(store, height)?;
-    let in_force = block(store, header.membership)?;
+    let membership_block = block(store, header.membership)?;
     let hash = header.hash();
-    let restored = ChainTip::restore(header, hash, store.frontier_to(height)?, &in_force);
+    let restored = ChainTip::restore(header, hash, store.frontier_to(height)?, &membership_block);
     let damage = BlockCorruption::NoMembership;
     Ok(restored.map_err(|_| StoreError::DamagedBlock { height, damage })?)
 }

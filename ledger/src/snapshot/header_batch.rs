@@ -71,27 +71,27 @@ impl Store {
     /// # Errors
     /// If a record is corrupt.
     pub fn header_run(&self, first: Height) -> Result<Option<HeaderBatch>, StoreError> {
-        let (mut most, mut longer) = (MAX_HEADER_BATCH, None);
-        while let Some(run) = self.header_batch_up_to(first, most)? {
-            if most == 1 || run.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
-                return Ok(Some(run));
+        let (mut max_headers, mut oversized) = (MAX_HEADER_BATCH, None);
+        while let Some(batch) = self.header_batch_up_to(first, max_headers)? {
+            if max_headers == 1 || batch.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
+                return Ok(Some(batch));
             }
             // Membership blocks can be large. Try a shorter batch, and fall back to this one if that has no
             // certificate.
-            longer = Some(run);
-            most /= 2;
+            oversized = Some(batch);
+            max_headers /= 2;
         }
-        Ok(longer)
+        Ok(oversized)
     }
 
-    fn header_batch_up_to(&self, first: Height, most: usize) -> Result<Option<HeaderBatch>, StoreError> {
-        let most = u64::try_from(most).unwrap_or(u64::MAX);
+    fn header_batch_up_to(&self, first: Height, max_headers: usize) -> Result<Option<HeaderBatch>, StoreError> {
+        let max_headers = u64::try_from(max_headers).unwrap_or(u64::MAX);
         let mut last = None;
         // End at the last certificate in the first half of the range or, failing that, at the first one after it.
         for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
             let height = decode_height_key(&record?.0).map_or(Height(u64::MAX), |height| height);
             let length = height.since(first).saturating_add(1);
-            if length > most || (last.is_some() && length > most.div_ceil(2)) {
+            if length > max_headers || (last.is_some() && length > max_headers.div_ceil(2)) {
                 break;
             }
             last = Some(height);
@@ -134,40 +134,41 @@ impl HeaderBatch {
         stored: &dyn Ancestors,
     ) -> Result<VerifiedHeaderBatch, HeaderBatchError> {
         let mut tip = tip.clone();
-        let mut ahead = ExtendedAncestors::new(stored);
-        let mut claims = ProposerSignatures::default();
+        let mut ancestors = ExtendedAncestors::new(stored);
+        let mut signatures = ProposerSignatures::default();
         let mut links = Vec::with_capacity(self.links.len());
         for link in self.links {
             let height = tip.id().height.next();
-            let form = |error| HeaderBatchError::Form { height, error };
-            let rule = |fault: BlockValidationError| HeaderBatchError::Rule {
+            let form_error = |error| HeaderBatchError::Form { height, error };
+            let rule_error = |fault: BlockValidationError| HeaderBatchError::Rule {
                 height,
                 fault: Box::new(fault),
             };
             tip = if let Some(body) = &link.body {
-                let block = Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form)?;
+                let block =
+                    Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form_error)?;
                 if block.header().kind != BlockKind::Membership {
-                    return Err(form(BlockError::WrongKind));
+                    return Err(form_error(BlockError::WrongKind));
                 }
-                tip.check_with_ancestors(&block, &ahead).map_err(rule)?
+                tip.check_with_ancestors(&block, &ancestors).map_err(rule_error)?
             } else {
-                let error = |error| form(BlockError::Decode { part: "header", error });
+                let error = |error| form_error(BlockError::Decode { part: "header", error });
                 let header: Header = codec::decode(&link.header, MAX_HEADER_BYTES).map_err(error)?;
                 let hash = Hash::of(Context::Header, &[&link.header]);
-                let next = tip.check_header(&header, hash).map_err(rule)?;
-                claims
+                let next = tip.check_header(&header, hash).map_err(rule_error)?;
+                signatures
                     .push(tip.membership(), &header, hash, link.signature)
-                    .map_err(rule)?;
+                    .map_err(rule_error)?;
                 next
             };
-            ahead.extend(&tip);
+            ancestors.extend(&tip);
             links.push((height, tip.id().hash, link));
         }
         let height = links
             .last()
             .map(|(height, ..)| *height)
             .ok_or(HeaderBatchError::Empty)?;
-        claims.check().map_err(|(height, fault)| HeaderBatchError::Rule {
+        signatures.check().map_err(|(height, fault)| HeaderBatchError::Rule {
             height,
             fault: Box::new(fault),
         })?;
@@ -177,7 +178,7 @@ impl HeaderBatch {
             tip,
             links,
             certificate: self.certificate,
-            known: ahead.known,
+            known: ancestors.known,
         })
     }
 }
@@ -197,8 +198,11 @@ struct ExtendedAncestors<'a> {
 
 impl<'a> ExtendedAncestors<'a> {
     fn new(stored: &'a dyn Ancestors) -> Self {
-        let known = VerifiedHeaders::default();
-        Self { stored, known }
+        let verified = VerifiedHeaders::default();
+        Self {
+            stored,
+            known: verified,
+        }
     }
 
     fn extend(&mut self, tip: &ChainTip) {
@@ -213,12 +217,12 @@ impl<'a> ExtendedAncestors<'a> {
 
 impl Ancestors for ExtendedAncestors<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let ahead = self.known.headers.get(&height).cloned();
-        ahead.or_else(|| self.stored.header(height))
+        let verified = self.known.headers.get(&height).cloned();
+        verified.or_else(|| self.stored.header(height))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let ahead = self.known.memberships.get(&height).cloned();
-        ahead.or_else(|| self.stored.membership(height))
+        let verified = self.known.memberships.get(&height).cloned();
+        verified.or_else(|| self.stored.membership(height))
     }
 }

@@ -11,20 +11,23 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{StateSyncError, file_error};
 
-/// Exchanges the directories `made` and `data`. The files named in `beside` must stay in `data`, so they are first
-/// copied into `made`.
-pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), StateSyncError> {
-    for name in beside {
-        let (from, to) = (data.join(name), made.join(name));
+/// Exchanges the directories `staging` and `data`. The files named in `keep_files` must stay in `data`, so they are
+/// first copied into `staging`.
+pub(super) fn exchange(staging: &Path, data: &Path, keep_files: &[&str]) -> Result<(), StateSyncError> {
+    for name in keep_files {
+        let (from, to) = (data.join(name), staging.join(name));
         fs::copy(&from, &to)
             .and_then(|_| File::open(&to)?.sync_all())
             .map_err(file_error(&from))?;
     }
-    sync_dir(made)?;
-    renameat_with(CWD, made, CWD, data, RenameFlags::EXCHANGE)
+    sync_dir(staging)?;
+    renameat_with(CWD, staging, CWD, data, RenameFlags::EXCHANGE)
         .map_err(io::Error::from)
         .map_err(file_error(data))?;
-    [made, data].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
+    [staging, data]
+        .into_iter()
+        .filter_map(Path::parent)
+        .try_for_each(sync_dir)
 }
 
 fn sync_dir(dir: &Path) -> Result<(), StateSyncError> {

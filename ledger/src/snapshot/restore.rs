@@ -32,52 +32,52 @@ pub enum RestoreOutcome {
 }
 
 impl SnapshotDownload {
-    /// Loads the snapshot, executes the later blocks and checks the result against the certified headers. `own` is the
-    /// node's current store.
+    /// Loads the snapshot, executes the later blocks and checks the result against the certified headers. `current` is
+    /// the node's current store.
     ///
     /// # Errors
     /// If a store or file operation fails. An invalid snapshot is reported as [`RestoreOutcome::Deceived`].
     pub fn assemble(
         mut self,
-        own: &Store,
-        settings: &StoreOptions,
-        workers: ExecutionPool,
+        current: &Store,
+        options: &StoreOptions,
+        pool: ExecutionPool,
     ) -> Result<RestoreOutcome, StateSyncError> {
         let Some(signed) = self.manifest().cloned().map(Box::new) else {
             return Ok(RestoreOutcome::Whole(self));
         };
         let manifest = &signed.manifest;
         if header(self.store(), manifest.height)?.hash() != manifest.block {
-            let deceit = InvalidSyncData::History(manifest.height);
+            let misbehaviour = InvalidSyncData::History(manifest.height);
             self.forget_manifest()?;
-            return Ok(RestoreOutcome::Deceived(self, signed, deceit));
+            return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
         }
-        let deceit = InvalidSyncData::State(manifest.height);
-        let named = first_commitment_from(self.store(), manifest.height)?;
+        let misbehaviour = InvalidSyncData::State(manifest.height);
+        let certified = first_commitment_from(self.store(), manifest.height)?;
         match self.load_snapshot(manifest)? {
-            Some((executed, lattice)) if named.height > executed.height || named == executed => {
+            Some((executed, lthash)) if certified.height > executed.height || certified == executed => {
                 // Record the executed height only after this check, so that a rejected state is never marked as
                 // executed.
-                self.store().set_executed(executed, &lattice)?;
+                self.store().set_executed(executed, &lthash)?;
             }
             _ => {
                 self.forget_manifest()?;
-                return Ok(RestoreOutcome::Deceived(self, signed, deceit));
+                return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
             }
         }
-        let mut executor = Executor::open_with(self.store(), workers)?;
-        let is_true = match self.execute_to(&mut executor, named.height) {
-            Ok(()) => executor.executed() == named,
+        let mut executor = Executor::open_with(self.store(), pool)?;
+        let is_valid = match self.execute_to(&mut executor, certified.height) {
+            Ok(()) => executor.executed() == certified,
             // Inconsistent records must come from the snapshot: disk corruption would fail a checksum first.
             Err(StoreError::DamagedRecord { .. }) => false,
             Err(error) => return Err(error.into()),
         };
-        if !is_true {
+        if !is_valid {
             drop(executor);
             // Discard everything that was derived from the invalid state.
-            let mut arrival = self.reset_staging_store(own, settings)?;
-            arrival.forget_manifest()?;
-            return Ok(RestoreOutcome::Deceived(arrival, signed, deceit));
+            let mut download = self.reset_staging_store(current, options)?;
+            download.forget_manifest()?;
+            return Ok(RestoreOutcome::Deceived(download, signed, misbehaviour));
         }
         self.execute_to(&mut executor, self.tip().height)?;
         drop(executor);
@@ -100,8 +100,8 @@ impl SnapshotDownload {
     ) -> Result<Option<(ExecutionCommitment, LtHash)>, StateSyncError> {
         let store = self.store();
         store.clear_state()?;
-        let (mut lattice, mut last) = (LtHash::new(), None);
-        let digesting = header(store, Height::ZERO)?.digesting();
+        let (mut lthash, mut last_key) = (LtHash::new(), None);
+        let digest_mode = header(store, Height::ZERO)?.digesting();
         let (state, journal) = manifest.parts();
         for hash in state {
             let bytes = self.read_chunk(*hash)?;
@@ -109,14 +109,14 @@ impl SnapshotDownload {
                 return Ok(None);
             };
             // Keys must ascend across chunks too, or a duplicate key would be counted twice in the digest.
-            if records.first().map(|(key, _)| key) <= last.as_ref() {
+            if records.first().map(|(key, _)| key) <= last_key.as_ref() {
                 return Ok(None);
             }
             for (key, stored) in &records {
-                lattice.add_element(&digesting.element(key, stored.as_ref()));
+                lthash.add_element(&digest_mode.element(key, stored.as_ref()));
             }
             store.put_state(&records)?;
-            last = records.into_iter().next_back().map(|(key, _)| key);
+            last_key = records.into_iter().next_back().map(|(key, _)| key);
         }
         let Some(state_root) = self.load_journal(journal, manifest.height)? else {
             return Ok(None);
@@ -124,11 +124,11 @@ impl SnapshotDownload {
         self.rebuild_replay_protection(manifest.height)?;
         let executed = ExecutionCommitment {
             height: manifest.height,
-            state_digest: lattice.digest(),
+            state_digest: lthash.digest(),
             results_chain: store.executed_at(manifest.height)?.unwrap_or_default().results_chain,
             state_root,
         };
-        Ok(Some((executed, lattice)))
+        Ok(Some((executed, lthash)))
     }
 
     /// Reads a downloaded chunk. It was verified on arrival, so a hash mismatch is the local disk's fault, not a
@@ -153,19 +153,19 @@ impl SnapshotDownload {
             let Ok(entries) = Chunk::decode_entries(&self.read_chunk(*hash)?) else {
                 return Ok(None);
             };
-            let follow = entries
+            let is_consecutive = entries
                 .iter()
                 .map(|(index, _)| *index)
                 .eq((journal.size()..).take(entries.len()));
-            if !follow {
+            if !is_consecutive {
                 return Ok(None);
             }
             let entries: Vec<JournalEntry> = entries.into_iter().map(|(_, entry)| entry).collect();
             self.store().put_journal_entries(&mut journal, &entries)?;
         }
         let genesis = block(self.store(), Height::ZERO)?;
-        let kept = genesis.membership().is_some_and(|first| first.parameters.state_proofs);
-        Ok(match (kept, height) {
+        let has_journal = genesis.membership().is_some_and(|first| first.parameters.state_proofs);
+        Ok(match (has_journal, height) {
             (false, _) => (journal.size() == 0).then_some(Hash::ZERO),
             // No header commits to the initial journal's root, but that root is the same in every network.
             (true, Height::ZERO) => (journal.root() == Journal::default().root()).then_some(Hash::ZERO),
@@ -173,22 +173,22 @@ impl SnapshotDownload {
         })
     }
 
-    /// Rebuilds the replay-protection set as of height `image` from the blocks up to that height.
-    fn rebuild_replay_protection(&self, image: Height) -> Result<(), StateSyncError> {
+    /// Rebuilds the replay-protection set as of height `snapshot_height` from the blocks up to that height.
+    fn rebuild_replay_protection(&self, snapshot_height: Height) -> Result<(), StateSyncError> {
         let store = self.store();
-        let boundary = replay_boundary(header(store, image)?.time);
-        let mut at = Some(image);
+        let boundary = replay_boundary(header(store, snapshot_height)?.time);
+        let mut at = Some(snapshot_height);
         while let Some(height) = at {
-            if self.is_outside_replay_window(height, image)? {
+            if self.is_outside_replay_window(height, snapshot_height)? {
                 break;
             }
             let results = store.view()?.results(height)?;
             let outcomes = results.map(|results| results.outcomes).unwrap_or_default();
             let block = block(store, height)?;
-            let known = block.transactions().iter().zip(&outcomes);
-            let known =
-                known.filter(|(_, outcome)| !matches!(outcome, Outcome::Failed(Reason::Expired | Reason::Duplicate)));
-            let entries = known.map(|(transaction, _)| ReplayKey::of(transaction));
+            let executed = block.transactions().iter().zip(&outcomes);
+            let executed = executed
+                .filter(|(_, outcome)| !matches!(outcome, Outcome::Failed(Reason::Expired | Reason::Duplicate)));
+            let entries = executed.map(|(transaction, _)| ReplayKey::of(transaction));
             let entries: Vec<ReplayKey> = entries.filter(|entry| entry.expires_at > boundary).collect();
             store.put_replay_keys(&entries)?;
             at = height.previous();
@@ -201,9 +201,9 @@ impl SnapshotDownload {
 fn first_commitment_from(store: &Store, height: Height) -> Result<ExecutionCommitment, StoreError> {
     let mut at = height.next();
     loop {
-        let named = header(store, at)?.executed;
-        if named.height >= height {
-            return Ok(named);
+        let commitment = header(store, at)?.executed;
+        if commitment.height >= height {
+            return Ok(commitment);
         }
         at = at.next();
     }

@@ -31,7 +31,7 @@ impl<'s> StateSnapshot<'s> {
     /// If a record cannot be read.
     pub fn take(store: &'s Store) -> Result<Option<Self>, StoreError> {
         let view = store.view()?;
-        let offered = store.pin_snapshot(view.height());
+        let pin = store.pin_snapshot(view.height());
         // Use the last block with transactions: a header will eventually commit to its result, but no block is made
         // just to commit to the result of an empty one.
         let height = store.last_change(view.height())?;
@@ -43,7 +43,7 @@ impl<'s> StateSnapshot<'s> {
             chunks: Vec::new(),
             journal: 0,
         };
-        let mut begins = BTreeMap::new();
+        let mut chunk_starts = BTreeMap::new();
         for family in [Family::State, Family::Journal] {
             let mut next: Box<[u8]> = Box::default();
             while let Some(LocatedChunk { chunk, first, after }) = read_chunk(&view, family, &next)? {
@@ -57,15 +57,15 @@ impl<'s> StateSnapshot<'s> {
                     _ => manifest.journal = manifest.journal.saturating_add(1),
                 }
                 manifest.chunks.push(hash);
-                begins.insert(hash, (family, first));
+                chunk_starts.insert(hash, (family, first));
                 next = after;
             }
         }
         Ok(Some(Self {
             view,
             manifest,
-            chunk_starts: begins,
-            _offered: offered,
+            chunk_starts,
+            _offered: pin,
         }))
     }
 
@@ -102,10 +102,10 @@ fn read_chunk(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option
     let mut last: Box<[u8]> = Box::default();
     for record in view.records_from(family, from)? {
         let (key, value) = record?;
-        let ended = chunk.push(&key, &value);
+        let is_complete = chunk.push(&key, &value);
         first.get_or_insert_with(|| key.clone());
         last = key;
-        if ended {
+        if is_complete {
             break;
         }
     }

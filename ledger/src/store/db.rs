@@ -22,9 +22,10 @@ use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
 use crate::store::schema::{FORMAT_VERSION, Family, meta};
 
-/// With more level-0 tables than this, a log family is scanned by point lookups.
+/// With more level-0 tables than this, a log family (`headers`, `bodies` or `journal`) is scanned by point lookups
+/// instead of an iterator.
 pub(super) const MAX_ITERATED_TABLES: usize = 64;
-/// See [`Database::scattered_read`].
+/// The share of execution's reads that fill the block cache. See [`Database::scattered_read`].
 const KEEP_ONE_IN: u32 = 16;
 /// 2^32 divided by the golden ratio. Unlike a plain counter, its multiples do not correlate with a periodic read
 /// pattern.
@@ -94,8 +95,8 @@ impl Database {
                 database.set_wal_dir(scratch);
                 database.set_use_direct_reads(*direct);
                 let names = [Family::Headers.name(), Family::Bodies.name()];
-                let of_log = families.into_iter().filter(|family| names.contains(&family.name()));
-                DB::open_cf_descriptors_as_secondary(&database, dir, scratch, of_log)
+                let log_families = families.into_iter().filter(|family| names.contains(&family.name()));
+                DB::open_cf_descriptors_as_secondary(&database, dir, scratch, log_families)
             }
         };
         let db = opened.map_err(|error| classify_open_error(dir, mode, &error))?;
@@ -153,24 +154,24 @@ impl Database {
     }
 
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
-        let found = self.db.get_pinned_cf(self.family(family)?, key);
-        Ok(found.map_err(|error| read_error(family, error))?.is_some())
+        let value = self.db.get_pinned_cf(self.family(family)?, key);
+        Ok(value.map_err(|error| read_error(family, error))?.is_some())
     }
 
-    /// Looks up `keys` in one multi-get, and maps each result with `read`, in the order of `keys`.
+    /// Looks up `keys` in one multi-get, and maps each result with `decode`, in the order of `keys`.
     pub(super) fn get_many<K: AsRef<[u8]>, T>(
         &self,
         family: Family,
         keys: &[K],
-        mut read: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
+        mut decode: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
         let handle = self.family(family)?;
-        let found = self
+        let values = self
             .db
             .batched_multi_get_cf_opt(handle, keys, false, &self.scattered_read(family));
-        let answers = keys.iter().zip(found);
-        answers
-            .map(|(key, value)| read(key, value.map_err(|error| read_error(family, error))?.as_deref()))
+        let results = keys.iter().zip(values);
+        results
+            .map(|(key, value)| decode(key, value.map_err(|error| read_error(family, error))?.as_deref()))
             .collect()
     }
 
@@ -189,13 +190,13 @@ impl Database {
         &'d self,
         family: Family,
         snapshot: Option<&'d Snapshot<'d>>,
-        how: ReadOptions,
+        options: ReadOptions,
     ) -> Result<FamilyScan<'d>, StoreError> {
         let source = ScanSource {
             snapshot,
             ..self.scan_source(family)?
         };
-        Ok(source.scan(MAX_ITERATED_TABLES, how))
+        Ok(source.scan(MAX_ITERATED_TABLES, options))
     }
 
     /// An iterator over a family as it is now. Use [`Self::scan`] for the log families.
@@ -216,11 +217,11 @@ impl Database {
     /// read in [`KEEP_ONE_IN`] fills the block cache. Index blocks and hot keys still get there soon (bimodal
     /// insertion: Qureshi et al., ISCA 2007).
     fn scattered_read(&self, family: Family) -> ReadOptions {
-        let mut how = ReadOptions::default();
+        let mut options = ReadOptions::default();
         if matches!(family, Family::State | Family::Places) {
-            how.fill_cache(self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
+            options.fill_cache(self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
         }
-        how
+        options
     }
 
     /// The live SST files of a column family.
@@ -230,25 +231,25 @@ impl Database {
         Ok(tables)
     }
 
-    /// Reads what a compaction of an inclusive key range would read, including overwritten and deleted records, for as
-    /// long as `go_on` says so. Fails if that would open too many files.
+    /// Reads what a compaction of an inclusive key range would read, including overwritten and deleted records, to
+    /// detect corruption. Stops early if `should_continue` returns false. Fails if the scan would open too many files.
     pub(super) fn check_tables(
         &self,
         family: Family,
         range: (&[u8], &[u8]),
-        go_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(), StoreError> {
-        let mut how = bulk_read();
+        let mut options = bulk_read();
         #[expect(deprecated, reason = "the only way to read the records that a range deletion covers")]
-        how.set_ignore_range_deletions(true);
-        let records = self.scan_source(family)?.scan(open_files::budget(), how);
+        options.set_ignore_range_deletions(true);
+        let records = self.scan_source(family)?.scan(open_files::budget(), options);
         if records.uses_lookups() {
             return Err(StoreError::System {
                 what: "checking tables before a compaction",
                 error: format!("{} has too many tables for the limit on open files", family.name()),
             });
         }
-        read_range(records, range, go_on).map_err(|error| read_error(family, error))
+        read_range(records, range, should_continue).map_err(|error| read_error(family, error))
     }
 
     /// [`Self::check_tables`] for the range of one table that overlaps no other. Point lookups are enough for it, and
@@ -257,16 +258,17 @@ impl Database {
         &self,
         family: Family,
         range: (&[u8], &[u8]),
-        go_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(), StoreError> {
         let source = self.scan_source(family)?;
-        if !source.needs_lookups(MAX_ITERATED_TABLES) && self.check_tables(family, range, &go_on).is_ok() {
+        if !source.needs_lookups(MAX_ITERATED_TABLES) && self.check_tables(family, range, &should_continue).is_ok() {
             return Ok(());
         }
         if !options::is_log(family) {
-            return self.check_tables(family, range, go_on);
+            return self.check_tables(family, range, should_continue);
         }
-        read_range(FamilyScan::Lookups(source, Ok(None)), range, go_on).map_err(|error| read_error(family, error))
+        read_range(FamilyScan::Lookups(source, Ok(None)), range, should_continue)
+            .map_err(|error| read_error(family, error))
     }
 
     /// Compacts the key range from `first` to `end`, which frees the space of deleted records.
@@ -277,10 +279,10 @@ impl Database {
 
     /// Like [`Self::compact`], but also merges the tables that are in the last level already.
     pub(super) fn rewrite(&self, family: Family, first: &[u8], last: &[u8]) -> Result<(), StoreError> {
-        let mut how = CompactOptions::default();
-        how.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         self.db
-            .compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &how);
+            .compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &options);
         Ok(())
     }
 
@@ -299,10 +301,10 @@ impl Database {
         if !self.writable {
             return Err(StoreError::ReadOnly);
         }
-        let mut how = WriteOptions::default();
-        how.set_sync(durability == Durability::Synced);
-        how.disable_wal(durability == Durability::Derived);
-        Ok(self.db.write_opt(batch, &how)?)
+        let mut options = WriteOptions::default();
+        options.set_sync(durability == Durability::Synced);
+        options.disable_wal(durability == Durability::Derived);
+        Ok(self.db.write_opt(batch, &options)?)
     }
 
     /// Flushes the memtables of all column families.
@@ -332,11 +334,11 @@ pub(super) fn read_error(family: Family, error: rocksdb::Error) -> StoreError {
     }
 }
 
-/// Whether `dir` holds a database. An error means that the system does not let us find out.
+/// Whether `dir` holds a database. Fails if that cannot be determined, for example for lack of permission.
 fn has_store(dir: &Path) -> Result<bool, StoreError> {
     let current = dir.join("CURRENT");
     match current.metadata() {
-        Ok(found) => Ok(found.is_file()),
+        Ok(metadata) => Ok(metadata.is_file()),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
         Err(error) => Err(StoreError::System {
             what: "looking for the store",
@@ -348,10 +350,10 @@ fn has_store(dir: &Path) -> Result<bool, StoreError> {
 fn read_range(
     mut records: FamilyScan<'_>,
     (first, last): (&[u8], &[u8]),
-    go_on: impl Fn() -> bool,
+    should_continue: impl Fn() -> bool,
 ) -> Result<(), rocksdb::Error> {
     records.seek(first);
-    while records.key().is_some_and(|key| key < last) && go_on() {
+    while records.key().is_some_and(|key| key < last) && should_continue() {
         records.next();
     }
     records.status()
@@ -359,10 +361,10 @@ fn read_range(
 
 /// Read options for long scans: verify checksums and do not fill the block cache.
 pub(super) fn bulk_read() -> ReadOptions {
-    let mut how = ReadOptions::default();
-    how.fill_cache(false);
-    how.set_verify_checksums(true);
-    how
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_verify_checksums(true);
+    options
 }
 
 fn read_format(bytes: &[u8]) -> u32 {
@@ -385,8 +387,8 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
         OpenMode::Create | OpenMode::Write => None,
     };
     let names = [Family::Meta.name()];
-    let settings = options::database(&StoreOptions::default(), scratch);
-    let found = DB::open_cf_for_read_only(&settings, dir, names, false)
+    let db_options = options::database(&StoreOptions::default(), scratch);
+    let found = DB::open_cf_for_read_only(&db_options, dir, names, false)
         .ok()
         .and_then(|db| {
             let handle = db.cf_handle(Family::Meta.name())?;

@@ -64,8 +64,8 @@ pub enum OpenError {
 }
 
 /// Advice for a store with another format version.
-const fn format_advice(found: u32, known: u32) -> &'static str {
-    if found < known {
+const fn format_advice(found: u32, supported: u32) -> &'static str {
+    if found < supported {
         "an earlier version wrote it. Nothing was changed. Keep using that version, or migrate the ledger \
              as described in docs/operating.md, \"Upgrading\""
     } else {
@@ -224,8 +224,8 @@ impl OpenError {
 
 /// Whether a message from RocksDB reports a failure of the operating system or the device.
 ///
-/// The C API passes errors as text only, and RocksDB wraps some I/O errors in a "Corruption" status. A file that the
-/// database needs and that is not there is damage, although it is reported as an I/O error.
+/// The C API passes errors as text only, and RocksDB wraps some I/O errors in a "Corruption" status. A missing database
+/// file counts as corruption, although RocksDB reports it as an I/O error.
 pub(crate) fn is_environmental(message: &str) -> bool {
     let is_io = message.contains("IO error: ") && !is_missing_file(message);
     is_io || message.contains("Memory limit reached")
@@ -236,8 +236,8 @@ pub(super) fn is_missing_file(message: &str) -> bool {
     causes.iter().any(|cause| message.contains(cause))
 }
 
-const fn describe_failure(damage: &BlockCorruption) -> &'static str {
-    match damage {
+const fn describe_failure(corruption: &BlockCorruption) -> &'static str {
+    match corruption {
         BlockCorruption::NotRead(_) => "cannot be read",
         _ => "is damaged",
     }

@@ -89,13 +89,17 @@ impl Store {
     }
 
     /// Stores the blocks at the top of the gap, given in ascending order, with their results, key history and index
-    /// entries. `rest` is the gap that remains.
-    pub(crate) fn put_backfill(&self, past: &[BackfillRecord], rest: Option<Gap>) -> Result<(), StoreError> {
+    /// entries. `remaining_gap` replaces the stored gap.
+    pub(crate) fn put_backfill(
+        &self,
+        records: &[BackfillRecord],
+        remaining_gap: Option<Gap>,
+    ) -> Result<(), StoreError> {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
         let pruned = self.pruned();
         let mut ids: BTreeMap<TransactionId, Version> = BTreeMap::new();
-        for BackfillRecord { block, results } in past {
+        for BackfillRecord { block, results } in records {
             let height = block.header().height;
             let key = height_key(height);
             if height >= pruned {
@@ -113,12 +117,12 @@ impl Store {
                 }
             }
         }
-        let deriving = self.0.derived_write_lock.lock();
+        let write_guard = self.0.derived_write_lock.lock();
         self.index_first_positions(&mut batch, ids)?;
-        self.put_gap(&mut batch, rest)?;
+        self.put_gap(&mut batch, remaining_gap)?;
         self.write_ingested(batch, Durability::Logged)?;
-        drop(deriving);
-        self.0.missing.lock().gap = rest;
+        drop(write_guard);
+        self.0.missing.lock().gap = remaining_gap;
         Ok(())
     }
 
@@ -131,12 +135,12 @@ impl Store {
         let database = &self.0.database;
         let family = database.family(Family::Transactions)?;
         let keys: Vec<[u8; 32]> = ids.keys().map(|id| *id.0.as_bytes()).collect();
-        let known = database.get_many(Family::Transactions, &keys, |key, value| {
-            let known = value.map(schema::decode_position).transpose();
-            known.map_err(|error| corrupt_record(Family::Transactions, key, RecordCorruption::Decode(error)))
+        let indexed = database.get_many(Family::Transactions, &keys, |key, value| {
+            let indexed = value.map(schema::decode_position).transpose();
+            indexed.map_err(|error| corrupt_record(Family::Transactions, key, RecordCorruption::Decode(error)))
         })?;
-        for ((id, version), known) in ids.into_iter().zip(known) {
-            if known.is_none_or(|known| known > version) {
+        for ((id, version), indexed) in ids.into_iter().zip(indexed) {
+            if indexed.is_none_or(|indexed| indexed > version) {
                 batch.put_cf(family, id.0.as_bytes(), schema::encode_position(version));
             }
         }
@@ -191,40 +195,40 @@ impl Store {
     }
 
     /// Marks the loaded state as that of `executed`, so that normal execution can resume from there.
-    pub(crate) fn set_executed(&self, executed: ExecutionCommitment, lattice: &LtHash) -> Result<(), StoreError> {
+    pub(crate) fn set_executed(&self, executed: ExecutionCommitment, lthash: &LtHash) -> Result<(), StoreError> {
         let database = &self.0.database;
         let frontier = self.frontier_to(executed.height)?;
-        let known = self.view()?.results(executed.height)?;
-        let outcomes = known.map(|known| known.outcomes).unwrap_or_default();
+        let stored = self.view()?.results(executed.height)?;
+        let outcomes = stored.map(|stored| stored.outcomes).unwrap_or_default();
         let results = ResultsRecord { executed, outcomes };
         let mut batch = WriteBatch::default();
         let (family, key) = (database.family(Family::Results)?, height_key(executed.height));
         batch.put_cf(family, key, codec::encode(&results));
         let family = database.family(Family::Meta)?;
         batch.put_cf(family, meta::EXECUTED, codec::encode(&executed));
-        batch.put_cf(family, meta::LATTICE, lattice.to_bytes());
+        batch.put_cf(family, meta::LATTICE, lthash.to_bytes());
         batch.put_cf(family, meta::FRONTIER, codec::encode(&frontier));
         self.write_derived(batch, executed.height)
     }
 
     /// Copies the Raft state (vote, start counter, recovery target, last signed block and peer watermarks) from the
     /// store that this one replaces, and marks the tip as committed.
-    pub(crate) fn copy_raft_state(&self, of: &Self) -> Result<(), StoreError> {
+    pub(crate) fn copy_raft_state(&self, source: &Self) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Meta)?;
         let mut batch = WriteBatch::default();
-        let ours = |key: &[u8]| {
+        let is_raft_state = |key: &[u8]| {
             [meta::VOTE, meta::START, meta::RECOVER, meta::SIGNED].contains(&key) || key.starts_with(meta::PROMISE)
         };
         for record in self.records(Family::Meta)? {
             let (key, _) = record?;
-            if ours(&key) {
+            if is_raft_state(&key) {
                 batch.delete_cf(family, key);
             }
         }
-        for record in of.records(Family::Meta)? {
+        for record in source.records(Family::Meta)? {
             let (key, value) = record?;
-            if ours(&key) {
+            if is_raft_state(&key) {
                 batch.put_cf(family, key, value);
             }
         }

@@ -135,18 +135,18 @@ impl Store {
         let mut batch = WriteBatch::default();
         let mut tip = self.tip();
         // The blocks appended in this batch, which a later truncation in the same batch cannot read from the database.
-        let mut fresh: BTreeMap<Height, BlockId> = BTreeMap::new();
-        let mut named = ExpectedHashes::new();
+        let mut appended: BTreeMap<Height, BlockId> = BTreeMap::new();
+        let mut expected_hashes = ExpectedHashes::new();
         for change in changes {
             match change {
                 LogChange::Append(block) => {
                     check_next(block, tip)?;
                     put_block(&self.0.database, &mut batch, block)?;
                     tip = block.id();
-                    fresh.insert(tip.height, tip);
+                    appended.insert(tip.height, tip);
                 }
-                LogChange::Restore(block) => self.put_restored(&mut batch, block, tip, &mut named)?,
-                LogChange::Truncate { from } => tip = self.truncate(&mut batch, *from, tip, &fresh)?,
+                LogChange::Restore(block) => self.put_restored(&mut batch, block, tip, &mut expected_hashes)?,
+                LogChange::Truncate { from } => tip = self.truncate(&mut batch, *from, tip, &appended)?,
                 LogChange::Certify(certificate) => {
                     let family = self.0.database.family(Family::Certificates)?;
                     batch.put_cf(family, height_key(certificate.height), codec::encode(certificate));
@@ -171,7 +171,7 @@ impl Store {
             LogChange::Vote(vote) => batch.put_cf(family, meta::VOTE, codec::encode(vote)),
             LogChange::CommitHint(height) => batch.put_cf(family, meta::COMMIT, height_key(*height)),
             LogChange::Start(count) => batch.put_cf(family, meta::START, count.to_be_bytes()),
-            LogChange::Recover(Some(lacking)) => batch.put_cf(family, meta::RECOVER, codec::encode(lacking)),
+            LogChange::Recover(Some(target)) => batch.put_cf(family, meta::RECOVER, codec::encode(target)),
             LogChange::Recover(None) => batch.delete_cf(family, meta::RECOVER),
             LogChange::Signed(signed) => batch.put_cf(family, meta::SIGNED, codec::encode(signed)),
             LogChange::Remember { peer, promise } => {
@@ -188,23 +188,23 @@ impl Store {
         batch: &mut WriteBatch,
         from: Height,
         tip: BlockId,
-        fresh: &BTreeMap<Height, BlockId>,
+        appended: &BTreeMap<Height, BlockId>,
     ) -> Result<BlockId, StoreError> {
         if from > tip.height {
             return Ok(tip);
         }
         let executed = self.0.position.lock().executed;
-        let refused = StoreError::Truncation { from, executed, tip };
+        let error = StoreError::Truncation { from, executed, tip };
         let Some(last) = from.previous().filter(|last| *last >= executed) else {
-            return Err(refused);
+            return Err(error);
         };
         let (first, end) = (height_key(from), height_key(tip.height.next()));
         for family in [Family::Headers, Family::Bodies] {
             batch.delete_range_cf(self.0.database.family(family)?, first, end);
         }
-        match fresh.get(&last) {
+        match appended.get(&last) {
             Some(id) => Ok(*id),
-            None => self.block_id(last)?.ok_or(refused),
+            None => self.block_id(last)?.ok_or(error),
         }
     }
 
@@ -301,16 +301,16 @@ impl Store {
     ) -> Result<(Option<BlockId>, Vec<Block>), StoreError> {
         let previous = first
             .previous()
-            .map(|below| self.block_id(below))
+            .map(|parent| self.block_id(parent))
             .transpose()?
             .flatten();
-        let mut below = previous.map_or(Hash::ZERO, |id| id.hash);
+        let mut parent = previous.map_or(Hash::ZERO, |id| id.hash);
         let mut blocks = Vec::new();
         let mut bytes = 0_usize;
         let mut height = first;
         while height <= last {
             let Some(block) = self.read_block(height)? else { break };
-            if block.header().previous != below {
+            if block.header().previous != parent {
                 let damage = BlockCorruption::Chain;
                 return Err(StoreError::DamagedBlock { height, damage });
             }
@@ -318,7 +318,7 @@ impl Store {
             if bytes > max_bytes && !blocks.is_empty() {
                 break;
             }
-            below = block.hash();
+            parent = block.hash();
             blocks.push(block);
             height = height.next();
         }
@@ -345,8 +345,8 @@ impl Store {
         };
         let mut terms = vec![(term_at(Height::ZERO)?, Height::ZERO)];
         while let Some((term, first)) = terms.last().copied().filter(|(term, _)| *term < tip.term) {
-            let begins = next_term(term, first, tip.height, &term_at)?;
-            terms.push((term_at(begins)?, begins));
+            let start = next_term(term, first, tip.height, &term_at)?;
+            terms.push((term_at(start)?, start));
         }
         Ok(terms)
     }
@@ -426,17 +426,17 @@ impl Store {
     /// # Errors
     /// If a record is corrupt.
     pub fn peer_watermarks(&self) -> Result<BTreeMap<Slot, PeerWatermarkRecord>, StoreError> {
-        let mut promises = BTreeMap::new();
+        let mut watermarks = BTreeMap::new();
         let mut records = self.0.database.iterate(Family::Meta)?;
         records.seek(meta::PROMISE);
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(meta::PROMISE)) {
             let slot = decoded(Family::Meta, key, schema::decode_peer_watermark_key(key))?;
-            let promise = decoded(Family::Meta, key, schema::decode_peer_watermark(value))?;
-            promises.insert(slot, promise);
+            let watermark = decoded(Family::Meta, key, schema::decode_peer_watermark(value))?;
+            watermarks.insert(slot, watermark);
             records.next();
         }
         records.status()?;
-        Ok(promises)
+        Ok(watermarks)
     }
 
     /// The Merkle frontier over blocks 0 to the tip, as needed by [`rules::ChainTip::restore`].
@@ -488,24 +488,24 @@ fn next_term(
     tip: Height,
     term_at: &impl Fn(Height) -> Result<Term, StoreError>,
 ) -> Result<Height, StoreError> {
-    let (mut within, mut step) = (first, 1_u64);
-    let mut beyond = tip;
+    let (mut low, mut step) = (first, 1_u64);
+    let mut high = tip;
     loop {
-        let probe = within.plus(step).min(tip);
+        let probe = low.plus(step).min(tip);
         if term_at(probe)? > term {
-            beyond = beyond.min(probe);
+            high = high.min(probe);
             break;
         }
-        within = probe;
+        low = probe;
         step = step.saturating_mul(2);
     }
-    while beyond.since(within) > 1 {
-        let middle = within.plus(beyond.since(within).div_euclid(2));
+    while high.since(low) > 1 {
+        let middle = low.plus(high.since(low).div_euclid(2));
         if term_at(middle)? > term {
-            beyond = middle;
+            high = middle;
         } else {
-            within = middle;
+            low = middle;
         }
     }
-    Ok(beyond)
+    Ok(high)
 }

@@ -130,7 +130,7 @@ pub struct VoteRecord {
 }
 
 /// The last block that the node signed for a certificate. In the same term it signs no other block at or below that
-/// height. The maximum height, without a hash, rules out any further signature in the term.
+/// height. A record with the maximum height and no hash forbids any further signature in the term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedRecord {
     /// The term in which the node accepted the block.

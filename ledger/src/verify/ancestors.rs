@@ -46,21 +46,21 @@ struct MembershipFile {
     failure: DeferredIoError,
 }
 
-/// An error of reading a file, kept for later: [`Ancestors`] can only say that a block is not there.
+/// A file read error, saved for later because [`Ancestors`] can only report that a block is absent.
 type DeferredIoError = RefCell<Option<io::Error>>;
 
 impl VerifiedAncestors {
     /// Starts with block 0, and creates the temporary files in `scratch`.
     pub(super) fn new(scratch: &Path, genesis: &ChainTip) -> io::Result<Self> {
-        let mut trail = Self {
+        let mut ancestors = Self {
             file: tempfile::tempfile_in(scratch)?,
             first: Height::ZERO,
             recent: VecDeque::new(),
             memberships: MembershipFile::new(scratch, genesis.membership())?,
             failure: RefCell::new(None),
         };
-        trail.extend(genesis)?;
-        Ok(trail)
+        ancestors.extend(genesis)?;
+        Ok(ancestors)
     }
 
     /// Fails if a read from the scratch directory has failed, which may have made a valid block look invalid.
@@ -117,17 +117,17 @@ impl MembershipFile {
     fn get(&self, height: Height) -> Option<Arc<Membership>> {
         let mut last = self.last.borrow_mut();
         if last.0 != height {
-            let (at, length) = *self.offsets.get(&height)?;
+            let (offset, length) = *self.offsets.get(&height)?;
             let mut bytes = vec![0; length];
-            read(&self.file, &mut bytes, at, &self.failure)?;
+            read(&self.file, &mut bytes, offset, &self.failure)?;
             *last = (height, Arc::new(codec::decode(&bytes, length).ok()?));
         }
         Some(Arc::clone(&last.1))
     }
 }
 
-fn read(file: &File, bytes: &mut [u8], at: u64, failure: &DeferredIoError) -> Option<()> {
-    let read = file.read_exact_at(bytes, at);
+fn read(file: &File, bytes: &mut [u8], offset: u64, failure: &DeferredIoError) -> Option<()> {
+    let read = file.read_exact_at(bytes, offset);
     read.map_err(|error| failure.replace(Some(error))).ok()
 }
 
@@ -138,8 +138,8 @@ fn header_offset(height: Height) -> u64 {
 impl Ancestors for VerifiedAncestors {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         if height >= self.first {
-            let at = usize::try_from(height.since(self.first)).ok()?;
-            return self.recent.get(at).cloned();
+            let index = usize::try_from(height.since(self.first)).ok()?;
+            return self.recent.get(index).cloned();
         }
         let mut slot = vec![0; usize::from(HEADER_SLOT_BYTES)];
         read(&self.file, &mut slot, header_offset(height), &self.failure)?;

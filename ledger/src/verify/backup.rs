@@ -34,24 +34,24 @@ pub fn run_backup(
         }
         Err(error) => return Err(VerifyError::Backup(error)),
     };
-    let faults = manifest.compare(dir, &mut |done, total| {
+    let mismatches = manifest.compare(dir, &mut |done, total| {
         progress(VerifyProgress {
             step: VerifyPhase::Files,
             done,
             total,
         });
     });
-    let faults = faults.map_err(VerifyError::Backup)?;
-    if !faults.is_empty() {
-        let findings = faults.into_iter().take(options.max_findings);
-        let findings = findings.map(|(name, fault)| file_finding(name, fault)).collect();
+    let mismatches = mismatches.map_err(VerifyError::Backup)?;
+    if !mismatches.is_empty() {
+        let findings = mismatches.into_iter().take(options.max_findings);
+        let findings = findings.map(|(name, mismatch)| file_finding(name, mismatch)).collect();
         return Ok(VerifyReport::refused(options.level, findings));
     }
     let data = dir.join(STORE_DIR);
     let mut report = run(&data, genesis, options, progress)?;
     match backup::read_store_summary(&data) {
-        Ok(found) => {
-            let differs = differences(&manifest.standing, &found)
+        Ok(summary) => {
+            let differs = differences(&manifest.standing, &summary)
                 .into_iter()
                 .map(manifest_finding);
             report.findings.extend(differs);
@@ -67,30 +67,30 @@ fn manifest_finding(detail: String) -> AuditFinding {
     FindingKind::WrongManifest.at(FindingLocation::File(MANIFEST_FILE.to_owned()), detail)
 }
 
-fn file_finding(name: String, fault: FileMismatch) -> AuditFinding {
-    let kind = match fault {
+fn file_finding(name: String, mismatch: FileMismatch) -> AuditFinding {
+    let kind = match mismatch {
         FileMismatch::Missing => FindingKind::MissingFile,
         FileMismatch::Unknown => FindingKind::ExtraFile,
         FileMismatch::Length { .. } | FileMismatch::Content => FindingKind::ChangedFile,
     };
-    kind.at(FindingLocation::File(name), fault.to_string())
+    kind.at(FindingLocation::File(name), mismatch.to_string())
 }
 
-/// Describes each field in which the manifest (`said`) differs from the store (`found`).
-fn differences(said: &StoreSummary, found: &StoreSummary) -> Vec<String> {
+/// Describes each field in which the manifest (`claimed`) differs from the store (`actual`).
+fn differences(claimed: &StoreSummary, actual: &StoreSummary) -> Vec<String> {
     let lines = [
-        ("network", said.network.to_string(), found.network.to_string()),
+        ("network", claimed.network.to_string(), actual.network.to_string()),
         (
             "incarnation",
-            said.incarnation.to_string(),
-            found.incarnation.to_string(),
+            claimed.incarnation.to_string(),
+            actual.incarnation.to_string(),
         ),
-        ("tip", said.tip.to_string(), found.tip.to_string()),
-        ("executed", said.executed.to_string(), found.executed.to_string()),
-        ("certified", said.certified.to_string(), found.certified.to_string()),
+        ("tip", claimed.tip.to_string(), actual.tip.to_string()),
+        ("executed", claimed.executed.to_string(), actual.executed.to_string()),
+        ("certified", claimed.certified.to_string(), actual.certified.to_string()),
     ];
-    let wrong = lines.into_iter().filter(|(_, said, found)| said != found);
-    wrong
-        .map(|(line, said, found)| format!("the manifest says '{line} {said}', but the store has {found}"))
+    let differing = lines.into_iter().filter(|(_, claimed, actual)| claimed != actual);
+    differing
+        .map(|(line, claimed, actual)| format!("the manifest says '{line} {claimed}', but the store has {actual}"))
         .collect()
 }

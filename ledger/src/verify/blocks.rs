@@ -53,7 +53,7 @@ impl<'c> StoredBlocks<'c> {
                     let detail = format!("it is missing, but there are {what} of later blocks");
                     return Some(FindingKind::Truncated.at_height(end, detail));
                 }
-                Err(flaw) => return Some(read_finding(flaw, end, Family::Headers)),
+                Err(error) => return Some(read_finding(error, end, Family::Headers)),
             }
         }
         None
@@ -68,14 +68,14 @@ impl BlockSource for StoredBlocks<'_> {
 
     fn read_packed(&mut self, height: Height) -> Result<Option<PackedBlock>, AuditFinding> {
         let key = height_key(height);
-        let flawed = |family| move |flaw| read_finding(flaw, height, family);
-        let header = self.headers.take(&key).map_err(flawed(Family::Headers))?;
+        let to_finding = |family| move |error| read_finding(error, height, family);
+        let header = self.headers.take(&key).map_err(to_finding(Family::Headers))?;
         let body = self.bodies.as_mut().map(|bodies| bodies.take(&key)).transpose();
-        let mut body = body.map_err(flawed(Family::Bodies))?.flatten();
-        let lacks = |what| Err(FindingKind::Truncated.at_height(height, what));
+        let mut body = body.map_err(to_finding(Family::Bodies))?.flatten();
+        let missing = |what| Err(FindingKind::Truncated.at_height(height, what));
         let header = match (header, &body) {
             (None, None) => return Ok(None),
-            (None, Some(_)) => return lacks("its header is missing, but its body is there"),
+            (None, Some(_)) => return missing("its header is missing, but its body is there"),
             (Some(header), _) => header,
         };
         let mut certificate = None;
@@ -85,11 +85,11 @@ impl BlockSource for StoredBlocks<'_> {
             needs_body = !is_transaction_record(&header);
             if needs_body {
                 let found = self.copy.get(Family::Bodies, &key);
-                body = found.map_err(flawed(Family::Bodies))?;
+                body = found.map_err(to_finding(Family::Bodies))?;
             }
         }
         if needs_body && body.is_none() && !self.absent.covers(height) {
-            return lacks("its body is missing, but its header is there");
+            return missing("its body is missing, but its header is there");
         }
         Ok(Some(PackedBlock::Record {
             header,
@@ -130,8 +130,8 @@ impl BlockSource for StoredBlocks<'_> {
     }
 }
 
-fn read_finding(flaw: RecordReadError, height: Height, family: Family) -> AuditFinding {
-    match flaw {
+fn read_finding(error: RecordReadError, height: Height, family: Family) -> AuditFinding {
+    match error {
         RecordReadError::Damage(text) => {
             let detail = format!("it cannot be read from {}: {text}", family.name());
             FindingKind::DamagedDatabase.at_height(height, detail)

@@ -25,8 +25,8 @@ pub(super) fn checksum_matches(
     expected: &RecordChecksums,
     family: Family,
 ) -> Result<bool, VerifyError> {
-    let mut found = expected.empty_with_same_key();
-    if add_to_checksum(copy, family, &mut found).is_err() {
+    let mut actual = expected.empty_with_same_key();
+    if add_to_checksum(copy, family, &mut actual).is_err() {
         return Ok(false);
     }
     let mut expected = expected.clone();
@@ -37,19 +37,19 @@ pub(super) fn checksum_matches(
         for record in replay.records(family).map_err(|error| scratch_store_error(&error))? {
             let (id, position) = record.map_err(|error| scratch_store_error(&error))?;
             match copy.get(family, &id) {
-                Ok(Some(found)) if found == position.as_ref() => expected.add(family, &id, &position),
+                Ok(Some(actual)) if actual == position.as_ref() => expected.add(family, &id, &position),
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => return Ok(false),
             }
         }
     }
-    Ok(found.checksum(family) == expected.checksum(family))
+    Ok(actual.checksum(family) == expected.checksum(family))
 }
 
-fn add_to_checksum(copy: &RawStore, family: Family, found: &mut RecordChecksums) -> Result<(), RecordReadError> {
+fn add_to_checksum(copy: &RawStore, family: Family, actual: &mut RecordChecksums) -> Result<(), RecordReadError> {
     let mut records = copy.cursor(family)?;
     while let Some((key, value)) = records.item()? {
-        found.add(family, key, value);
+        actual.add(family, key, value);
         records.advance();
     }
     Ok(())
@@ -62,9 +62,9 @@ pub(super) fn replay_storing_all(
     last: Height,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<Replay, VerifyError> {
-    let whole = AbsentBodies::default();
+    let none_absent = AbsentBodies::default();
     let mut blocks =
-        StoredBlocks::new(copy, Level::Replay, whole).map_err(|flaw| VerifyError::Changed(flaw.to_string()))?;
+        StoredBlocks::new(copy, Level::Replay, none_absent).map_err(|error| VerifyError::Changed(error.to_string()))?;
     let mut next = |height| match blocks
         .read(height)
         .and_then(|raw| raw.map(|raw| raw.decode_at(height)).transpose())

@@ -91,7 +91,7 @@ pub fn compare(
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<(VerifyReport, Comparison), VerifyError> {
-    let mut pair = ComparingSource {
+    let mut source = ComparingSource {
         ours,
         theirs,
         network: genesis.header().network,
@@ -100,17 +100,18 @@ pub fn compare(
         sides: None,
         lies: Vec::new(),
     };
-    let report = run_source(&mut pair, genesis, options, progress)?;
-    Ok((report, pair.into_comparison()))
+    let report = run_source(&mut source, genesis, options, progress)?;
+    Ok((report, source.into_comparison()))
 }
 
-/// Builds evidence of `lie` that can be checked with the genesis alone, and verifies it. If the node's key is not in
-/// the genesis, the membership proof comes from the copy in `dir`. Returns `None` if the misbehaviour cannot be proven.
+/// Builds evidence of `misbehaviour` that can be checked with the genesis alone, and verifies it. If the node's key is
+/// not in the genesis, the membership proof comes from the copy in `dir`. Returns `None` if the misbehaviour cannot be
+/// proven.
 #[must_use]
-pub fn prove(lie: &Misbehaviour, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence, VerifiedEvidence)> {
-    let evidence = Evidence::of_founder(lie.clone());
-    if let Ok(guilty) = evidence.verify(genesis) {
-        return Some((evidence, guilty));
+pub fn prove(misbehaviour: &Misbehaviour, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence, VerifiedEvidence)> {
+    let evidence = Evidence::of_founder(misbehaviour.clone());
+    if let Ok(verified) = evidence.verify(genesis) {
+        return Some((evidence, verified));
     }
     let scratch = ScratchDir::open(None).ok()?;
     let dir = find_database(dir?).ok()?;
@@ -146,7 +147,7 @@ impl OpenedCopy {
     ///
     /// # Errors
     /// If a read failed for a reason outside the copy, such as an I/O error, so that its blocks seemed to end or to be
-    /// damaged.
+    /// corrupt.
     pub fn check_environment(&self) -> Result<(), VerifyError> {
         self.copy.check_environment()
     }
@@ -158,7 +159,7 @@ impl OpenedCopy {
     pub fn blocks(&self, level: Level) -> Result<impl BlockSource + '_, AuditFinding> {
         let absent = AbsentBodies::read(&self.copy);
         StoredBlocks::new(&self.copy, level, absent)
-            .map_err(|flaw| FindingKind::DamagedDatabase.at(FindingLocation::Copy, flaw.to_string()))
+            .map_err(|error| FindingKind::DamagedDatabase.at(FindingLocation::Copy, error.to_string()))
     }
 }
 
@@ -259,28 +260,30 @@ impl ComparingSource<'_> {
             })
         };
         let first = signed(&ours).zip(signed(&theirs));
-        let mut lies = self.lies;
-        lies.extend(first.and_then(|(one, other)| Misbehaviour::in_headers(one, other)));
-        for (term, (one, below)) in &ours.openings {
-            let Some((other, there)) = theirs.openings.get(term) else {
+        let mut equivocations = self.lies;
+        equivocations.extend(first.and_then(|(one, other)| Misbehaviour::in_headers(one, other)));
+        for (term, (one, our_parent)) in &ours.openings {
+            let Some((other, their_parent)) = theirs.openings.get(term) else {
                 continue;
             };
-            lies.extend(Misbehaviour::in_blocks(one, other).filter(|lie| !lies.contains(lie)));
-            lies.extend(Misbehaviour::in_openings((one, *below), (other, *there)));
+            equivocations.extend(
+                Misbehaviour::in_blocks(one, other).filter(|misbehaviour| !equivocations.contains(misbehaviour)),
+            );
+            equivocations.extend(Misbehaviour::in_openings((one, *our_parent), (other, *their_parent)));
         }
         let first = |side: ForkBranch| side.first.map(|(header, _)| DivergentBlock::of(&header));
         Comparison {
             common: self.common.map(|(height, _)| height),
             ours: first(ours),
             theirs: first(theirs),
-            lies,
+            lies: equivocations,
         }
     }
 }
 
 impl ForkBranch {
-    fn above(below: Option<BlockId>) -> Self {
-        let last = below.unwrap_or_default();
+    fn above(parent: Option<BlockId>) -> Self {
+        let last = parent.unwrap_or_default();
         Self {
             last,
             ..Self::default()
@@ -301,15 +304,15 @@ impl ForkBranch {
         };
         let signature = raw.signature;
         // Verification of the chain reports an undecodable block.
-        let Ok(read) = raw.decode_at(height) else { return };
-        let header = read.header().clone();
-        let below = std::mem::replace(&mut self.last, id(&header));
+        let Ok(decoded) = raw.decode_at(height) else { return };
+        let header = decoded.header().clone();
+        let parent = std::mem::replace(&mut self.last, id(&header));
         self.first.get_or_insert((header, signature));
-        if let DecodedBlock::Whole(block) = read
+        if let DecodedBlock::Whole(block) = decoded
             && block.header().kind == BlockKind::Opening
             && self.openings.len() < MAX_COMPARED_TERMS
         {
-            self.openings.insert(block.header().term, (block, below));
+            self.openings.insert(block.header().term, (block, parent));
         }
     }
 }

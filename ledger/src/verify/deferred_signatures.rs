@@ -41,11 +41,11 @@ impl DeferredSignatures {
         hash: Hash,
         signature: Option<Signature>,
     ) -> Result<(), BlockValidationError> {
-        if self.batches.back().is_none_or(|(_, piece)| piece.len() >= BATCH_SIZE) {
+        if self.batches.back().is_none_or(|(_, batch)| batch.len() >= BATCH_SIZE) {
             self.batches.push_back((header.height, ProposerSignatures::default()));
         }
-        if let Some((last, piece)) = self.batches.back_mut() {
-            piece.push(membership, header, hash, signature)?;
+        if let Some((last, batch)) = self.batches.back_mut() {
+            batch.push(membership, header, hash, signature)?;
             *last = header.height;
         }
         Ok(())
@@ -73,9 +73,9 @@ impl DeferredSignatures {
         let certified = self.newest.take().and_then(|(certificate, header, membership)| {
             match certificate::verify(&certificate, &header, &membership) {
                 Ok(()) => Some(header.height),
-                Err(fault) => {
+                Err(error) => {
                     findings.push(
-                        FindingKind::WrongCertificate.at_height(header.height, format!("its certificate: {fault}")),
+                        FindingKind::WrongCertificate.at_height(header.height, format!("its certificate: {error}")),
                     );
                     None
                 }
@@ -84,12 +84,12 @@ impl DeferredSignatures {
         while self.batches.front().is_some_and(|(last, _)| Some(*last) <= certified) {
             self.batches.pop_front();
         }
-        if let (Some((_, piece)), Some(certified)) = (self.batches.front_mut(), certified) {
-            piece.discard_up_to(certified);
+        if let (Some((_, batch)), Some(certified)) = (self.batches.front_mut(), certified) {
+            batch.discard_up_to(certified);
         }
-        let checked = threads.map(self.batches.drain(..).collect(), |(_, piece)| piece.check());
-        let wrong = checked.into_iter().find_map(Result::err);
-        findings.extend(wrong.map(|(height, fault)| AuditFinding::from_rule_violation(height, &fault)));
+        let checked = threads.map(self.batches.drain(..).collect(), |(_, batch)| batch.check());
+        let invalid = checked.into_iter().find_map(Result::err);
+        findings.extend(invalid.map(|(height, error)| AuditFinding::from_rule_violation(height, &error)));
         (certified, findings)
     }
 }

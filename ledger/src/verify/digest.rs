@@ -25,9 +25,9 @@ pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
         ))
     };
     let has_journal = membership.parameters.state_proofs;
-    let is_of_a_key = |place: &Result<RawRecord, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
-    let mut places = records(Family::Places)?.filter(is_of_a_key);
-    let mut lattice = LtHash::new();
+    let is_not_sentinel = |place: &Result<RawRecord, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
+    let mut places = records(Family::Places)?.filter(is_not_sentinel);
+    let mut lthash = LtHash::new();
     for record in records(Family::State)? {
         let (bytes, value) = record?;
         let (Ok(key), Ok(stored)) = (StateKey::from_bytes(&bytes), decode_state_value(&value)) else {
@@ -41,17 +41,17 @@ pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
                 _ => return changed(Family::State, &bytes, "does not match its entry in the state journal"),
             }
         }
-        lattice.add_element(&header.digesting().element(&key, stored.as_ref()));
+        lthash.add_element(&header.digesting().element(&key, stored.as_ref()));
     }
     match places.next().transpose()? {
         Some((key, _)) => changed(Family::Places, &key, STRAY),
-        None => Ok(Ok(lattice.digest())),
+        None => Ok(Ok(lthash.digest())),
     }
 }
 
 const STRAY: &str = "has an entry in the state journal, and no value in the state";
 
-fn matches_value(place: &[u8], stored: &StoredValue) -> bool {
-    let told = (stored.version, Some(value_hash(&stored.value)));
-    decode_place(place).is_ok_and(|place| (place.link.version, place.link.value) == told)
+fn matches_value(entry: &[u8], stored: &StoredValue) -> bool {
+    let expected = (stored.version, Some(value_hash(&stored.value)));
+    decode_place(entry).is_ok_and(|entry| (entry.link.version, entry.link.value) == expected)
 }

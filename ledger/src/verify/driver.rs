@@ -26,7 +26,7 @@ use crate::block::BlockKind;
 use crate::certificate::{self, Certificate};
 use crate::rules::{Ancestors, ChainTip};
 
-/// Progress is saved after this many jobs, which is a few seconds of work.
+/// Progress is saved every this many pipeline jobs, which is a few seconds of work, and more often at the start.
 const SAVE_INTERVAL_JOBS: u32 = 64;
 
 /// The state of one verification run.
@@ -64,7 +64,7 @@ impl<'a> Audit<'a> {
     pub(super) fn new(
         source: &'a mut dyn BlockSource,
         tip: ChainTip,
-        trail: VerifiedAncestors,
+        ancestors: VerifiedAncestors,
         options: VerifyOptions,
         progress: &'a mut dyn FnMut(VerifyProgress),
     ) -> Result<Self, VerifyError> {
@@ -74,7 +74,7 @@ impl<'a> Audit<'a> {
             copy: None,
             progress,
             tip,
-            ancestors: trail,
+            ancestors,
             batch: ValidatedBatch::default(),
             deferred_signatures: DeferredSignatures::default(),
             replay: None,
@@ -96,10 +96,10 @@ impl<'a> Audit<'a> {
         if !self.check_genesis()? {
             return Ok(());
         }
-        let mut flow = BlockPipeline::new(self.options.level, self.checked.height, self.threads.clone());
-        while let Some(job) = flow.next(self.source, &self.tip)? {
-            for opened in job.opened {
-                if let Err(finding) = self.accept(opened)? {
+        let mut pipeline = BlockPipeline::new(self.options.level, self.checked.height, self.threads.clone());
+        while let Some(job) = pipeline.next(self.source, &self.tip)? {
+            for prepared in job.opened {
+                if let Err(finding) = self.accept(prepared)? {
                     self.execute_batch()?;
                     self.check_deferred_signatures();
                     self.end_at(finding);
@@ -123,8 +123,8 @@ impl<'a> Audit<'a> {
         if !self.check_deferred_signatures() {
             return Ok(());
         }
-        match flow.end() {
-            (_, Some(flaw)) => self.end_at(flaw),
+        match pipeline.end() {
+            (_, Some(finding)) => self.end_at(finding),
             _ if self.tip.id().height < self.checked.height => return Err(self.scratch_mismatch_error()),
             (end, None) => self.check_end(end),
         }
@@ -134,11 +134,11 @@ impl<'a> Audit<'a> {
     /// Loads the progress that an earlier run has saved in the scratch directory.
     fn resume(&mut self) -> Result<(), VerifyError> {
         let scratch = self.options.scratch.as_deref();
-        let noted = scratch.and_then(|dir| SavedProgress::read(dir, self.options.level));
+        let saved = scratch.and_then(|dir| SavedProgress::read(dir, self.options.level));
         let executed = self.replay.as_ref().map(|replay| replay.checked);
         self.checked = match self.options.level {
             Level::Replay => executed,
-            Level::Headers | Level::Bodies => noted,
+            Level::Headers | Level::Bodies => saved,
         }
         .unwrap_or_default();
         self.report.resumed = self.checked.height;
@@ -153,8 +153,8 @@ impl<'a> Audit<'a> {
     fn save_progress(&mut self, at_end: bool) -> Result<(), VerifyError> {
         self.jobs = self.jobs.saturating_add(1);
         let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(SAVE_INTERVAL_JOBS);
-        let beyond = self.tip.id().height > self.checked.height;
-        let Some(scratch) = self.options.scratch.as_deref().filter(|_| due && beyond) else {
+        let has_advanced = self.tip.id().height > self.checked.height;
+        let Some(scratch) = self.options.scratch.as_deref().filter(|_| due && has_advanced) else {
             return Ok(());
         };
         if let Some(replay) = &mut self.replay {
@@ -189,7 +189,7 @@ impl<'a> Audit<'a> {
     /// Checks that block 0 is the given genesis block. Returns whether to continue.
     fn check_genesis(&mut self) -> Result<bool, VerifyError> {
         let found = self.source.read(Height::ZERO);
-        let wrong = match found.and_then(|found| found.map(|raw| raw.decode_at(Height::ZERO)).transpose()) {
+        let mismatch = match found.and_then(|found| found.map(|raw| raw.decode_at(Height::ZERO)).transpose()) {
             Ok(Some(DecodedBlock::Header { .. })) | Ok(None) => {
                 Some(FindingKind::Truncated.at_height(Height::ZERO, "it is missing"))
             }
@@ -204,7 +204,7 @@ impl<'a> Audit<'a> {
             Ok(Some(DecodedBlock::Whole(_))) => None,
             Err(finding) => Some(finding),
         };
-        if let Some(finding) = wrong {
+        if let Some(finding) = mismatch {
             self.chain_findings.push(finding);
             return Ok(false);
         }
@@ -217,9 +217,12 @@ impl<'a> Audit<'a> {
     }
 
     /// Validates the next block and makes it the tip. The inner result is the finding if it is invalid.
-    fn accept(&mut self, opened: Result<PreparedBlock, AuditFinding>) -> Result<Result<(), AuditFinding>, VerifyError> {
-        let (certificate, tip) = match opened.and_then(|opened| self.validate(opened)) {
-            Ok(good) => good,
+    fn accept(
+        &mut self,
+        prepared: Result<PreparedBlock, AuditFinding>,
+    ) -> Result<Result<(), AuditFinding>, VerifyError> {
+        let (certificate, tip) = match prepared.and_then(|prepared| self.validate(prepared)) {
+            Ok(valid) => valid,
             Err(finding) => return Ok(Err(finding)),
         };
         self.tip = tip;
@@ -229,26 +232,26 @@ impl<'a> Audit<'a> {
             self.on_certificate(certificate);
         }
         let partial = self.options.level == Level::Replay && self.replay.is_none();
-        let named = self.copy.filter(|_| partial);
-        Ok(named
+        let partial_copy = self.copy.filter(|_| partial);
+        Ok(partial_copy
             .and_then(|copy| partial::check_commitment(copy, self.tip.header()))
             .map_or(Ok(()), Err))
     }
 
     /// Checks a block against the chain rules. The pipeline has already checked most signatures.
-    fn validate(&mut self, opened: PreparedBlock) -> Result<(Option<Certificate>, ChainTip), AuditFinding> {
+    fn validate(&mut self, prepared: PreparedBlock) -> Result<(Option<Certificate>, ChainTip), AuditFinding> {
         let height = self.tip.id().height.next();
-        let broken = |fault| AuditFinding::from_rule_violation(height, &fault);
-        let signed = opened.signed_under == Some(self.tip.membership_height());
-        let tip = match opened.read {
+        let to_finding = |error| AuditFinding::from_rule_violation(height, &error);
+        let is_signature_checked = prepared.signed_under == Some(self.tip.membership_height());
+        let tip = match prepared.read {
             DecodedBlock::Whole(block) => {
-                let tip = match signed {
+                let tip = match is_signature_checked {
                     true => self.tip.check_except_signature(&block, &self.ancestors),
                     false => self.tip.check_with_ancestors(&block, &self.ancestors),
                 };
-                let tip = tip.map_err(broken)?;
-                if let Some(bad) = opened.bad {
-                    return Err(bad);
+                let tip = tip.map_err(to_finding)?;
+                if let Some(finding) = prepared.bad {
+                    return Err(finding);
                 }
                 self.batch.blocks.push(block);
                 tip
@@ -261,22 +264,22 @@ impl<'a> Audit<'a> {
                 hash,
                 signature,
             } => {
-                let tip = self.tip.check_header(&header, hash).map_err(broken)?;
-                let opens = header.kind == BlockKind::Opening;
-                if opens || self.options.level != Level::Headers {
+                let tip = self.tip.check_header(&header, hash).map_err(to_finding)?;
+                let is_opening = header.kind == BlockKind::Opening;
+                if is_opening || self.options.level != Level::Headers {
                     self.last_without_body = Some(height);
                 }
-                let skips = self.options.level == Level::Headers && height <= self.checked.height;
-                if !signed && !skips {
-                    let claims = &mut self.deferred_signatures;
-                    claims
+                let is_checked = self.options.level == Level::Headers && height <= self.checked.height;
+                if !is_signature_checked && !is_checked {
+                    let deferred = &mut self.deferred_signatures;
+                    deferred
                         .push(tip.membership(), &header, hash, signature)
-                        .map_err(broken)?;
+                        .map_err(to_finding)?;
                 }
                 tip
             }
         };
-        Ok((opened.certificate, tip))
+        Ok((prepared.certificate, tip))
     }
 
     /// Verifies a certificate of the tip or, at the `headers` level, defers that.
@@ -292,8 +295,8 @@ impl<'a> Audit<'a> {
                 self.report.certified = self.report.certified.max(Some(header.height));
                 self.batch.certificates.push(certificate);
             }
-            Err(fault) => {
-                let detail = format!("its certificate: {fault}");
+            Err(error) => {
+                let detail = format!("its certificate: {error}");
                 self.record_findings
                     .push(FindingKind::WrongCertificate.at_height(header.height, detail));
             }
@@ -304,7 +307,7 @@ impl<'a> Audit<'a> {
     pub(super) fn execute_batch(&mut self) -> Result<(), VerifyError> {
         let ValidatedBatch { blocks, certificates } = std::mem::take(&mut self.batch);
         let partial = self.copy.filter(|_| self.options.level == Level::Replay);
-        let wrong: Vec<AuditFinding> = match (&mut self.replay, partial) {
+        let findings: Vec<AuditFinding> = match (&mut self.replay, partial) {
             (Some(replay), _) => replay.execute(&blocks, &certificates)?,
             (None, Some(copy)) => blocks
                 .iter()
@@ -312,7 +315,9 @@ impl<'a> Audit<'a> {
                 .collect(),
             (None, None) => Vec::new(),
         };
-        wrong.into_iter().for_each(|finding| self.chain_findings.push(finding));
+        findings
+            .into_iter()
+            .for_each(|finding| self.chain_findings.push(finding));
         self.report.add_blocks(&blocks);
         (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
         let done = self.report.height.next().get();
@@ -328,19 +333,19 @@ impl<'a> Audit<'a> {
     fn check_deferred_signatures(&mut self) -> bool {
         let (certified, findings) = self.deferred_signatures.verify(&self.threads);
         self.report.certified = self.report.certified.max(certified);
-        let mut good = true;
+        let mut all_valid = true;
         for finding in findings {
-            let wrong = finding
+            let invalid_height = finding
                 .height()
                 .filter(|_| finding.kind != FindingKind::WrongCertificate.code());
-            if let Some(last) = wrong.and_then(Height::previous) {
-                good = false;
+            if let Some(last) = invalid_height.and_then(Height::previous) {
+                all_valid = false;
                 let hash = self.ancestors.header(last).map(|(hash, _)| hash);
                 (self.report.height, self.report.tip) = (last, hash.unwrap_or_default());
             }
             self.chain_findings.push(finding);
         }
-        good
+        all_valid
     }
 
     /// Reports a finding if the tip is at the expected block's height but has another hash.
@@ -369,9 +374,9 @@ impl<'a> Audit<'a> {
     pub(super) fn finish(mut self) -> Result<VerifyReport, VerifyError> {
         self.ancestors.check().map_err(scratch_io_error)?;
         // Report corruption that was seen when opening the copy, even if no read ran into it.
-        let unsaid = self.chain_findings.is_empty() && self.record_findings.is_empty();
-        let damage = self.copy.and_then(|copy| copy.damage.as_ref());
-        if let Some(text) = damage.filter(|_| unsaid) {
+        let no_findings = self.chain_findings.is_empty() && self.record_findings.is_empty();
+        let corruption = self.copy.and_then(|copy| copy.damage.as_ref());
+        if let Some(text) = corruption.filter(|_| no_findings) {
             let detail = format!("the database is damaged: {text}");
             self.chain_findings
                 .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail));

@@ -33,19 +33,19 @@ impl AbsentBodies {
     /// marker alone cannot prevent a replay.
     pub(super) fn read(copy: &RawStore) -> Self {
         let gap = copy.get(Family::Meta, meta::GAP).ok().flatten();
-        let said = Self {
+        let declared = Self {
             gap: gap.and_then(|bytes| codec::decode(&bytes, 128).ok()),
             pruned: height_in_meta(copy, meta::PRUNED).unwrap_or_default(),
         };
-        let end = said
+        let end = declared
             .gap
             .map_or(Height::ZERO, |gap| gap.last.height.next())
-            .max(said.pruned);
+            .max(declared.pruned);
         let end = end.min(last_height(copy, Family::Headers).next());
-        let is_here = |height| matches!(copy.get(Family::Bodies, &height_key(height)), Ok(Some(_)));
+        let has_body = |height| matches!(copy.get(Family::Bodies, &height_key(height)), Ok(Some(_)));
         let mut heights = (0..end.get()).map(Height);
-        if heights.any(|height| said.covers(height) && !is_here(height)) {
-            said
+        if heights.any(|height| declared.covers(height) && !has_body(height)) {
+            declared
         } else {
             Self::default()
         }
@@ -58,56 +58,56 @@ impl AbsentBodies {
 
     /// Whether the body at `height` may be missing.
     pub(super) fn covers(&self, height: Height) -> bool {
-        let passed_over = |gap: Gap| (gap.first..=gap.last.height).contains(&height);
-        height < self.pruned || self.gap.is_some_and(passed_over)
+        let in_gap = |gap: Gap| (gap.first..=gap.last.height).contains(&height);
+        height < self.pruned || self.gap.is_some_and(in_gap)
     }
 
     /// Describes, for the report, what cannot be checked without the absent bodies.
     pub(super) fn unchecked_notes(&self) -> Vec<String> {
-        let mut words = Vec::new();
+        let mut notes = Vec::new();
         if let Some(Gap { first, last }) = self.gap {
-            words.push(format!(
+            notes.push(format!(
                 "blocks {first} to {}: only their headers are here, the node has yet to fetch the rest",
                 last.height
             ));
         }
         if self.pruned > Height::ZERO {
-            words.push(format!(
+            notes.push(format!(
                 "blocks below {}: their transactions were pruned, their headers and results are here",
                 self.pruned
             ));
         }
-        if !words.is_empty() {
+        if !notes.is_empty() {
             let replay = "the chain could not be replayed from its beginning: permissions, results and key histories \
                  were only checked against the commitments in the headers";
-            words.push(replay.to_owned());
+            notes.push(replay.to_owned());
         }
-        words
+        notes
     }
 }
 
 /// Checks that a block's stored outcomes extend the previous height's results chain to the stored value.
 pub(super) fn check_results(copy: &RawStore, block: &Block) -> Option<AuditFinding> {
     let height = block.header().height;
-    let below = stored_results(copy, height.previous()?)?;
-    let wrong = |what: &str| Some(FindingKind::ChangedRecord.at_height(height, format!("its results record {what}")));
+    let parent = stored_results(copy, height.previous()?)?;
+    let changed = |what: &str| Some(FindingKind::ChangedRecord.at_height(height, format!("its results record {what}")));
     let Some(found) = stored_results(copy, height) else {
         let executed = stored_executed_height(copy);
         return (height <= executed)
             .then(|| FindingKind::MissingRecord.at_height(height, "its results record is missing"));
     };
     if found.outcomes.len() != block.transactions().len() {
-        return wrong("has a different number of results than the block has transactions");
+        return changed("has a different number of results than the block has transactions");
     }
     let ids = block.transactions().iter().map(SignedTransaction::id);
     let results = ids
         .zip(found.outcomes)
         .map(|(id, outcome)| TransactionResult { id, outcome });
-    let chain = result::results_chain(&below.executed.results_chain, &results.collect::<Vec<_>>());
+    let chain = result::results_chain(&parent.executed.results_chain, &results.collect::<Vec<_>>());
     if chain == found.executed.results_chain {
         None
     } else {
-        wrong("does not extend the results chain of the previous block")
+        changed("does not extend the results chain of the previous block")
     }
 }
 
@@ -140,8 +140,8 @@ pub(super) fn check_state(
             "the state does not have the digest that is stored with it: a value was changed, added or removed",
         )),
         Ok(Err(finding)) => findings.push(finding),
-        Err(flaw) => findings
-            .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the state cannot be read: {flaw}"))),
+        Err(error) => findings
+            .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the state cannot be read: {error}"))),
     }
     // Find a header that commits to this height. Failing that, an earlier commitment will do if only empty blocks
     // follow it.
@@ -170,22 +170,27 @@ pub(super) fn check_state(
     compare_digest(last.executed.state_digest, &executed, findings)
 }
 
-/// Reports header-only blocks up to `bare` that no certificate covers. Without the election votes, a single voter could
-/// have forged them. This is a finding if the network makes certificates, and otherwise a returned note.
-pub(super) fn report_not_certified(bare: Height, membership: &Membership, findings: &mut Findings) -> Option<String> {
+/// Reports header-only blocks up to `last_without_body` that no certificate covers. Without the election votes, a
+/// single voter could have forged them. This is a finding if the network makes certificates, and otherwise a returned
+/// note.
+pub(super) fn report_not_certified(
+    last_without_body: Height,
+    membership: &Membership,
+    findings: &mut Findings,
+) -> Option<String> {
     if membership.parameters.certificates {
         let detail = "its body is missing, and no certificate shows that its header is final";
-        findings.push(FindingKind::NotCertified.at_height(bare, detail));
+        findings.push(FindingKind::NotCertified.at_height(last_without_body, detail));
         return None;
     }
     Some(format!(
-        "blocks up to {bare} lack the votes that elected their leaders, and the network makes no certificates: any one \
-         voter could have written their headers"
+        "blocks up to {last_without_body} lack the votes that elected their leaders, and the network makes no \
+         certificates: any one voter could have written their headers"
     ))
 }
 
-fn compare_digest(named: Hash, executed: &ExecutionCommitment, findings: &mut Findings) -> Option<String> {
-    if named != executed.state_digest {
+fn compare_digest(expected: Hash, executed: &ExecutionCommitment, findings: &mut Findings) -> Option<String> {
+    if expected != executed.state_digest {
         let detail = "the stored state after this block does not match the digest in the headers";
         findings.push(FindingKind::WrongExecuted.at_height(executed.height, detail));
     }

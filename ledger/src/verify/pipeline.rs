@@ -43,7 +43,7 @@ pub(super) struct DecodeJob {
     checked: Height,
     first: Height,
     packed: Vec<PackedBlock>,
-    /// The membership in force when the job was created. `in_force` is its height.
+    /// The membership in force when the job was created, followed by the height of its block.
     membership: Arc<Membership>,
     in_force: Height,
     /// The decoded blocks in order, up to the first that cannot be decoded.
@@ -127,9 +127,9 @@ impl DecodeJob {
     fn run(mut self) -> Self {
         let mut height = self.first;
         for packed in std::mem::take(&mut self.packed) {
-            let opened = packed.unpack(height).and_then(|raw| self.decode_block(raw, height));
-            let readable = opened.is_ok();
-            self.opened.push(opened);
+            let prepared = packed.unpack(height).and_then(|raw| self.decode_block(raw, height));
+            let readable = prepared.is_ok();
+            self.opened.push(prepared);
             if !readable {
                 break;
             }
@@ -155,10 +155,10 @@ impl DecodeJob {
 
     /// Checks the proposer signatures made under the job's membership. The keys of later memberships are not known yet.
     fn check_proposers(&mut self) {
-        let mut claims = ProposerSignatures::default();
-        let mut claimed = Vec::new();
-        for opened in self.opened.iter_mut().flatten() {
-            let (header, hash, signature) = match &opened.read {
+        let mut batch = ProposerSignatures::default();
+        let mut batched = Vec::new();
+        for prepared in self.opened.iter_mut().flatten() {
+            let (header, hash, signature) = match &prepared.read {
                 DecodedBlock::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
                 // A later certificate may make this check unnecessary.
                 DecodedBlock::Header { .. } if self.level == Level::Headers => continue,
@@ -168,35 +168,39 @@ impl DecodeJob {
                     signature,
                 } => (header.as_ref(), *hash, *signature),
             };
-            let known = header.kind != BlockKind::Membership && header.membership == self.in_force;
+            let has_keys = header.kind != BlockKind::Membership && header.membership == self.in_force;
             // Check this even in a resumed range: a block's hash covers its transactions, but not the proposer's
             // signature.
-            if known && claims.push(&self.membership, header, hash, signature).is_ok() {
-                claimed.push(&mut opened.signed_under);
+            if has_keys && batch.push(&self.membership, header, hash, signature).is_ok() {
+                batched.push(&mut prepared.signed_under);
             }
         }
         // If the batch fails, each signature is checked again when its block is validated.
-        if claims.check().is_ok() {
-            for signed_under in claimed {
+        if batch.check().is_ok() {
+            for signed_under in batched {
                 *signed_under = Some(self.in_force);
             }
         }
     }
 
     fn check_transactions(&mut self) {
-        let whole = self.opened.iter().flatten().filter_map(|opened| match &opened.read {
-            DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
-            DecodedBlock::Header { .. } => None,
-        });
-        let Err(bad) = signatures::check(&whole.collect::<Vec<&Block>>()) else {
+        let unchecked = self
+            .opened
+            .iter()
+            .flatten()
+            .filter_map(|prepared| match &prepared.read {
+                DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
+                DecodedBlock::Header { .. } => None,
+            });
+        let Err(invalid) = signatures::check(&unchecked.collect::<Vec<&Block>>()) else {
             return;
         };
         let mut blocks = self.opened.iter_mut().flatten();
-        if let Some(opened) = blocks.find(|opened| opened.read.header().height == bad.height) {
-            opened.bad = Some(AuditFinding {
-                place: FindingLocation::Height(bad.height),
-                kind: bad.fault.code(),
-                detail: format!("transaction {} ({}): {}", bad.position, bad.id, bad.fault),
+        if let Some(prepared) = blocks.find(|prepared| prepared.read.header().height == invalid.height) {
+            prepared.bad = Some(AuditFinding {
+                place: FindingLocation::Height(invalid.height),
+                kind: invalid.fault.code(),
+                detail: format!("transaction {} ({}): {}", invalid.position, invalid.id, invalid.fault),
             });
         }
     }

@@ -38,14 +38,15 @@ pub(crate) enum RawOpenError {
     Damage(AuditFinding),
 }
 
-fn unreadable_format(why: &str) -> RawOpenError {
-    RawOpenError::Damage(FindingKind::DamagedDatabase.at_key("meta/format", format!("the record {why}")))
+fn unreadable_format(reason: &str) -> RawOpenError {
+    RawOpenError::Damage(FindingKind::DamagedDatabase.at_key("meta/format", format!("the record {reason}")))
 }
 
-fn unreadable(why: &str) -> RawOpenError {
-    RawOpenError::Damage(
-        FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the database cannot be opened: {why}")),
-    )
+fn unreadable(reason: &str) -> RawOpenError {
+    RawOpenError::Damage(FindingKind::DamagedDatabase.at(
+        FindingLocation::Copy,
+        format!("the database cannot be opened: {reason}"),
+    ))
 }
 
 /// Classifies an error of opening the database in `dir`.
@@ -87,7 +88,7 @@ impl RawStore {
         let copy = Self::open_data(&dir, scratch)?;
         let format = copy.get(Family::Meta, meta::FORMAT);
         copy.check_environment()?;
-        let format = format.map_err(|flaw| unreadable_format(&format!("cannot be read: {flaw}")))?;
+        let format = format.map_err(|error| unreadable_format(&format!("cannot be read: {error}")))?;
         let found = format
             .as_deref()
             .and_then(|bytes| bytes.try_into().ok())
@@ -107,16 +108,16 @@ impl RawStore {
         let mut strict = options(scratch);
         // Detect missing or truncated WAL files.
         strict.set_track_and_verify_wals_in_manifest(true);
-        let found = DB::list_cf(&strict, dir).map_err(|error| not_opened(dir, error.as_ref()))?;
+        let families = DB::list_cf(&strict, dir).map_err(|error| not_opened(dir, error.as_ref()))?;
         for family in Family::ALL {
-            if !found.iter().any(|name| name == family.name()) {
+            if !families.iter().any(|name| name == family.name()) {
                 return Err(unreadable(&format!("the column family {} is missing", family.name())));
             }
         }
-        if let Some(stray) = found.iter().find(|name| !is_known_family(name)) {
+        if let Some(stray) = families.iter().find(|name| !is_known_family(name)) {
             return Err(unreadable(&format!("there is an unexpected column family {stray}")));
         }
-        let error = match DB::open_cf_for_read_only(&strict, dir, &found, false) {
+        let error = match DB::open_cf_for_read_only(&strict, dir, &families, false) {
             Ok(db) => return Ok(Self::new(db, None)),
             Err(error) => error.into_string(),
         };
@@ -132,16 +133,16 @@ impl RawStore {
         tolerant.set_track_and_verify_wals_in_manifest(true);
         tolerant.set_paranoid_checks(false);
         tolerant.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        match DB::open_cf_for_read_only(&tolerant, dir, &found, false) {
+        match DB::open_cf_for_read_only(&tolerant, dir, &families, false) {
             Ok(db) => Ok(Self::new(db, Some(error))),
             Err(_) => Err(unreadable(&error)),
         }
     }
 
-    fn new(db: DB, damage: Option<String>) -> Self {
+    fn new(db: DB, open_error: Option<String>) -> Self {
         Self {
             db,
-            damage,
+            damage: open_error,
             environment: OnceLock::new(),
         }
     }
@@ -165,7 +166,7 @@ impl RawStore {
         RecordReadError::Damage(message)
     }
 
-    /// What stays unchecked if a family is read by point lookups.
+    /// A note for the report on what stays unchecked, if any column family has to be read by point lookups.
     pub(super) fn unchecked(&self) -> Option<String> {
         let needs_lookups = |family| {
             self.source(family)
@@ -190,8 +191,8 @@ impl RawStore {
     /// The error from opening, if it may hide the end of the chain. Table corruption is excluded: it shows when the
     /// table is read.
     pub(super) fn wal_corruption(&self) -> Option<&str> {
-        let of_table = |text: &&str| [".sst", ".blob"].iter().any(|suffix| text.contains(suffix));
-        self.damage.as_deref().filter(|text| !of_table(text))
+        let is_about_table = |text: &&str| [".sst", ".blob"].iter().any(|suffix| text.contains(suffix));
+        self.damage.as_deref().filter(|text| !is_about_table(text))
     }
 
     fn family(&self, family: Family) -> Result<&ColumnFamily, RecordReadError> {
@@ -260,7 +261,8 @@ impl RawCursor<'_> {
         Ok(value)
     }
 
-    /// The value of a key below the cursor. A scan by lookups can pass over a record that stands between two gaps.
+    /// Returns the value of a key that sorts before the cursor. An iterator skips nothing, so the key is absent, but a
+    /// scan by point lookups can miss a record whose two neighbours are missing.
     fn passed_over(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if self.iterator.uses_lookups() {
             return self.copy.get(self.family, key);
@@ -293,7 +295,7 @@ impl RawCursor<'_> {
 
 /// Whether an error from opening concerns the contents of a table or WAL file, and not the metadata that lists them.
 fn is_about_contents(error: &str) -> bool {
-    let of_the_whole = [
+    let metadata_markers = [
         "MANIFEST",
         "CURRENT",
         "VersionEdit",
@@ -301,7 +303,7 @@ fn is_about_contents(error: &str) -> bool {
         "Size mismatch: WAL",
         "WAL number",
     ];
-    !of_the_whole.iter().any(|word| error.contains(word))
+    !metadata_markers.iter().any(|word| error.contains(word))
 }
 
 fn is_known_family(name: &str) -> bool {
@@ -314,10 +316,10 @@ fn max_iterated_tables() -> usize {
 }
 
 fn checksummed_read() -> ReadOptions {
-    let mut how = ReadOptions::default();
-    how.set_verify_checksums(true);
-    how.fill_cache(false);
-    how
+    let mut read_options = ReadOptions::default();
+    read_options.set_verify_checksums(true);
+    read_options.fill_cache(false);
+    read_options
 }
 
 fn options(scratch: &Path) -> Options {
@@ -340,35 +342,35 @@ pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, RawOpenError> {
 /// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory. A file that cannot be
 /// opened is an error, not a finding, because it says nothing about the copy.
 fn locate(dir: &Path) -> Result<PathBuf, RawOpenError> {
-    let places = [
+    let candidates = [
         dir.to_owned(),
         dir.join("data"),
         dir.join("store"),
         dir.join("data").join("store"),
     ];
-    let mut remains = None;
-    for place in places {
-        let names = match names(&place) {
+    let mut incomplete_store = None;
+    for candidate in candidates {
+        let names = match names(&candidate) {
             Ok(names) => names,
             Err(error) if is_absent(&error) => continue,
-            Err(error) => return Err(environment_error(place, error)),
+            Err(error) => return Err(environment_error(candidate, error)),
         };
         if names.iter().any(|name| name == "CURRENT") {
-            reject_special_files(&place)?;
-            for file in names.iter().map(|name| place.join(name)) {
+            reject_special_files(&candidate)?;
+            for file in names.iter().map(|name| candidate.join(name)) {
                 match File::open(&file) {
                     Err(error) if !is_absent(&error) => return Err(environment_error(file, error)),
                     _ => {}
                 }
             }
-            return Ok(place);
+            return Ok(candidate);
         }
-        if remains.is_none() && names.iter().any(|name| is_store_file(name)) {
-            remains = Some(place);
+        if incomplete_store.is_none() && names.iter().any(|name| is_store_file(name)) {
+            incomplete_store = Some(candidate);
         }
     }
-    Err(match remains {
-        Some(place) => unreadable(&format!("there is no file CURRENT in {}", place.display())),
+    Err(match incomplete_store {
+        Some(candidate) => unreadable(&format!("there is no file CURRENT in {}", candidate.display())),
         None => VerifyError::NoStore { dir: dir.to_owned() }.into(),
     })
 }
@@ -379,7 +381,7 @@ fn names(dir: &Path) -> std::io::Result<Vec<String>> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         match entry.path().metadata() {
-            Ok(found) if found.is_file() => names.push(entry.file_name().to_string_lossy().into_owned()),
+            Ok(metadata) if metadata.is_file() => names.push(entry.file_name().to_string_lossy().into_owned()),
             // A dangling symlink is not part of the store. Any other error could hide a file that is.
             Err(error) if !is_absent(&error) && !entry.file_type()?.is_symlink() => return Err(error),
             _ => {}
@@ -399,10 +401,10 @@ fn reject_special_files(dir: &Path) -> Result<(), RawOpenError> {
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().display();
         match std::fs::metadata(&path) {
-            Ok(found) if !found.is_file() && !found.is_dir() => {
+            Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => {
                 return Err(unreadable(&format!("{name} is a pipe or a device, not a regular file")));
             }
-            Ok(found) if path.ends_with("CURRENT") && found.len() > MAX_CURRENT_BYTES => {
+            Ok(metadata) if path.ends_with("CURRENT") && metadata.len() > MAX_CURRENT_BYTES => {
                 return Err(unreadable("CURRENT is too long to be the name of a file"));
             }
             _ => {}

@@ -73,17 +73,17 @@ pub(super) fn compare(
 ) -> Result<(), VerifyError> {
     let mut expected = replay.records(family).map_err(|error| scratch_store_error(&error))?;
     let mut next = advance(&mut expected)?;
-    let mut found = match copy.cursor(family) {
+    let mut stored = match copy.cursor(family) {
         Ok(cursor) => cursor,
-        Err(flaw) => {
-            findings.push(damaged(family, next.as_ref(), &flaw));
+        Err(read_error) => {
+            findings.push(damaged(family, next.as_ref(), &read_error));
             return Ok(());
         }
     };
     while !findings.is_full() {
-        match diff_next(&found, next.as_ref(), family) {
+        match diff_next(&stored, next.as_ref(), family) {
             Ok(RecordDiff::Equal) => {
-                found.advance();
+                stored.advance();
                 next = advance(&mut expected)?;
             }
             Ok(RecordDiff::End) => return Ok(()),
@@ -93,15 +93,15 @@ pub(super) fn compare(
             }
             Ok(RecordDiff::Extra(finding)) => {
                 findings.push(finding);
-                found.advance();
+                stored.advance();
             }
             Ok(RecordDiff::Changed(finding)) => {
                 findings.push(finding);
-                found.advance();
+                stored.advance();
                 next = advance(&mut expected)?;
             }
-            Err(flaw) => {
-                findings.push(first_unreadable(copy, family, next, &mut expected, &flaw)?);
+            Err(read_error) => {
+                findings.push(first_unreadable(copy, family, next, &mut expected, &read_error)?);
                 return Ok(());
             }
         }
@@ -118,13 +118,13 @@ enum RecordDiff {
 }
 
 fn diff_next(
-    found: &RawCursor<'_>,
+    stored: &RawCursor<'_>,
     expected: Option<&RawRecord>,
     family: Family,
 ) -> Result<RecordDiff, RecordReadError> {
     let missing = |key: &[u8]| RecordDiff::Missing(finding(FindingKind::MissingRecord, family, key, MISSING));
     let extra = |key: &[u8]| RecordDiff::Extra(finding(FindingKind::ExtraRecord, family, key, EXTRA));
-    Ok(match (found.item()?, expected) {
+    Ok(match (stored.item()?, expected) {
         (None, None) => RecordDiff::End,
         (None, Some((key, _))) => missing(key),
         (Some((key, _)), None) => extra(key),
@@ -140,14 +140,14 @@ fn diff_next(
 
 /// Whether a results record is as expected, except for a zero state digest and state root. Backfill leaves those zero
 /// at heights that no header commits to.
-fn lacks_digest(found: &[u8], expected: &[u8]) -> bool {
-    let read = |bytes| schema::decode_results_record(bytes).ok();
-    let (Some(found), Some(mut expected)) = (read(found), read(expected)) else {
+fn lacks_digest(stored: &[u8], expected: &[u8]) -> bool {
+    let decode = |bytes| schema::decode_results_record(bytes).ok();
+    let (Some(stored), Some(mut expected)) = (decode(stored), decode(expected)) else {
         return false;
     };
     expected.executed.state_digest = Hash::ZERO;
     expected.executed.state_root = Hash::ZERO;
-    found == expected
+    stored == expected
 }
 
 const MISSING: &str = "is missing";
@@ -160,29 +160,29 @@ fn first_unreadable(
     family: Family,
     mut next: Option<RawRecord>,
     expected: &mut RecordIter<'_>,
-    flaw: &RecordReadError,
+    error: &RecordReadError,
 ) -> Result<AuditFinding, VerifyError> {
     while let Some((key, value)) = &next {
         match copy.get(family, key) {
             Ok(Some(found)) if found == value.as_ref() => next = advance(expected)?,
             Ok(Some(_)) => return Ok(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
             Ok(None) => return Ok(finding(FindingKind::MissingRecord, family, key, MISSING)),
-            Err(flaw) => return Ok(damaged(family, next.as_ref(), &flaw)),
+            Err(error) => return Ok(damaged(family, next.as_ref(), &error)),
         }
     }
-    Ok(damaged(family, None, flaw))
+    Ok(damaged(family, None, error))
 }
 
-fn damaged(family: Family, at: Option<&RawRecord>, flaw: &RecordReadError) -> AuditFinding {
+fn damaged(family: Family, at: Option<&RawRecord>, error: &RecordReadError) -> AuditFinding {
     match at {
         Some((key, _)) => finding(
             FindingKind::DamagedDatabase,
             family,
             key,
-            &format!("cannot be read: {flaw}"),
+            &format!("cannot be read: {error}"),
         ),
         None => {
-            let detail = format!("the column family {} cannot be read to its end: {flaw}", family.name());
+            let detail = format!("the column family {} cannot be read to its end: {error}", family.name());
             FindingKind::DamagedDatabase.at(FindingLocation::Copy, detail)
         }
     }
@@ -191,15 +191,15 @@ fn damaged(family: Family, at: Option<&RawRecord>, flaw: &RecordReadError) -> Au
 /// Builds a finding that identifies the record in user terms: by height, state key or transaction id.
 fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFinding {
     let unknown = || FindingLocation::Key(format!("{}/{}", family.name(), key.escape_ascii()));
-    let (place, record) = match family {
+    let (location, record) = match family {
         Family::Results => {
-            let place = schema::decode_height_key(key).map_or_else(|_| unknown(), FindingLocation::Height);
-            (place, "its results record".to_owned())
+            let location = schema::decode_height_key(key).map_or_else(|_| unknown(), FindingLocation::Height);
+            (location, "its results record".to_owned())
         }
         Family::State => {
-            let place =
+            let location =
                 StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| FindingLocation::Key(key.to_string()));
-            (place, "its value in the state".to_owned())
+            (location, "its value in the state".to_owned())
         }
         Family::History => match schema::decode_history_key(key) {
             Ok((key, version)) => (
@@ -209,8 +209,8 @@ fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFi
             Err(_) => (unknown(), "the history entry".to_owned()),
         },
         Family::Transactions => {
-            let place = schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
-            (place, "its position in the index of transactions".to_owned())
+            let location = schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
+            (location, "its position in the index of transactions".to_owned())
         }
         Family::Recent => match schema::decode_recent_key(key) {
             Ok(entry) => {
@@ -220,15 +220,15 @@ fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFi
             Err(_) => (unknown(), "the replay-protection entry".to_owned()),
         },
         Family::Places => {
-            let place =
+            let location =
                 StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| FindingLocation::Key(key.to_string()));
-            (place, "its current entry in the state journal".to_owned())
+            (location, "its current entry in the state journal".to_owned())
         }
         Family::Journal => (unknown(), "the entry of the state journal".to_owned()),
         Family::Pieces => (unknown(), "the subtree of the state journal".to_owned()),
         Family::Meta | Family::Headers | Family::Bodies | Family::Certificates => (unknown(), "the record".to_owned()),
     };
-    kind.at(place, format!("{record} {what}"))
+    kind.at(location, format!("{record} {what}"))
 }
 
 /// Whether the copy has no record at all that execution writes.
@@ -255,7 +255,7 @@ pub(super) fn compare_meta(
             Ok(Some(found)) if found == value.as_ref() => {}
             Ok(Some(_)) => findings.push(finding(FindingKind::ChangedRecord, Family::Meta, &key, CHANGED)),
             Ok(None) => findings.push(finding(FindingKind::MissingRecord, Family::Meta, &key, MISSING)),
-            Err(flaw) => findings.push(damaged(Family::Meta, Some(&(key, value)), &flaw)),
+            Err(read_error) => findings.push(damaged(Family::Meta, Some(&(key, value)), &read_error)),
         }
     }
     Ok(())
@@ -270,7 +270,7 @@ pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Fin
     }
     let mut records = match copy.cursor(Family::Meta) {
         Ok(records) => records,
-        Err(flaw) => return findings.push(damaged(Family::Meta, None, &flaw)),
+        Err(error) => return findings.push(damaged(Family::Meta, None, &error)),
     };
     loop {
         match records.item() {
@@ -280,7 +280,7 @@ pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Fin
                 }
             }
             Ok(None) => return,
-            Err(flaw) => return findings.push(damaged(Family::Meta, None, &flaw)),
+            Err(error) => return findings.push(damaged(Family::Meta, None, &error)),
         }
         records.advance();
     }
@@ -288,7 +288,7 @@ pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Fin
 
 fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(FindingKind, &'static str)> {
     const FORM: &str = "is malformed";
-    let sound = match key {
+    let is_valid = match key {
         meta::NETWORK if value != network.0.as_bytes() => {
             return Some((FindingKind::ChangedRecord, "does not match the chain's network"));
         }
@@ -304,7 +304,7 @@ fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Fi
         }
         _ => return Some((FindingKind::ExtraRecord, "is not one that a node writes")),
     };
-    (!sound).then_some((FindingKind::ChangedRecord, FORM))
+    (!is_valid).then_some((FindingKind::ChangedRecord, FORM))
 }
 
 /// Reads a height from `meta`. Returns `None` if it is absent or unreadable.

@@ -23,7 +23,7 @@ use crate::store::{
 pub(super) struct Replay {
     pub(super) store: Store,
     executor: Executor,
-    /// The computed execution commitments from height `named` on, which is the last height that a header committed to.
+    /// The computed execution commitments, from the last height that a header committed to onwards.
     commitments: VecDeque<ExecutionCommitment>,
     named: Height,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
@@ -39,18 +39,18 @@ impl Replay {
     /// dropped otherwise.
     pub(super) fn scratch(dir: &Path, genesis: &Block, last: Option<Height>) -> Result<Self, VerifyError> {
         let (dir, settings) = (dir.join("replay"), settings());
-        if let Some(left) = Self::resume(&dir, &settings, last) {
-            return Ok(left);
+        if let Some(resumed) = Self::resume(&dir, &settings, last) {
+            return Ok(resumed);
         }
         remove(&dir)?;
-        let unread = match last {
+        let policy = match last {
             Some(_) => {
                 let key = MultisetChecksumKey::generate().map_err(|error| VerifyError::Scratch(error.to_string()))?;
                 WriteOnlyPolicy::Checksummed(RecordChecksums::new(key))
             }
             None => WriteOnlyPolicy::Dropped,
         };
-        Self::new(&dir, genesis, Incarnation::default(), &settings, unread)
+        Self::new(&dir, genesis, Incarnation::default(), &settings, policy)
     }
 
     /// Creates a temporary replay in `dir` that stores every record.
@@ -66,12 +66,12 @@ impl Replay {
     }
 
     /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
-    fn resume(dir: &Path, settings: &StoreOptions, last: Option<Height>) -> Option<Self> {
-        let store = Store::open_with(dir, settings).ok()?;
+    fn resume(dir: &Path, options: &StoreOptions, last: Option<Height>) -> Option<Self> {
+        let store = Store::open_with(dir, options).ok()?;
         let executor = Executor::open_with(&store, ExecutionPool::new(0).ok()?).ok()?;
         let checked = executor.last();
-        let lacks = last.is_some() && matches!(executor.write_only_policy(), WriteOnlyPolicy::Dropped);
-        if lacks || last.is_some_and(|last| last < checked.height) {
+        let lacks_checksums = last.is_some() && matches!(executor.write_only_policy(), WriteOnlyPolicy::Dropped);
+        if lacks_checksums || last.is_some_and(|last| last < checked.height) {
             return None;
         }
         let genesis = store.header(Height::ZERO).ok()??;
@@ -97,7 +97,7 @@ impl Replay {
 
     /// Creates a replay whose store becomes a node's data.
     pub(super) fn for_import(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
-        let kept = Self::new(
+        let replay = Self::new(
             dir,
             genesis,
             incarnation,
@@ -106,7 +106,7 @@ impl Replay {
         )?;
         Ok(Self {
             keeps_bodies: true,
-            ..kept
+            ..replay
         })
     }
 
@@ -114,14 +114,14 @@ impl Replay {
         dir: &Path,
         genesis: &Block,
         incarnation: Incarnation,
-        settings: &StoreOptions,
-        unread: WriteOnlyPolicy,
+        options: &StoreOptions,
+        policy: WriteOnlyPolicy,
     ) -> Result<Self, VerifyError> {
         let network = genesis.header().network;
-        let store = Store::create_with(dir, network, genesis, incarnation, settings)
+        let store = Store::create_with(dir, network, genesis, incarnation, options)
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
-        let workers = ExecutionPool::new(0).map_err(|error| store_error(&error))?;
-        let executor = Executor::open_with_policy(&store, workers, unread).map_err(|error| store_error(&error))?;
+        let pool = ExecutionPool::new(0).map_err(|error| store_error(&error))?;
+        let executor = Executor::open_with_policy(&store, pool, policy).map_err(|error| store_error(&error))?;
         let commitments = VecDeque::from([executor.executed()]);
         Ok(Self {
             store,
@@ -186,31 +186,31 @@ impl Replay {
     /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules
     /// require it to equal the one already checked.
     fn check_commitment(&mut self, header: &Header) -> Option<AuditFinding> {
-        let named = header.executed;
-        if named.height == self.named {
+        let claimed = header.executed;
+        if claimed.height == self.named {
             return None;
         }
-        self.named = named.height;
+        self.named = claimed.height;
         while self
             .commitments
             .front()
-            .is_some_and(|known| known.height < named.height)
+            .is_some_and(|computed| computed.height < claimed.height)
         {
             self.commitments.pop_front();
         }
-        let known = self.commitments.front()?;
-        let what = if known.state_digest != named.state_digest {
+        let computed = self.commitments.front()?;
+        let what = if computed.state_digest != claimed.state_digest {
             "state digest"
-        } else if known.results_chain != named.results_chain {
+        } else if computed.results_chain != claimed.results_chain {
             "results chain hash"
-        } else if known == &named {
+        } else if computed == &claimed {
             return None;
         } else {
             "state root"
         };
         let detail = format!(
             "its {what} for height {} differs from the result of replaying the chain",
-            named.height
+            claimed.height
         );
         Some(FindingKind::WrongExecuted.at_height(header.height, detail))
     }

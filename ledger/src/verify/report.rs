@@ -202,14 +202,14 @@ impl VerifyReport {
 /// The greatest height certified by a certificate inside this validated block.
 fn certified_by(block: &Block) -> Option<Height> {
     let carried = block.body().certificate.as_ref().map(|certificate| certificate.height);
-    let of_final = match &block.body().items {
+    let in_membership = match &block.body().items {
         Items::Membership(record) => match record.as_ref() {
             MembershipRecord::Final { certificate, .. } => Some(certificate.height),
             MembershipRecord::Genesis(_) | MembershipRecord::Joint { .. } | MembershipRecord::Recovery { .. } => None,
         },
         Items::Votes(_) | Items::Transactions(_) => None,
     };
-    carried.max(of_final)
+    carried.max(in_membership)
 }
 
 /// A problem that verification found in the chain or the copy.
@@ -225,11 +225,11 @@ pub struct AuditFinding {
 
 impl AuditFinding {
     /// The finding for a block that breaks a chain rule.
-    pub(super) fn from_rule_violation(height: Height, fault: &BlockValidationError) -> Self {
+    pub(super) fn from_rule_violation(height: Height, error: &BlockValidationError) -> Self {
         Self {
             place: FindingLocation::Height(height),
-            kind: fault.code(),
-            detail: fault.to_string(),
+            kind: error.code(),
+            detail: error.to_string(),
         }
     }
 
@@ -351,9 +351,9 @@ impl FindingKind {
         self.at(FindingLocation::Key(key.into()), detail)
     }
 
-    pub(crate) fn at(self, place: FindingLocation, detail: impl Into<String>) -> AuditFinding {
+    pub(crate) fn at(self, location: FindingLocation, detail: impl Into<String>) -> AuditFinding {
         AuditFinding {
-            place,
+            place: location,
             kind: self.code(),
             detail: detail.into(),
         }
@@ -369,8 +369,8 @@ pub enum VerifyError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The system did not let the copy be read: no permission, too many open files, no memory, or an I/O error. This
-    /// says nothing about the copy.
+    /// Reading the copy failed for an outside reason: no permission, too many open files, no memory, or an I/O error.
+    /// This says nothing about the copy's validity.
     #[error("{} cannot be read: {reason}", path.display())]
     Forbidden {
         /// The file or directory.

@@ -52,8 +52,8 @@ impl ScratchDir {
     fn at(dir: &Path) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt, MetadataExt};
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let found = std::fs::metadata(dir)?;
-        if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o077 != 0 {
+        let metadata = std::fs::metadata(dir)?;
+        if metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o077 != 0 {
             return Err(io::Error::other(format!(
                 "{0} must be accessible only to you, because its contents are trusted: run `chmod 700 {0}`, \
                      or use a new directory",
@@ -63,9 +63,12 @@ impl ScratchDir {
         // Refuse a directory with unrelated files, because verification might delete them.
         let path = dir.join(LOCK);
         let is_ours = std::fs::read_to_string(&path).is_ok_and(|text| text == LOCK_CONTENTS);
-        // A new volume has `lost+found`, and a process that was killed just below leaves an empty lock file.
+        // A new volume has `lost+found`, and a process that was killed before writing the lock file's contents leaves
+        // it empty.
         let is_harmless = |entry: std::fs::DirEntry| {
-            let is_empty = entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0);
+            let is_empty = entry
+                .metadata()
+                .is_ok_and(|metadata| metadata.is_file() && metadata.len() == 0);
             entry.file_name() == "lost+found" || (entry.file_name() == LOCK && is_empty)
         };
         if !is_ours && !std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(is_harmless)) {
@@ -90,10 +93,10 @@ impl ScratchDir {
     fn new(parent: &Path) -> io::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
         remove_abandoned(parent);
-        let alone = std::fs::Permissions::from_mode(0o700);
+        let owner_only = std::fs::Permissions::from_mode(0o700);
         let dir = tempfile::Builder::new()
             .prefix(PREFIX)
-            .permissions(alone)
+            .permissions(owner_only)
             .tempdir_in(parent)?;
         // Lock the file before giving it its name, or another process could take the directory for abandoned.
         let unlocked = dir.path().join("unlocked");
@@ -127,15 +130,15 @@ impl SavedProgress {
     pub(super) fn read(scratch: &Path, level: Level) -> Option<Self> {
         let text = std::fs::read_to_string(scratch.join(PROGRESS_FILE)).ok()?;
         let mut words = text.strip_prefix(PROGRESS_HEADER)?.strip_suffix('\n')?.split(' ');
-        let of_level = words.next()?;
-        let known = [Level::Bodies, Level::Headers]
+        let level_name = words.next()?;
+        let saved_level = [Level::Bodies, Level::Headers]
             .into_iter()
-            .find(|level| level.name() == of_level);
+            .find(|level| level.name() == level_name);
         let checked = Self {
             height: Height(words.next()?.parse().ok()?),
             hash: words.next()?.parse().ok()?,
         };
-        (words.next().is_none() && known? >= level).then_some(checked)
+        (words.next().is_none() && saved_level? >= level).then_some(checked)
     }
 
     /// Saves the progress, replacing the previous file atomically.
@@ -165,8 +168,8 @@ fn remove_abandoned(parent: &Path) {
 fn is_abandoned(entry: &std::fs::DirEntry) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
     // Symlinks are not followed, and other users' directories are left alone.
-    let found = entry.metadata()?;
-    if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
+    let metadata = entry.metadata()?;
+    if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
         return Ok(false);
     }
     let lock = File::open(entry.path().join(LOCK))?;

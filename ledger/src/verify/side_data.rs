@@ -42,46 +42,46 @@ pub(super) fn last_height(copy: &RawStore, family: Family) -> Height {
 impl Audit<'_> {
     /// Compares the copy's derived records with the replay, which must be at the copy's executed height.
     pub(super) fn compare_records(&mut self) -> Result<(), VerifyError> {
-        let (Some(copy), Some(executed)) = (self.copy, &mut self.replay) else {
+        let (Some(copy), Some(replayed)) = (self.copy, &mut self.replay) else {
             return Ok(());
         };
-        let dir = executed.store.dir().with_file_name("whole");
-        let (known, counts) = executed.derived_records()?;
-        records::compare_meta(copy, known, &mut self.record_findings)?;
+        let dir = replayed.store.dir().with_file_name("whole");
+        let (reader, expected) = replayed.derived_records()?;
+        records::compare_meta(copy, reader, &mut self.record_findings)?;
         (self.progress)(VerifyProgress {
             step: VerifyPhase::Records,
             done: 0,
             total: u64::try_from(DERIVED.len()).unwrap_or(u64::MAX),
         });
         let max = self.options.max_findings;
-        let exactly = |known: DerivedReader<'_>, family| {
+        let compare_exactly = |reader: DerivedReader<'_>, family| {
             let mut findings = Findings::new(max);
-            records::compare(copy, known, family, &mut findings).map(|()| findings)
+            records::compare(copy, reader, family, &mut findings).map(|()| findings)
         };
         // `None` marks a checksum mismatch, which needs a second, fully stored replay to find the wrong record.
         let compared = self.threads.map(DERIVED.to_vec(), |family| {
-            match counts.filter(|counts| counts.checksum(family).is_some()) {
-                Some(counts) => checksums::checksum_matches(copy, known, counts, family)
+            match expected.filter(|expected| expected.checksum(family).is_some()) {
+                Some(expected) => checksums::checksum_matches(copy, reader, expected, family)
                     .map(|agrees| agrees.then(|| Findings::new(max))),
-                None => exactly(known, family).map(Some),
+                None => compare_exactly(reader, family).map(Some),
             }
         });
-        let mut whole = None;
+        let mut full_replay = None;
         for (family, findings) in DERIVED.into_iter().zip(compared) {
             if let Some(findings) = findings? {
                 self.record_findings.append(findings);
                 continue;
             }
-            let whole = match &mut whole {
-                Some(whole) => whole,
-                None => whole.insert(checksums::replay_storing_all(
+            let full_replay = match &mut full_replay {
+                Some(full_replay) => full_replay,
+                None => full_replay.insert(checksums::replay_storing_all(
                     copy,
                     &dir,
                     self.tip.id().height,
                     self.progress,
                 )?),
             };
-            let findings = exactly(whole.derived_records()?.0, family)?;
+            let findings = compare_exactly(full_replay.derived_records()?.0, family)?;
             if findings.is_empty() && max > 0 {
                 let what = format!(
                     "{} did not match the chain at first, but matches on a second read",
@@ -92,7 +92,7 @@ impl Audit<'_> {
             self.record_findings.append(findings);
         }
         // Close the store before removing it.
-        if whole.take().is_some() {
+        if full_replay.take().is_some() {
             replay::remove(&dir)?;
         }
         Ok(())
@@ -108,8 +108,8 @@ impl Audit<'_> {
         }
         self.report_uncertified();
         if self.options.level == Level::Replay && self.replay.is_none() && self.chain_findings.is_empty() {
-            let open = partial::check_state(copy, &self.ancestors, &self.tip, &mut self.record_findings);
-            self.report.unchecked.extend(open);
+            let note = partial::check_state(copy, &self.ancestors, &self.tip, &mut self.record_findings);
+            self.report.unchecked.extend(note);
         }
         self.report.committed = self.committed();
     }
@@ -125,19 +125,20 @@ impl Audit<'_> {
             };
             self.report.on_trust = u64::try_from(above.filter(has_transactions).count()).unwrap_or(u64::MAX);
         }
-        if let Some(bare) = self
+        if let Some(last_without_body) = self
             .last_without_body
-            .filter(|bare| self.report.certified < Some(*bare))
+            .filter(|last_without_body| self.report.certified < Some(*last_without_body))
         {
-            let open = partial::report_not_certified(bare, self.tip.membership(), &mut self.record_findings);
-            self.report.unchecked.extend(open);
+            let note =
+                partial::report_not_certified(last_without_body, self.tip.membership(), &mut self.record_findings);
+            self.report.unchecked.extend(note);
         }
     }
 
     /// The last final block, as proven by a certificate or claimed by the source.
     pub(super) fn committed(&self) -> Height {
-        let said = self.source.committed().min(self.report.height);
-        said.max(self.report.certified.unwrap_or_default())
+        let claimed = self.source.committed().min(self.report.height);
+        claimed.max(self.report.certified.unwrap_or_default())
     }
 
     /// Verifies the stored certificates of all validated blocks.
@@ -146,12 +147,12 @@ impl Audit<'_> {
             return;
         };
         loop {
-            let wrong = match stored.item() {
+            let result = match stored.item() {
                 Ok(Some((key, value))) => self.verify_certificate(key, value),
                 Ok(None) => return,
                 Err(_) => return self.report_unreadable_certificate(copy),
             };
-            if let Some(finding) = wrong {
+            if let Some(finding) = result {
                 self.record_findings.push(finding);
             }
             stored.advance();
@@ -161,10 +162,11 @@ impl Audit<'_> {
     /// Reports the first height whose certificate cannot be read.
     fn report_unreadable_certificate(&mut self, copy: &RawStore) {
         let readable = |height: u64| copy.get(Family::Certificates, &height_key(Height(height)));
-        let first = (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|flaw| (height, flaw)));
+        let first =
+            (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|error| (height, error)));
         let finding = match first {
-            Some((height, flaw)) => FindingKind::DamagedDatabase
-                .at_height(Height(height), format!("its certificate cannot be read: {flaw}")),
+            Some((height, error)) => FindingKind::DamagedDatabase
+                .at_height(Height(height), format!("its certificate cannot be read: {error}")),
             None => FindingKind::DamagedDatabase.at(FindingLocation::Copy, "certificates cannot be read"),
         };
         self.record_findings.push(finding);
@@ -176,22 +178,24 @@ impl Audit<'_> {
             return Some(FindingKind::WrongCertificate.at(unknown(), "its key is not a height"));
         };
         if height > self.report.height {
-            return None; // the block is missing or was not reached, which `Source::beyond` or another finding reports
+            // The block is missing or was not reached, which `BlockSource::beyond` or another finding reports.
+            return None;
         }
-        let wrong =
-            |why: String| Some(FindingKind::WrongCertificate.at_height(height, format!("its certificate: {why}")));
+        let invalid = |reason: String| {
+            Some(FindingKind::WrongCertificate.at_height(height, format!("its certificate: {reason}")))
+        };
         let certificate: Certificate = match codec::decode(value, MAX_CERTIFICATE_BYTES) {
             Ok(certificate) => certificate,
-            Err(error) => return wrong(error.to_string()),
+            Err(error) => return invalid(error.to_string()),
         };
         let Some((_, header)) = self.ancestors.header(height) else {
-            return wrong("the header cannot be read".to_owned());
+            return invalid("the header cannot be read".to_owned());
         };
         let Some(membership) = self.ancestors.membership(header.membership) else {
-            return wrong("the membership cannot be read".to_owned());
+            return invalid("the membership cannot be read".to_owned());
         };
-        if let Err(fault) = certificate::verify(&certificate, &header, &membership) {
-            return wrong(fault.to_string());
+        if let Err(cause) = certificate::verify(&certificate, &header, &membership) {
+            return invalid(cause.to_string());
         }
         self.report.certified = self.report.certified.max(Some(height));
         None

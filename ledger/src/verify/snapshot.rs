@@ -55,18 +55,19 @@ impl SnapshotCheck {
 impl Audit<'_> {
     /// Compares the snapshot with the replayed state, if the tip is the snapshot's block.
     pub(super) fn check_snapshot(&mut self) -> Result<(), VerifyError> {
-        let Some(suspect) = &mut self.snapshot_check else {
+        let Some(check) = &mut self.snapshot_check else {
             return Ok(());
         };
-        suspect.identify_signer(self.tip.membership());
-        let (tip, manifest) = (self.tip.id(), &suspect.signed.manifest);
+        check.identify_signer(self.tip.membership());
+        let (tip, manifest) = (self.tip.id(), &check.signed.manifest);
         if (tip.height, tip.hash) != (manifest.height, manifest.block) {
             return Ok(());
         }
         self.execute_batch()?;
-        if let (Some(replay), Some(suspect)) = (&self.replay, &mut self.snapshot_check) {
-            let image = StateSnapshot::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
-            suspect.is_true = Some(image.is_some_and(|image| *image.manifest() == suspect.signed.manifest));
+        if let (Some(replay), Some(check)) = (&self.replay, &mut self.snapshot_check) {
+            let snapshot =
+                StateSnapshot::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
+            check.is_true = Some(snapshot.is_some_and(|snapshot| *snapshot.manifest() == check.signed.manifest));
         }
         Ok(())
     }

@@ -169,12 +169,12 @@ impl RawBlock {
     pub(super) fn decode_at(self, height: Height) -> Result<DecodedBlock, AuditFinding> {
         let damaged = |detail: String| FindingKind::DamagedBlock.at_height(height, detail);
         let hash = Hash::of(Context::Header, &[&self.header]);
-        if self.hash.is_some_and(|beside| beside != hash) {
+        if self.hash.is_some_and(|stored| stored != hash) {
             return Err(damaged(
                 "the header does not have the hash that is stored with it".to_owned(),
             ));
         }
-        let read = if let Some(body) = self.body {
+        let decoded = if let Some(body) = self.body {
             let block = Block::from_parts(self.header, self.signature, body);
             DecodedBlock::Whole(block.map_err(|error| damaged(error.to_string()))?)
         } else {
@@ -185,8 +185,8 @@ impl RawBlock {
                 signature: self.signature,
             }
         };
-        match read.header().height {
-            found if found == height => Ok(read),
+        match decoded.header().height {
+            found if found == height => Ok(decoded),
             found => Err(damaged(format!("block {found} is stored at this height"))),
         }
     }

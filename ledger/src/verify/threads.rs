@@ -33,14 +33,14 @@ impl VerifyPool {
         self.0.current_num_threads()
     }
 
-    /// Runs `make` in the background.
-    pub(super) fn spawn<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> TaskHandle<T> {
-        let (done, answer) = mpsc::channel();
+    /// Runs `task` in the background.
+    pub(super) fn spawn<T: Send + 'static>(&self, task: impl FnOnce() -> T + Send + 'static) -> TaskHandle<T> {
+        let (sender, receiver) = mpsc::channel();
         self.0.spawn(move || {
             // The receiver is gone if the verification has already ended.
-            let _ = done.send(make());
+            let _ = sender.send(task());
         });
-        TaskHandle(answer)
+        TaskHandle(receiver)
     }
 
     /// Applies `work` to the items in parallel, and returns the results in order.

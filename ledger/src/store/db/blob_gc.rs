@@ -36,9 +36,9 @@ pub(crate) struct BlobGc {
 impl Store {
     /// Must be called once for each executed block.
     pub(crate) fn tick_blob_gc(&self) {
-        let mut reclaimer = self.0.blob_gc.lock();
+        let mut blob_gc = self.0.blob_gc.lock();
         // An error only delays freeing space, and the next check retries. A failing disk shows in the next write.
-        let _looked = reclaimer.tick(&self.0.database);
+        let _retried_later = blob_gc.tick(&self.0.database);
     }
 }
 
@@ -49,18 +49,18 @@ impl BlobGc {
             return Ok(());
         }
         self.blocks_until_check = CHECK_INTERVAL_BLOCKS;
-        let all = database.int_property(Family::State, "rocksdb.live-blob-file-size")?;
+        let total = database.int_property(Family::State, "rocksdb.live-blob-file-size")?;
         let garbage = database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?;
-        let one_of = match self.state {
+        let one_in = match self.state {
             BlobGcState::On => STOP_AT_ONE_IN,
             BlobGcState::Off | BlobGcState::Unknown => START_AT_ONE_IN,
         };
-        let worth = garbage.saturating_mul(one_of) > all;
-        let wanted = if worth { BlobGcState::On } else { BlobGcState::Off };
-        if wanted != self.state {
+        let enable = garbage.saturating_mul(one_in) > total;
+        let new_state = if enable { BlobGcState::On } else { BlobGcState::Off };
+        if new_state != self.state {
             self.state = BlobGcState::Unknown;
-            database.set_bool_option(Family::State, "enable_blob_garbage_collection", worth)?;
-            self.state = wanted;
+            database.set_bool_option(Family::State, "enable_blob_garbage_collection", enable)?;
+            self.state = new_state;
         }
         Ok(())
     }

@@ -1,12 +1,12 @@
 //! Background compaction of the append-only column families, which keeps open files and the cost of a read independent
 //! of the number of flushes.
 //!
-//! RocksDB's automatic compaction is off for the log families, because a compaction that meets a damaged table stops
-//! all writes, and a damaged block must stay repairable from a peer. This thread compacts them instead. Tables normally
+//! RocksDB's automatic compaction is off for the log families, because a compaction that meets a corrupt table stops
+//! all writes, and a corrupt block must stay repairable from a peer. This thread compacts them instead. Tables normally
 //! do not overlap, and move from level 0 to the last level without being read. Tables that overlap (after a truncation,
 //! a repair or a backfill) are merged, and so are runs of small tables. Bodies in blob files are never rewritten.
 //!
-//! Every table is read in full before it is rewritten. A damaged one is left where it is, with the tables that overlap
+//! Every table is read in full before it is rewritten. A corrupt one is left where it is, with the tables that overlap
 //! it, and later tables are compacted around it.
 
 mod plan;
@@ -98,16 +98,16 @@ struct CompactionWorker {
 }
 
 impl CompactionWorker {
-    /// Drops `first_pass` once the store has no backlog left that can be compacted.
+    /// Compacts until stopped. Drops `first_pass` after the first pass, to signal that any backlog has been handled.
     fn run(mut self, trigger: usize, first_pass: mpsc::Sender<()>) {
         let mut first_pass = Some(first_pass);
         // The level-0 tables that the last pass had to leave, which must not trigger the next one.
-        let mut left = [0_usize; 3];
+        let mut remaining = [0_usize; 3];
         while !self.is_stopped() {
-            let mut tables = self.level0().into_iter().zip(left);
-            if tables.any(|(now, left)| now.abs_diff(left) >= trigger.max(1)) {
+            let mut tables = self.level0().into_iter().zip(remaining);
+            if tables.any(|(now, remaining)| now.abs_diff(remaining) >= trigger.max(1)) {
                 self.pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
-                left = self.level0();
+                remaining = self.level0();
                 self.pass(|layout, _| layout.coalesce());
             }
             drop(first_pass.take());
@@ -152,16 +152,16 @@ impl CompactionWorker {
         Ok(())
     }
 
-    /// Whether all tables of `groups` can be read. Remembers the first group that is damaged.
+    /// Whether all tables of `groups` can be read. Remembers the first group that is corrupt.
     fn check(&mut self, family: Family, groups: &[TableGroup]) -> Result<bool, StoreError> {
         for group in groups {
-            let go_on = || !self.is_stopped();
+            let should_continue = || !self.is_stopped();
             let range = (group.first.as_slice(), group.last.as_slice());
-            let read = match group.names.len() {
-                1 => self.database.check_table(family, range, go_on),
-                _ => self.database.check_tables(family, range, go_on),
+            let result = match group.names.len() {
+                1 => self.database.check_table(family, range, should_continue),
+                _ => self.database.check_tables(family, range, should_continue),
             };
-            match read {
+            match result {
                 Ok(()) => {}
                 Err(error) if error.is_environmental() && !error.is_device_error() => return Err(error),
                 Err(_) => {

@@ -12,11 +12,11 @@ pub(crate) fn budget() -> usize {
     usize::try_from(limit / 4).unwrap_or(usize::MAX)
 }
 
-/// Sizes the cache of open table and blob files to `wanted`, or to the [`budget`] if that is smaller.
-pub(crate) fn limit(options: &mut Options, wanted: i32) {
+/// Sizes the cache of open table and blob files to `requested`, or to the [`budget`] if that is smaller.
+pub(crate) fn limit(options: &mut Options, requested: i32) {
     let budget = i32::try_from(budget()).unwrap_or(i32::MAX);
     // RocksDB reads -1 as "no limit".
-    let files = if wanted < 0 { budget } else { wanted.min(budget) };
+    let files = if requested < 0 { budget } else { requested.min(budget) };
     options.set_max_open_files(files);
     // Each shard rounds its capacity up, so the default of 64 shards would overshoot a small limit.
     if files < 1024 {

@@ -87,7 +87,7 @@ pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     let mut settings = Options::default();
     let mut table = table(family, cache);
-    // An automatic compaction that meets a damaged table stops all writes. `compactor` checks the tables first.
+    // An automatic compaction that meets a corrupt table stops all writes. `compactor` checks the tables first.
     settings.set_disable_auto_compactions(is_log(family));
     // Leave it to `db_write_buffer_size` to trigger flushes, so that no single family flushes much earlier.
     settings.set_write_buffer_size(options.write_buffers.min(MAX_MEMTABLE));
@@ -185,9 +185,9 @@ fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
     // A full compaction frees overwritten records, but these families overwrite none, and any compaction drops expired
     // `recent` entries. So merge only tables of similar size, and never because of their age.
     if matches!(family, Family::Transactions | Family::Recent | Family::History) {
-        let mut merging = UniversalCompactOptions::default();
-        merging.set_max_size_amplification_percent(UNLIMITED_SIZE_AMPLIFICATION);
-        settings.set_universal_compaction_options(&merging);
+        let mut universal = UniversalCompactOptions::default();
+        universal.set_max_size_amplification_percent(UNLIMITED_SIZE_AMPLIFICATION);
+        settings.set_universal_compaction_options(&universal);
         settings.set_periodic_compaction_seconds(0);
         settings.set_ttl(0);
     }
@@ -201,11 +201,11 @@ fn enable_bloom_filters(settings: &mut Options, table: &mut BlockBasedOptions) {
     settings.set_memtable_prefix_bloom_ratio(0.002);
 }
 
-/// Stores values of at least `from` bytes in blob files, so that compaction moves only references to them.
-fn enable_blob_files(settings: &mut Options, from: u64, packed: DBCompressionType, cache: &Cache) {
+/// Stores values of at least `min_bytes` bytes in blob files, so that compaction moves only references to them.
+fn enable_blob_files(settings: &mut Options, min_bytes: u64, compression: DBCompressionType, cache: &Cache) {
     settings.set_enable_blob_files(true);
-    settings.set_min_blob_size(from);
-    settings.set_blob_compression_type(packed);
+    settings.set_min_blob_size(min_bytes);
+    settings.set_blob_compression_type(compression);
     settings.set_blob_file_size(64 * 1024 * 1024);
     settings.set_blob_cache(cache);
 }

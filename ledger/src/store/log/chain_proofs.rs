@@ -33,26 +33,35 @@ impl Store {
     }
 
     /// The Merkle path from the block at `height` to the `chain_root` of a header on a fork. That chain shares the
-    /// blocks below `fork` with this one, and continues with the block hashes `others`.
+    /// blocks below `fork` with this one, and continues with the block hashes `fork_hashes`.
     ///
     /// # Errors
     /// If a header is corrupt.
-    pub(crate) fn branch_path(&self, height: Height, fork: Height, others: &[Hash]) -> Result<Vec<Hash>, StoreError> {
+    pub(crate) fn branch_path(
+        &self,
+        height: Height,
+        fork: Height,
+        fork_hashes: &[Hash],
+    ) -> Result<Vec<Hash>, StoreError> {
         let executed = fork.min(self.0.position.lock().executed);
-        let (mut pieces, mut rest) = self.subtrees_below(executed)?;
+        let (mut subtree_roots, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
-        rest.extend(others.iter().map(rules::chain_leaf));
-        let (piece, within) = (
+        rest.extend(fork_hashes.iter().map(rules::chain_leaf));
+        let (subtree, offset) = (
             height.get().div_euclid(SUBTREE_BLOCKS),
             height.get().rem_euclid(SUBTREE_BLOCKS),
         );
         let length = usize::try_from(SUBTREE_BLOCKS).unwrap_or(usize::MAX);
-        let leaves = match usize::try_from(piece).unwrap_or(usize::MAX).checked_sub(pieces.len()) {
-            None => self.chain_leaves(piece.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?,
+        let leaves = match usize::try_from(subtree)
+            .unwrap_or(usize::MAX)
+            .checked_sub(subtree_roots.len())
+        {
+            None => self.chain_leaves(subtree.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?,
             Some(later) => rest.chunks(length).nth(later).unwrap_or_default().to_vec(),
         };
-        pieces.extend(rest.chunks(length).map(merkle::root));
-        let parts = [(leaves, within), (pieces, piece)].map(|(leaves, index)| merkle::prove_inclusion(&leaves, index));
+        subtree_roots.extend(rest.chunks(length).map(merkle::root));
+        let parts =
+            [(leaves, offset), (subtree_roots, subtree)].map(|(leaves, index)| merkle::prove_inclusion(&leaves, index));
         Ok(parts.into_iter().flatten().flat_map(|proof| proof.path).collect())
     }
 
@@ -61,8 +70,8 @@ impl Store {
     /// # Errors
     /// If a header is corrupt.
     pub(crate) fn frontier_below(&self, height: Height) -> Result<Frontier, StoreError> {
-        let (pieces, rest) = self.subtrees_below(height)?;
-        let peaks = [pieces, rest].into_iter().flat_map(|leaves| {
+        let (subtree_roots, rest) = self.subtrees_below(height)?;
+        let peaks = [subtree_roots, rest].into_iter().flat_map(|leaves| {
             let mut frontier = Frontier::new();
             leaves.into_iter().for_each(|leaf| frontier.push(leaf));
             frontier.peaks().to_vec()
@@ -96,22 +105,22 @@ impl Store {
             height <= self.0.position.lock().executed,
             "only executed blocks may be cached"
         );
-        let whole = height.get().div_euclid(SUBTREE_BLOCKS);
-        let mut known = self.0.chain_subtrees.lock();
-        let mut next = u64::try_from(known.0.len()).unwrap_or(u64::MAX);
-        while next < whole {
+        let complete = height.get().div_euclid(SUBTREE_BLOCKS);
+        let mut cache = self.0.chain_subtrees.lock();
+        let mut next = u64::try_from(cache.0.len()).unwrap_or(u64::MAX);
+        while next < complete {
             let leaves = self.chain_leaves(next.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?;
-            known.0.push(merkle::root(&leaves));
+            cache.0.push(merkle::root(&leaves));
             next = next.saturating_add(1);
         }
-        let pieces = known.0.iter().take(usize::try_from(whole).unwrap_or(usize::MAX));
-        let pieces = pieces.copied().collect();
-        drop(known);
+        let subtree_roots = cache.0.iter().take(usize::try_from(complete).unwrap_or(usize::MAX));
+        let subtree_roots = subtree_roots.copied().collect();
+        drop(cache);
         let rest = self.chain_leaves(
-            whole.saturating_mul(SUBTREE_BLOCKS),
+            complete.saturating_mul(SUBTREE_BLOCKS),
             height.get().rem_euclid(SUBTREE_BLOCKS),
         )?;
-        Ok((pieces, rest))
+        Ok((subtree_roots, rest))
     }
 
     /// The leaves of `count` blocks from `first` on.
@@ -119,16 +128,16 @@ impl Store {
         let mut records = self.0.database.scan(Family::Headers, None, bulk_read())?;
         records.seek(height_key(Height(first)));
         let mut leaves = Vec::new();
-        for number in (first..).zip(0..count).map(|(number, _)| Height(number)) {
-            let record = records.item().filter(|(key, _)| *key == height_key(number));
+        for height in (first..).zip(0..count).map(|(height, _)| Height(height)) {
+            let record = records.item().filter(|(key, _)| *key == height_key(height));
             let Some((_, record)) = record else {
                 records.status().map_err(|error| read_error(Family::Headers, error))?;
-                return Err(log::missing_header(number));
+                return Err(log::missing_header(height));
             };
             // The stored hash is not checked against its header, because the path's recipient verifies it against a
             // root.
             let record = decode_header_record(record).map_err(|error| StoreError::DamagedBlock {
-                height: number,
+                height,
                 damage: BlockCorruption::Record(error),
             })?;
             leaves.push(rules::chain_leaf(&record.hash));

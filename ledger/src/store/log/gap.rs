@@ -66,11 +66,12 @@ impl Store {
         self.0.missing.lock().pruned
     }
 
-    /// The error for a missing body: [`StoreError::NotHere`] if it was pruned or is in the gap, and `damage` otherwise.
-    pub(crate) fn missing_body_error(&self, height: Height, damage: StoreError) -> StoreError {
+    /// The error for a missing body: [`StoreError::NotHere`] if it was pruned or is in the gap, and `corruption`
+    /// otherwise.
+    pub(crate) fn missing_body_error(&self, height: Height, corruption: StoreError) -> StoreError {
         match self.0.missing.lock().next_available_body(height) {
             Some(from) => StoreError::NotHere { height, from },
-            None => damage,
+            None => corruption,
         }
     }
 
@@ -83,15 +84,15 @@ impl Store {
         let mut longest = 0;
         let mut at = Some(self.tip().height);
         while let Some(height) = at {
-            let in_force = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
-            let block = self.block(in_force)?;
+            let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
+            let block = self.block(membership_height)?;
             let parameters = block
                 .as_ref()
                 .and_then(Block::membership)
                 .map(|membership| membership.parameters);
-            let memory = parameters.map_or(0, |parameters| parameters.latest_expiry(TimeMs::ZERO).get());
-            longest = longest.max(memory);
-            at = in_force.previous();
+            let window_ms = parameters.map_or(0, |parameters| parameters.latest_expiry(TimeMs::ZERO).get());
+            longest = longest.max(window_ms);
+            at = membership_height.previous();
         }
         Ok(longest)
     }

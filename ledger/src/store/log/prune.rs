@@ -26,9 +26,9 @@ pub(crate) struct SnapshotPin<'s> {
 
 impl Drop for SnapshotPin<'_> {
     fn drop(&mut self) {
-        let mut offered = self.store.0.snapshot_pins.lock();
-        if let Some(at) = offered.iter().position(|height| *height == self.height) {
-            offered.swap_remove(at);
+        let mut pins = self.store.0.snapshot_pins.lock();
+        if let Some(at) = pins.iter().position(|height| *height == self.height) {
+            pins.swap_remove(at);
         }
     }
 }
@@ -53,13 +53,13 @@ impl Store {
 
     /// The first block that a peer needs in order to sync from a snapshot at `height`.
     fn first_needed(&self, height: Height) -> Result<Height, StoreError> {
-        let image = self.last_change(height)?;
-        let boundary = replay_boundary(self.time_at(image)?);
+        let snapshot_height = self.last_change(height)?;
+        let boundary = replay_boundary(self.time_at(snapshot_height)?);
         let first = self.first_since(TimeMs(boundary.get().saturating_sub(self.replay_window_ms()?)))?;
         // Results are verified in ranges between heights that headers commit to, so keep the whole range containing
         // `first`.
         let header = self.header(first)?.ok_or_else(|| log::missing_header(first))?;
-        Ok(image.min(first).min(header.executed.height.next()))
+        Ok(snapshot_height.min(first).min(header.executed.height.next()))
     }
 
     /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height.
@@ -85,12 +85,14 @@ impl Store {
         batch.delete_range_cf(bodies, first, end);
         let mut at = below.previous();
         while let Some(height) = at.filter(|height| *height >= from) {
-            let in_force = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
-            if in_force >= from {
-                let block = self.block(in_force)?.ok_or_else(|| log::missing_header(in_force))?;
-                batch.put_cf(bodies, height_key(in_force), block.body_bytes());
+            let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
+            if membership_height >= from {
+                let block = self
+                    .block(membership_height)?
+                    .ok_or_else(|| log::missing_header(membership_height))?;
+                batch.put_cf(bodies, height_key(membership_height), block.body_bytes());
             }
-            at = in_force.previous();
+            at = membership_height.previous();
         }
         batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, end);
         // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.

@@ -60,7 +60,7 @@ pub(crate) fn truncate_corrupt_tail(database: &Database, tip: BlockId) -> Result
     let first = height_key(tip.height.next());
     for family in [Family::Headers, Family::Bodies] {
         // Opening has flushed everything into tables. An open-ended deletion would overlap every future table, and
-        // `compactor` could never separate those from the damaged one.
+        // `compactor` could never separate those from the corrupt one.
         let last = database
             .tables(family)?
             .into_iter()
@@ -93,8 +93,8 @@ impl Store {
                 Some(hash) if self.is_intact(at, hash) => {
                     // This block is intact, so check whether its predecessor is the one that it links to.
                     let below = at.previous().filter(|_| at == height)?;
-                    let named = self.header(at).ok().flatten()?.previous;
-                    return (!self.is_intact(below, named)).then_some((below, named));
+                    let parent_hash = self.header(at).ok().flatten()?.previous;
+                    return (!self.is_intact(below, parent_hash)).then_some((below, parent_hash));
                 }
                 Some(hash) => return Some((at, hash)),
                 None => at = at.next(),
@@ -131,19 +131,22 @@ impl Store {
         batch: &mut WriteBatch,
         block: &Block,
         tip: BlockId,
-        named: &mut ExpectedHashes,
+        expected_hashes: &mut ExpectedHashes,
     ) -> Result<(), StoreError> {
         let id = block.id();
-        let expected = named.get(&id.height).copied().or_else(|| self.expected_hash(id.height));
+        let expected = expected_hashes
+            .get(&id.height)
+            .copied()
+            .or_else(|| self.expected_hash(id.height));
         // Headers 0 and 1 can be corrupt together, as they may share an SST block. The network id is a hash of the
         // whole genesis, so it identifies block 0.
         let is_genesis = id.height == Height::ZERO && expected.is_none() && block.header().network == self.network();
         if id.height > tip.height || (expected != Some(id.hash) && !is_genesis) {
-            let unread = self.header(id.height.next()).err().filter(StoreError::is_environmental);
-            return Err(unread.unwrap_or(StoreError::NotRestorable { block: id, expected }));
+            let environment_error = self.header(id.height.next()).err().filter(StoreError::is_environmental);
+            return Err(environment_error.unwrap_or(StoreError::NotRestorable { block: id, expected }));
         }
         if let Some(below) = id.height.previous() {
-            named.insert(below, block.header().previous);
+            expected_hashes.insert(below, block.header().previous);
         }
         log::put_block(&self.0.database, batch, block)
     }

@@ -23,7 +23,7 @@ use crate::store::schema::{Family, height_key};
 const CACHE_BYTES: usize = 1024 * 1024;
 /// Blocks are read in order, so few tables need to be open.
 const OPEN_FILES: i32 = 32;
-/// How often the tables are opened again for one read, while compaction keeps removing them.
+/// The maximum number of times that one read reopens the database because a compaction removed a table.
 const REOPENS: usize = 4;
 
 /// A reader of the flushed headers and bodies that bypasses the store's caches.
@@ -97,12 +97,12 @@ impl UncachedReader {
 }
 
 fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
-    let settings = StoreOptions {
+    let options = StoreOptions {
         block_cache: CACHE_BYTES,
         max_open_files: OPEN_FILES,
         ..StoreOptions::default()
     };
-    let open = |direct| Database::open(dir, &settings, &OpenMode::Tables { scratch, direct });
+    let open = |direct| Database::open(dir, &options, &OpenMode::Tables { scratch, direct });
     // Bypass the page cache too, if the file system supports direct I/O.
     let attempt = || open(true).or_else(|_| open(false));
     let mut opened = attempt();

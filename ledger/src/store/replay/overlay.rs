@@ -39,10 +39,10 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
-    /// Creates an empty overlay. `beneath` says whether the database already holds derived records.
-    pub(crate) fn new(beneath: bool) -> Self {
+    /// Creates an empty overlay. `database_has_records` says whether the database already holds derived records.
+    pub(crate) fn new(database_has_records: bool) -> Self {
         Self {
-            database_has_records: beneath,
+            database_has_records,
             ..Self::default()
         }
     }
@@ -62,20 +62,20 @@ impl Overlay {
         family: Family,
         records: impl IntoIterator<Item = (K, Option<V>)>,
     ) {
-        let waiting = self
+        let column = self
             .families
             .entry(family)
             .or_insert_with(|| OverlayColumn::for_family(family));
         for (key, value) in records {
             let (key, value) = (key.as_ref(), value.as_ref().map(|value| Box::from(value.as_ref())));
-            let before = if value.is_some() || self.database_has_records {
+            let previous = if value.is_some() || self.database_has_records {
                 self.bytes = self.bytes.saturating_add(size(key, &value));
-                waiting.insert(key, value)
+                column.insert(key, value)
             } else {
-                waiting.remove(key)
+                column.remove(key)
             };
-            let before = before.map_or(0, |before| size(key, &before));
-            self.bytes = self.bytes.saturating_sub(before);
+            let previous = previous.map_or(0, |previous| size(key, &previous));
+            self.bytes = self.bytes.saturating_sub(previous);
         }
     }
 
@@ -84,16 +84,16 @@ impl Overlay {
         if self.database_has_records {
             self.deleted_ranges.push((family, [from.into(), to.into()]));
         }
-        if let Some(waiting) = self.families.get_mut(&family) {
-            let gone = waiting.take_range(from, to);
-            let gone = gone.iter().map(|(key, value)| size(key.borrow(), value));
-            self.bytes = self.bytes.saturating_sub(gone.sum());
+        if let Some(column) = self.families.get_mut(&family) {
+            let removed = column.take_range(from, to);
+            let removed = removed.iter().map(|(key, value)| size(key.borrow(), value));
+            self.bytes = self.bytes.saturating_sub(removed.sum());
         }
     }
 
     /// Looks up a key. Returns `Some(None)` if it is known to be absent, and `None` if the database must be consulted.
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Option<Option<&[u8]>> {
-        match self.families.get(&family).and_then(|waiting| waiting.get(key)) {
+        match self.families.get(&family).and_then(|column| column.get(key)) {
             Some(value) => Some(value.as_deref()),
             None => (!self.database_has_records).then_some(None),
         }
@@ -106,14 +106,14 @@ impl Overlay {
 
     /// Whether the overlay has a value or tombstone for `key`, which makes the database's record stale.
     pub(crate) fn shadows(&self, family: Family, key: &[u8]) -> bool {
-        let waiting = self.families.get(&family);
-        waiting.is_some_and(|waiting| waiting.get(key).is_some())
+        let column = self.families.get(&family);
+        column.is_some_and(|column| column.get(key).is_some())
     }
 
     /// All records of a column family in key order, or `None` if the database may hold some too.
     pub(crate) fn records(&self, family: Family) -> Option<impl Iterator<Item = (&[u8], &[u8])>> {
-        let waiting = self.families.get(&family).into_iter().flat_map(OverlayColumn::sorted);
-        let records = waiting.filter_map(|(key, value)| Some((key, value.as_deref()?)));
+        let column = self.families.get(&family).into_iter().flat_map(OverlayColumn::sorted);
+        let records = column.filter_map(|(key, value)| Some((key, value.as_deref()?)));
         (!self.database_has_records).then_some(records)
     }
 
@@ -129,9 +129,9 @@ impl Overlay {
             batch.delete_range_cf(database.family(family)?, from, to);
         }
         let families = std::mem::take(&mut self.families);
-        for (family, waiting) in families.into_iter().chain([(Family::Meta, progress)]) {
+        for (family, column) in families.into_iter().chain([(Family::Meta, progress)]) {
             let handle = database.family(family)?;
-            for (key, value) in waiting.sorted() {
+            for (key, value) in column.sorted() {
                 match value {
                     Some(value) => batch.put_cf(handle, key, value),
                     None => batch.delete_cf(handle, key),

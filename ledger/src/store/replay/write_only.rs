@@ -72,29 +72,32 @@ impl RecordChecksums {
         self.record.extend_from_slice(&length.to_le_bytes());
         self.record.extend_from_slice(key);
         self.record.extend_from_slice(value);
-        let at = WRITE_ONLY_FAMILIES.iter().position(|unread| *unread == family);
-        if let Some(tally) = at.and_then(|at| self.tallies.get_mut(at)) {
-            tally.add(&self.key, &self.record);
+        let index = WRITE_ONLY_FAMILIES.iter().position(|candidate| *candidate == family);
+        if let Some(checksum) = index.and_then(|index| self.tallies.get_mut(index)) {
+            checksum.add(&self.key, &self.record);
         }
     }
 
     /// The checksum of `family`, or `None` if it is not write-only.
     pub(crate) fn checksum(&self, family: Family) -> Option<MultisetChecksum> {
-        let at = WRITE_ONLY_FAMILIES.iter().position(|unread| *unread == family)?;
-        self.tallies.get(at).copied()
+        let index = WRITE_ONLY_FAMILIES.iter().position(|candidate| *candidate == family)?;
+        self.tallies.get(index).copied()
     }
 }
 
 impl WriteOnlyPolicy {
     /// The state needed to resume from here, or `None` if the records themselves are stored.
-    pub(crate) fn resume_state(&self, open: Option<&Frontier>) -> Option<ResumeState> {
-        let counts = match self {
+    pub(crate) fn resume_state(&self, open_subtree: Option<&Frontier>) -> Option<ResumeState> {
+        let checksums = match self {
             Self::Stored => return None,
-            Self::Checksummed(counts) => Some(counts.clone()),
+            Self::Checksummed(checksums) => Some(checksums.clone()),
             Self::Dropped => None,
         };
-        let open = open.cloned().unwrap_or_default();
-        Some(ResumeState { counts, open })
+        let open_subtree = open_subtree.cloned().unwrap_or_default();
+        Some(ResumeState {
+            counts: checksums,
+            open: open_subtree,
+        })
     }
 }
 

@@ -36,15 +36,15 @@ pub(crate) struct DerivedReader<'d> {
 }
 
 impl DerivedWriter {
-    /// `beneath` says whether the database already holds derived records.
-    pub(crate) fn new(store: &Store, unread: WriteOnlyPolicy, beneath: bool) -> Self {
-        let verifies = !matches!(unread, WriteOnlyPolicy::Stored);
+    /// `database_has_records` says whether the database already holds derived records.
+    pub(crate) fn new(store: &Store, policy: WriteOnlyPolicy, database_has_records: bool) -> Self {
+        let is_verifier = !matches!(policy, WriteOnlyPolicy::Stored);
         Self {
             store: store.clone(),
             batch: WriteBatch::default(),
-            overlay: verifies.then(|| Overlay::new(beneath)),
+            overlay: is_verifier.then(|| Overlay::new(database_has_records)),
             readers: ReadPool::default(),
-            write_only: unread,
+            write_only: policy,
         }
     }
 
@@ -62,8 +62,8 @@ impl DerivedWriter {
         family: Family,
         records: impl IntoIterator<Item = (K, Option<V>)>,
     ) -> Result<(), StoreError> {
-        if let Some(near) = &mut self.overlay {
-            near.put(family, records);
+        if let Some(overlay) = &mut self.overlay {
+            overlay.put(family, records);
             return Ok(());
         }
         let handle = self.store.0.database.family(family)?;
@@ -84,9 +84,9 @@ impl DerivedWriter {
     ) -> Result<(), StoreError> {
         match &mut self.write_only {
             WriteOnlyPolicy::Stored => self.put(family, records.into_iter().map(|(key, value)| (key, Some(value)))),
-            WriteOnlyPolicy::Checksummed(counts) => {
+            WriteOnlyPolicy::Checksummed(checksums) => {
                 let records = records.into_iter();
-                records.for_each(|(key, value)| counts.add(family, key.as_ref(), value.as_ref()));
+                records.for_each(|(key, value)| checksums.add(family, key.as_ref(), value.as_ref()));
                 Ok(())
             }
             WriteOnlyPolicy::Dropped => Ok(()),
@@ -96,7 +96,7 @@ impl DerivedWriter {
     /// Deletes the keys in `from..to`.
     pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
         match &mut self.overlay {
-            Some(near) => near.delete_range(family, from, to),
+            Some(overlay) => overlay.delete_range(family, from, to),
             None => self
                 .batch
                 .delete_range_cf(self.store.0.database.family(family)?, from, to),
@@ -126,17 +126,19 @@ impl DerivedWriter {
     /// all.
     pub(crate) fn prepare_scan(&mut self) -> Result<(), StoreError> {
         match &self.overlay {
-            Some(near) if !near.is_complete() => self.flush_overlay(),
+            Some(overlay) if !overlay.is_complete() => self.flush_overlay(),
             _ => Ok(()),
         }
     }
 
     /// Writes the overlay, if there is one, to the database.
     pub(crate) fn flush_overlay(&mut self) -> Result<(), StoreError> {
-        let Some(near) = &mut self.overlay else { return Ok(()) };
+        let Some(overlay) = &mut self.overlay else {
+            return Ok(());
+        };
         self.store.check_writable()?;
-        let settled = near.flush(&self.store.0.database);
-        settled.map_err(|error| self.store.poison(error))
+        let flushed = overlay.flush(&self.store.0.database);
+        flushed.map_err(|error| self.store.poison(error))
     }
 }
 
@@ -149,7 +151,7 @@ impl<'d> DerivedReader<'d> {
     /// All records of a column family. If they are split between overlay and database, only the database's are
     /// returned.
     pub(crate) fn records(self, family: Family) -> Result<RecordIter<'d>, StoreError> {
-        if let Some(records) = self.overlay.and_then(|near| near.records(family)) {
+        if let Some(records) = self.overlay.and_then(|overlay| overlay.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
         }
         Ok(Box::new(RawRecords::new(
@@ -165,20 +167,20 @@ impl<'d> DerivedReader<'d> {
         keys: &[K],
         read: impl Fn(&K, Option<&[u8]>) -> Result<T, StoreError> + Sync,
     ) -> Result<Vec<T>, StoreError> {
-        let Some(near) = self.overlay else {
+        let Some(overlay) = self.overlay else {
             return self
                 .readers
-                .read(keys, |run| self.database.get_many(family, run, &read));
+                .read(keys, |chunk| self.database.get_many(family, chunk, &read));
         };
-        let each = keys.iter().map(|key| match near.get(family, key.as_ref()) {
+        let results = keys.iter().map(|key| match overlay.get(family, key.as_ref()) {
             Some(value) => read(key, value),
             None => read(key, self.database.get(family, key.as_ref())?.as_deref()),
         });
-        each.collect()
+        results.collect()
     }
 
     pub(crate) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
-        match self.overlay.and_then(|near| near.get(family, key)) {
+        match self.overlay.and_then(|overlay| overlay.get(family, key)) {
             Some(value) => Ok(value.is_some()),
             None => self.database.contains(family, key),
         }

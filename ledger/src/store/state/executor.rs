@@ -67,40 +67,40 @@ impl Executor {
     ///
     /// # Errors
     /// Like [`Self::open`].
-    pub fn open_with(store: &Store, workers: ExecutionPool) -> Result<Self, StoreError> {
-        Self::open_with_policy(store, workers, WriteOnlyPolicy::Stored)
+    pub fn open_with(store: &Store, pool: ExecutionPool) -> Result<Self, StoreError> {
+        Self::open_with_policy(store, pool, WriteOnlyPolicy::Stored)
     }
 
     /// Like [`Self::open_with`], with a policy for write-only records. A store that has executed before keeps its
-    /// original policy, and `unread` is ignored.
+    /// original policy, and `policy` is ignored.
     pub(crate) fn open_with_policy(
         store: &Store,
-        workers: ExecutionPool,
-        unread: WriteOnlyPolicy,
+        pool: ExecutionPool,
+        policy: WriteOnlyPolicy,
     ) -> Result<Self, StoreError> {
         store.claim_executor()?;
-        Self::resume(store, workers, unread).inspect_err(|_| store.release_executor())
+        Self::resume(store, pool, policy).inspect_err(|_| store.release_executor())
     }
 
-    fn resume(store: &Store, workers: ExecutionPool, unread: WriteOnlyPolicy) -> Result<Self, StoreError> {
+    fn resume(store: &Store, pool: ExecutionPool, policy: WriteOnlyPolicy) -> Result<Self, StoreError> {
         let database = &store.0.database;
         let Some(executed) = read_executed(database)? else {
-            return Self::execute_genesis(store, workers, unread);
+            return Self::execute_genesis(store, pool, policy);
         };
-        let left = ResumeState::read(database)?;
-        let lattice = read_meta(database, meta::LATTICE, decode_lattice)?;
-        let lattice = required(lattice, Family::Meta, meta::LATTICE)?;
+        let resume_state = ResumeState::read(database)?;
+        let lthash = read_meta(database, meta::LATTICE, decode_lattice)?;
+        let lthash = required(lthash, Family::Meta, meta::LATTICE)?;
         let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
         let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
-        let beyond = |key: &[u8]| corrupt_record(Family::Meta, key, RecordCorruption::Dangling);
+        let mismatch = |key: &[u8]| corrupt_record(Family::Meta, key, RecordCorruption::Dangling);
         if executed.height > store.tip().height {
-            return Err(beyond(meta::EXECUTED));
+            return Err(mismatch(meta::EXECUTED));
         }
-        if lattice.digest() != executed.state_digest {
-            return Err(beyond(meta::LATTICE));
+        if lthash.digest() != executed.state_digest {
+            return Err(mismatch(meta::LATTICE));
         }
         if frontier.count() != executed.height.next().get() {
-            return Err(beyond(meta::FRONTIER));
+            return Err(mismatch(meta::FRONTIER));
         }
         let header = read_required(store, executed.height, Store::header)?;
         let last = read_required(store, executed.height, Store::block_id)?;
@@ -108,20 +108,23 @@ impl Executor {
         let journal = membership
             .parameters
             .state_proofs
-            .then(|| journal::open(database, left.as_ref()))
+            .then(|| journal::open(database, resume_state.as_ref()))
             .transpose()?;
         if executed.state_root != state_root_at(journal.as_ref(), executed.height) {
-            return Err(beyond(meta::EXECUTED));
+            return Err(mismatch(meta::EXECUTED));
         }
         Ok(Self {
             store: store.clone(),
             derived: DerivedWriter::new(
                 store,
-                left.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
+                resume_state.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
                 true,
             ),
-            workers,
-            progress: ExecutionProgress { executed, lattice },
+            workers: pool,
+            progress: ExecutionProgress {
+                executed,
+                lattice: lthash,
+            },
             frontier,
             last,
             time: header.time,
@@ -131,18 +134,18 @@ impl Executor {
     }
 
     /// Executes block 0, which changes no state.
-    fn execute_genesis(store: &Store, workers: ExecutionPool, unread: WriteOnlyPolicy) -> Result<Self, StoreError> {
+    fn execute_genesis(store: &Store, pool: ExecutionPool, policy: WriteOnlyPolicy) -> Result<Self, StoreError> {
         let block = read_required(store, Height::ZERO, Store::block)?;
         let mut frontier = Frontier::new();
         log::push_chain_leaf(&mut frontier, &block.hash());
         let membership = membership_of(&block)?;
-        let mut derived = DerivedWriter::new(store, unread, false);
-        let kept = membership.parameters.state_proofs;
-        let journal = kept.then(|| journal::create(&mut derived)).transpose()?;
+        let mut derived = DerivedWriter::new(store, policy, false);
+        let has_journal = membership.parameters.state_proofs;
+        let journal = has_journal.then(|| journal::create(&mut derived)).transpose()?;
         let mut executor = Self {
             store: store.clone(),
             derived,
-            workers,
+            workers: pool,
             progress: ExecutionProgress::genesis(),
             frontier,
             last: block.id(),
@@ -185,11 +188,11 @@ impl Executor {
     /// If flushing the overlay fails, which poisons the store.
     pub(crate) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), StoreError> {
         self.derived.prepare_scan()?;
-        let counts = match &self.derived.write_only {
-            WriteOnlyPolicy::Checksummed(counts) => Some(counts),
+        let checksums = match &self.derived.write_only {
+            WriteOnlyPolicy::Checksummed(checksums) => Some(checksums),
             WriteOnlyPolicy::Stored | WriteOnlyPolicy::Dropped => None,
         };
-        Ok((self.derived.reader(), counts))
+        Ok((self.derived.reader(), checksums))
     }
 
     /// Writes the verifier's overlay, if there is one, to the database.
@@ -215,25 +218,25 @@ impl Executor {
         if block.header().kind == BlockKind::Membership {
             self.membership = membership_of(block)?;
         }
-        let before = PreState::new(self.derived.reader(), self.journal.is_some());
-        let effects = execute::execute_with(&self.workers, &before, block, &self.membership)?;
-        let places = before.into_journal_entries();
+        let pre_state = PreState::new(self.derived.reader(), self.journal.is_some());
+        let effects = execute::execute_with(&self.workers, &pre_state, block, &self.membership)?;
+        let cached_entries = pre_state.into_journal_entries();
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
-        let deriving = self.store.0.derived_write_lock.lock();
+        let write_guard = self.store.0.derived_write_lock.lock();
         put_effects(&mut self.derived, id.height, &effects)?;
         self.store.0.position.lock().replay_set_complete_after = Some(block.header().time);
         tx_index::put(&mut self.derived, block, &effects, self.time)?;
         if let Some(journal) = &mut self.journal {
-            journal::advance(&mut self.derived, journal, id.height, &effects.changes, places)?;
+            journal::advance(&mut self.derived, journal, id.height, &effects.changes, cached_entries)?;
         }
         let root = state_root_at(self.journal.as_ref(), id.height);
         let progress = self.progress.after(&effects, root);
         let trees = (&frontier, self.journal.as_ref());
         put_progress(&mut self.derived, &progress, trees, &effects.results)?;
         self.derived.finish_block(id.height)?;
-        drop(deriving);
+        drop(write_guard);
         self.store.tick_blob_gc();
 
         self.progress = progress;
@@ -273,7 +276,7 @@ fn put_effects(derived: &mut DerivedWriter, height: Height, effects: &Effects<'_
 fn put_progress(
     derived: &mut DerivedWriter,
     progress: &ExecutionProgress,
-    (blocks, journal): (&Frontier, Option<&Journal>),
+    (chain_frontier, journal): (&Frontier, Option<&Journal>),
     results: &[TransactionResult],
 ) -> Result<(), StoreError> {
     let executed = progress.executed;
@@ -283,14 +286,14 @@ fn put_progress(
         Family::Results,
         [(height_key(executed.height), Some(codec::encode(&record)))],
     )?;
-    let left = derived.write_only.resume_state(journal.map(Journal::open));
+    let resume_state = derived.write_only.resume_state(journal.map(Journal::open));
     let records = [
         (meta::EXECUTED, codec::encode(&executed)),
         (meta::LATTICE, progress.lattice.to_bytes().to_vec()),
-        (meta::FRONTIER, codec::encode(blocks)),
+        (meta::FRONTIER, codec::encode(chain_frontier)),
     ];
-    let left = left.map(|left| (RESUME_STATE_KEY, codec::encode(&left)));
-    let records = records.into_iter().chain(left);
+    let resume_state = resume_state.map(|resume_state| (RESUME_STATE_KEY, codec::encode(&resume_state)));
+    let records = records.into_iter().chain(resume_state);
     derived.put(Family::Meta, records.map(|(key, value)| (key, Some(value))))
 }
 

@@ -22,15 +22,16 @@ use crate::store::replay::write_only::ResumeState;
 use crate::store::schema::Family;
 use crate::store::{ReadView, corrupt_record, decoded, required, schema};
 
-/// Loads the journal as of the last executed block. A verifier's store has no entries, and passes `left` instead.
-pub(crate) fn open(database: &Database, left: Option<&ResumeState>) -> Result<Journal, StoreError> {
-    let pieces = read_subtrees(database.iterate(Family::Pieces)?)?;
-    if let Some(left) = left {
-        return Ok(Journal::restore(pieces, left.open.clone()));
+/// Loads the journal as of the last executed block. A verifier's store has no entries, and passes `resume_state`
+/// instead.
+pub(crate) fn open(database: &Database, resume_state: Option<&ResumeState>) -> Result<Journal, StoreError> {
+    let subtrees = read_subtrees(database.iterate(Family::Pieces)?)?;
+    if let Some(resume_state) = resume_state {
+        return Ok(Journal::restore(subtrees, resume_state.open.clone()));
     }
     let mut open = Frontier::new();
-    if pieces.last().is_some_and(|piece| piece.root == Hash::ZERO) {
-        let last = u64::try_from(pieces.len()).unwrap_or(u64::MAX).saturating_sub(1);
+    if subtrees.last().is_some_and(|subtree| subtree.root == Hash::ZERO) {
+        let last = u64::try_from(subtrees.len()).unwrap_or(u64::MAX).saturating_sub(1);
         let mut entries = database.scan(Family::Journal, None, bulk_read())?;
         entries.seek(schema::index_key(last.saturating_mul(SUBTREE_ENTRIES)));
         while let Some((_, entry)) = entries.item() {
@@ -39,23 +40,23 @@ pub(crate) fn open(database: &Database, left: Option<&ResumeState>) -> Result<Jo
         }
         entries.status().map_err(|error| read_error(Family::Journal, error))?;
     }
-    Ok(Journal::restore(pieces, open))
+    Ok(Journal::restore(subtrees, open))
 }
 
 fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Subtree>, StoreError> {
-    let mut pieces: Vec<Subtree> = Vec::new();
+    let mut subtrees: Vec<Subtree> = Vec::new();
     records.seek_to_first();
     while let Some((key, value)) = records.item() {
         let missing = || corrupt_record(Family::Pieces, key, RecordCorruption::Missing);
         let number = decoded(Family::Pieces, key, schema::decode_index(key))?;
-        if usize::try_from(number) != Ok(pieces.len()) {
+        if usize::try_from(number) != Ok(subtrees.len()) {
             return Err(missing());
         }
-        pieces.push(Subtree::from_bytes(value).ok_or_else(missing)?);
+        subtrees.push(Subtree::from_bytes(value).ok_or_else(missing)?);
         records.next();
     }
     records.status().map_err(|error| read_error(Family::Pieces, error))?;
-    Ok(pieces)
+    Ok(subtrees)
 }
 
 /// Creates a journal with the fixed initial entry.
@@ -71,18 +72,18 @@ pub(crate) fn advance(
     journal: &mut Journal,
     height: Height,
     changes: &[KeyChange<'_>],
-    read: CachedJournalEntries,
+    cached: CachedJournalEntries,
 ) -> Result<(), StoreError> {
     if changes.is_empty() {
         return Ok(());
     }
     let entries = {
-        let (known, order) = (derived.reader(), None);
+        let (reader, iterator) = (derived.reader(), None);
         journal::entries_for_block(
             &mut StoredJournalIndex {
-                reader: known,
-                cached: read,
-                iterator: order,
+                reader,
+                cached,
+                iterator,
             },
             height,
             changes,
@@ -120,11 +121,11 @@ pub(crate) fn put(
         (place_key(entry.key.as_ref()), place)
     });
     derived.put(Family::Places, places)?;
-    let pieces = journal.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
-    let pieces = pieces
+    let subtrees = journal.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
+    let subtrees = subtrees
         .into_iter()
-        .map(|(number, piece)| (schema::index_key(number), Some(piece.to_bytes())));
-    derived.put(Family::Pieces, pieces)
+        .map(|(number, subtree)| (schema::index_key(number), Some(subtree.to_bytes())));
+    derived.put(Family::Pieces, subtrees)
 }
 
 /// The key in `places`. The sentinel that precedes all keys has the empty key.
@@ -133,9 +134,9 @@ fn place_key(key: Option<&StateKey>) -> &[u8] {
 }
 
 fn decode_current_entry(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
-    let place = decoded(Family::Places, key, schema::decode_place(value))?;
+    let entry = decoded(Family::Places, key, schema::decode_place(value))?;
     let key = (!key.is_empty()).then(|| decoded(Family::Places, key, StateKey::from_bytes(key)));
-    Ok((key.transpose()?, place))
+    Ok((key.transpose()?, entry))
 }
 
 /// Looks up the keys' current journal entries in the store.
@@ -163,31 +164,35 @@ impl ActiveEntries for StoredJournalIndex<'_> {
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
         let family = Family::Places;
-        let near = self
+        let buffered = self
             .reader
             .overlay
-            .and_then(|near| near.predecessor(family, key.as_bytes()));
-        if let Some((key, value)) = near.filter(|_| self.reader.overlay.is_some_and(Overlay::is_complete)) {
+            .and_then(|overlay| overlay.predecessor(family, key.as_bytes()));
+        if let Some((key, value)) = buffered.filter(|_| self.reader.overlay.is_some_and(Overlay::is_complete)) {
             return decode_current_entry(key, value);
         }
-        let order = match &mut self.iterator {
-            Some(order) => order,
+        let iterator = match &mut self.iterator {
+            Some(iterator) => iterator,
             None => self.iterator.insert(self.reader.database.neighbour_iterator(family)?),
         };
-        order.seek_for_prev(key);
+        iterator.seek_for_prev(key);
         // Skip keys that the overlay has deleted but the database still has, down to the overlay's own candidate.
-        let beyond = |found: &[u8]| near.is_none_or(|(near, _)| found > near);
-        let hidden = |found: &[u8]| self.reader.overlay.is_some_and(|near| near.shadows(family, found));
-        while order
+        let is_above_buffered = |found: &[u8]| buffered.is_none_or(|(buffered, _)| found > buffered);
+        let is_shadowed = |found: &[u8]| {
+            self.reader
+                .overlay
+                .is_some_and(|overlay| overlay.shadows(family, found))
+        };
+        while iterator
             .key()
-            .is_some_and(|found| found == key.as_bytes() || (beyond(found) && hidden(found)))
+            .is_some_and(|found| found == key.as_bytes() || (is_above_buffered(found) && is_shadowed(found)))
         {
-            order.prev();
+            iterator.prev();
         }
-        order.status().map_err(|error| read_error(family, error))?;
-        let stored = order.item().filter(|(found, _)| beyond(found));
+        iterator.status().map_err(|error| read_error(family, error))?;
+        let stored = iterator.item().filter(|(found, _)| is_above_buffered(found));
         let (found, value) = stored
-            .or(near)
+            .or(buffered)
             .ok_or_else(|| corrupt_record(family, key.as_bytes(), RecordCorruption::Missing))?;
         decode_current_entry(found, value)
     }

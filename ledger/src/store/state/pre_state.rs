@@ -27,9 +27,9 @@ pub(crate) struct PreState<'d> {
 }
 
 impl<'d> PreState<'d> {
-    pub(crate) fn new(known: DerivedReader<'d>, has_journal: bool) -> Self {
+    pub(crate) fn new(reader: DerivedReader<'d>, has_journal: bool) -> Self {
         Self {
-            reader: known,
+            reader,
             has_journal,
             places: Mutex::default(),
         }
@@ -41,21 +41,25 @@ impl<'d> PreState<'d> {
     }
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
-        self.reader.get_many(Family::Places, keys, |key, found| {
-            let Some(found) = found else { return Ok(None) };
-            let place = decoded(Family::Places, key.as_bytes(), schema::decode_place(found))?;
-            let hash = required(place.link.value, Family::Places, key.as_bytes())?;
-            let (key, version, stand_in) = (key.clone(), place.link.version, hash.as_bytes().to_vec());
-            self.places.lock().insert(key, place);
+        self.reader.get_many(Family::Places, keys, |key, bytes| {
+            let Some(bytes) = bytes else { return Ok(None) };
+            let entry = decoded(Family::Places, key.as_bytes(), schema::decode_place(bytes))?;
+            let hash = required(entry.link.value, Family::Places, key.as_bytes())?;
+            let (key, version, stand_in) = (key.clone(), entry.link.version, hash.as_bytes().to_vec());
+            self.places.lock().insert(key, entry);
             Ok(Some(PriorValue { version, stand_in }))
         })
     }
 
-    fn read_from_state(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
-        self.reader.get_many(Family::State, keys, |key, found| {
-            let Some(found) = found else { return Ok(None) };
-            let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(found))?;
-            Ok(Some(digesting.prior_value(stored)))
+    fn read_from_state(
+        &self,
+        keys: &[StateKey],
+        digest_mode: DigestMode,
+    ) -> Result<Vec<Option<PriorValue>>, StoreError> {
+        self.reader.get_many(Family::State, keys, |key, bytes| {
+            let Some(bytes) = bytes else { return Ok(None) };
+            let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
+            Ok(Some(digest_mode.prior_value(stored)))
         })
     }
 }
@@ -63,10 +67,10 @@ impl<'d> PreState<'d> {
 impl StateView for PreState<'_> {
     type Error = StoreError;
 
-    fn values(&self, keys: &[StateKey], digesting: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
-        match digesting {
+    fn values(&self, keys: &[StateKey], digest_mode: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
+        match digest_mode {
             DigestMode::Hashes if self.has_journal => self.read_from_journal(keys),
-            DigestMode::Hashes | DigestMode::Values => self.read_from_state(keys, digesting),
+            DigestMode::Hashes | DigestMode::Values => self.read_from_state(keys, digest_mode),
         }
     }
 

@@ -39,21 +39,21 @@ impl ReadPool {
         else {
             return read(keys);
         };
-        let begun = Instant::now();
-        let mut answers = read(probe)?;
-        let pool = if begun.elapsed() < SLOW_PROBE {
+        let started = Instant::now();
+        let mut results = read(probe)?;
+        let pool = if started.elapsed() < SLOW_PROBE {
             None
         } else {
             self.pool()
         };
-        let runs = match pool {
+        let batches = match pool {
             Some(pool) => pool.install(|| rest.par_chunks(rest.len().div_ceil(THREADS)).map(&read).collect()),
             None => vec![read(rest)],
         };
-        for run in runs {
-            answers.append(&mut run?);
+        for batch in batches {
+            results.append(&mut batch?);
         }
-        Ok(answers)
+        Ok(results)
     }
 
     fn pool(&self) -> Option<&ThreadPool> {

@@ -22,26 +22,26 @@ impl Store {
     pub fn were_executed(&self, transactions: &[ReplayKey]) -> Result<Vec<bool>, StoreError> {
         let database = &self.0.database;
         let keys: Vec<_> = transactions.iter().map(schema::recent_key).collect();
-        let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
+        let in_replay_set = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
         // The executor sets this time before writing a block, and it is read after the lookup, so it accounts for any
         // entries that were evicted concurrently.
-        let remembers_after = self.0.position.lock().replay_set_complete_after;
-        let was_executed = |(transaction, remembered): (&ReplayKey, bool)| {
-            if remembered || remembers_after.is_some_and(|time| transaction.expires_at > time) {
-                return Ok(remembered);
+        let complete_after = self.0.position.lock().replay_set_complete_after;
+        let was_executed = |(transaction, in_replay_set): (&ReplayKey, bool)| {
+            if in_replay_set || complete_after.is_some_and(|time| transaction.expires_at > time) {
+                return Ok(in_replay_set);
             }
             database.contains(Family::Transactions, transaction.id.0.as_bytes())
         };
-        transactions.iter().zip(remembered).map(was_executed).collect()
+        transactions.iter().zip(in_replay_set).map(was_executed).collect()
     }
 }
 
-/// Records a block's transaction ids and evicts expired ones. `before` is the previous block's time.
+/// Records a block's transaction ids and evicts expired ones. `previous_time` is the previous block's time.
 pub(crate) fn put(
     derived: &mut DerivedWriter,
     block: &Block,
     effects: &Effects<'_>,
-    before: TimeMs,
+    previous_time: TimeMs,
 ) -> Result<(), StoreError> {
     let height = block.header().height;
     let at = |position: u32| {
@@ -50,22 +50,24 @@ pub(crate) fn put(
             .and_then(|at| block.transactions().get(at));
         transaction.map(|transaction| (ReplayKey::of(transaction), Version { height, position }))
     };
-    let (last, boundary) = (replay_boundary(before), replay_boundary(block.header().time));
-    if boundary > last {
-        let (from, to) = schema::eviction_range(last, boundary);
+    let (previous_boundary, boundary) = (replay_boundary(previous_time), replay_boundary(block.header().time));
+    if boundary > previous_boundary {
+        let (from, to) = schema::eviction_range(previous_boundary, boundary);
         derived.delete_range(Family::Recent, &from, &to)?;
     }
     // Insert in key order, as for state changes, which halves the cost of memtable inserts.
-    let mut first: Vec<(ReplayKey, Version)> = effects.first.iter().copied().filter_map(at).collect();
-    first.sort_unstable_by_key(|(entry, _)| entry.id);
-    let positions = first
+    let mut new_entries: Vec<(ReplayKey, Version)> = effects.first.iter().copied().filter_map(at).collect();
+    new_entries.sort_unstable_by_key(|(entry, _)| entry.id);
+    let positions = new_entries
         .iter()
         .map(|(entry, version)| (entry.id.0.as_bytes(), schema::encode_position(*version)));
     derived.put_write_only(Family::Transactions, positions)?;
-    first.sort_unstable_by_key(|(entry, _)| *entry);
+    new_entries.sort_unstable_by_key(|(entry, _)| *entry);
     derived.put(
         Family::Recent,
-        first.iter().map(|(entry, _)| (schema::recent_key(entry), Some([]))),
+        new_entries
+            .iter()
+            .map(|(entry, _)| (schema::recent_key(entry), Some([]))),
     )?;
     // An expired transaction may have been executed before, so check the index: an id keeps its first position.
     for (entry, version) in effects.expired.iter().copied().filter_map(at) {

@@ -86,12 +86,12 @@ impl Store {
         }
     }
 
-    fn new_view(&self, at_hand: bool) -> Result<ReadView<'_>, StoreError> {
+    fn new_view(&self, cache_only: bool) -> Result<ReadView<'_>, StoreError> {
         let mut view = ReadView {
             store: self,
             snapshot: self.0.database.snapshot(),
             executed: None,
-            cache_only: at_hand,
+            cache_only,
         };
         let executed = view.get_raw(Family::Meta, meta::EXECUTED)?;
         view.executed = executed
@@ -240,7 +240,7 @@ impl ReadView<'_> {
             next: None,
         };
         let mut bytes = 0_usize;
-        let mut past = OldValueReader::new(self.store);
+        let mut old_values = OldValueReader::new(self.store);
         let mut records = self.iterate(Family::History, bulk_read())?;
         records.seek(after.as_ref().unwrap_or(&prefix));
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(&prefix)) {
@@ -254,7 +254,7 @@ impl ReadView<'_> {
             }
             let (_, version) = decoded(Family::History, key, schema::decode_history_key(key))?;
             let record = decoded(Family::History, key, schema::decode_history_record(value))?;
-            let item = past.item(key, version, record)?;
+            let item = old_values.item(key, version, record)?;
             bytes = bytes.saturating_add(item.value.as_ref().map_or(0, Vec::len));
             page.items.push(item);
             records.next();
@@ -314,25 +314,25 @@ impl ReadView<'_> {
     }
 
     pub(crate) fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let (handle, mut how) = (self.store.0.database.family(family)?, ReadOptions::default());
+        let (handle, mut options) = (self.store.0.database.family(family)?, ReadOptions::default());
         if self.cache_only {
-            how.set_read_tier(ReadTier::BlockCache);
+            options.set_read_tier(ReadTier::BlockCache);
         }
         self.snapshot
-            .get_cf_opt(handle, key, how)
+            .get_cf_opt(handle, key, options)
             .map_err(|error| match error.kind() {
                 ErrorKind::Incomplete if self.cache_only => StoreError::NotAtHand,
                 _ => read_error(family, error),
             })
     }
 
-    pub(crate) fn scan_family(&self, family: Family, how: ReadOptions) -> Result<FamilyScan<'_>, StoreError> {
-        self.store.0.database.scan(family, Some(&self.snapshot), how)
+    pub(crate) fn scan_family(&self, family: Family, options: ReadOptions) -> Result<FamilyScan<'_>, StoreError> {
+        self.store.0.database.scan(family, Some(&self.snapshot), options)
     }
 
-    pub(crate) fn iterate(&self, family: Family, how: ReadOptions) -> Result<DBRawIterator<'_>, StoreError> {
+    pub(crate) fn iterate(&self, family: Family, options: ReadOptions) -> Result<DBRawIterator<'_>, StoreError> {
         let family = self.store.0.database.family(family)?;
-        Ok(self.snapshot.raw_iterator_cf_opt(family, how))
+        Ok(self.snapshot.raw_iterator_cf_opt(family, options))
     }
 }
 

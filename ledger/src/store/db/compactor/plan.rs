@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use rocksdb::LiveFile;
 
 const MIB: u64 = 1024 * 1024;
-/// A table below this weight is merged with its small neighbours.
+/// A table whose weight (its size in bytes, plus its share of the blob files) is below this is merged with its small
+/// neighbours.
 const SMALL: u64 = 4 * MIB;
 /// The minimum number of small tables merged at once.
 const MIN_RUN: usize = 8;
@@ -91,8 +92,8 @@ impl<'a> TableLayout<'a> {
         // Checking overlapping tables takes an iterator, which opens all of level 0.
         let can_iterate = self.groups.iter().map(|group| group.level0).sum::<usize>() <= max_open;
         let overlapping = self.groups.iter().find(|group| {
-            let pays = group.weight <= CHEAP_MERGE || group.level0 >= MANY_OVERLAPPING;
-            can_iterate && group.level0 > 0 && group.names.len() > 1 && pays && !self.is_damaged(group)
+            let is_worthwhile = group.weight <= CHEAP_MERGE || group.level0 >= MANY_OVERLAPPING;
+            can_iterate && group.level0 > 0 && group.names.len() > 1 && is_worthwhile && !self.is_damaged(group)
         });
         if let Some(group) = overlapping {
             return Some(CompactionStep {
@@ -119,10 +120,10 @@ impl<'a> TableLayout<'a> {
         let is_small = |group: &TableGroup| group.level0 == 0 && group.weight < SMALL && !self.is_damaged(group);
         self.runs(is_small).find_map(|run| {
             // An earlier result is merged again only with three times its weight, which bounds write amplification.
-            let mut after: u64 = run.iter().map(|group| group.weight).sum();
+            let mut later_weight: u64 = run.iter().map(|group| group.weight).sum();
             let similar = run.iter().skip_while(|group| {
-                after = after.saturating_sub(group.weight);
-                group.weight.saturating_mul(3) > after
+                later_weight = later_weight.saturating_sub(group.weight);
+                group.weight.saturating_mul(3) > later_weight
             });
             let mut total = 0_u64;
             let fitting = similar.take(MAX_RUN).take_while(|group| {

@@ -19,11 +19,11 @@ pub(super) enum OverlayKey {
 
 impl From<&[u8]> for OverlayKey {
     fn from(bytes: &[u8]) -> Self {
-        let mut short = [0; MAX_INLINE_BYTES];
-        match (short.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
-            (Some(room), Ok(length)) => {
-                room.copy_from_slice(bytes);
-                Self::Short(length, short)
+        let mut inline = [0; MAX_INLINE_BYTES];
+        match (inline.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
+            (Some(prefix), Ok(length)) => {
+                prefix.copy_from_slice(bytes);
+                Self::Short(length, inline)
             }
             _ => Self::Long(bytes.into()),
         }

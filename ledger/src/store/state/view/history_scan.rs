@@ -53,7 +53,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
-    /// record or a block is damaged.
+    /// record or a block is corrupt.
     pub fn scan_range_history(
         &self,
         range: &KeyRange,
@@ -166,13 +166,13 @@ impl HistoricalScan<'_> {
             ValueSource::State(entry) => return Ok(entry),
             ValueSource::Block(version, record) => (version, record),
         };
-        let mut past = OldValueReader {
+        let mut old_values = OldValueReader {
             store: self.store,
             block: self.blocks.get(&version.height).cloned(),
         };
         let history_key = schema::history_key(&StateKey::new(self.history.namespace, key), version);
-        let item = past.item(&history_key, version, record)?;
-        if let Some(block) = past.block {
+        let item = old_values.item(&history_key, version, record)?;
+        if let Some(block) = old_values.block {
             let size = block.size();
             if self.blocks.insert(version.height, block).is_none() {
                 self.block_bytes = self.block_bytes.saturating_add(size);
@@ -254,7 +254,7 @@ impl<'v> HistoryKeys<'v> {
     /// Returns the length of the key at which the seek ended, or `None` if it left the namespace.
     fn seek(&mut self, length: usize, bound: Option<&[u8]>) -> Result<Option<usize>, StoreError> {
         // The records of the keys below `bound` sort before this position, and all others after it.
-        let (run, position) = match bound {
+        let (seek_length, position) = match bound {
             None => (length.saturating_add(1), Vec::new()),
             Some(bound) => match bound.split_at_checked(length) {
                 Some((truncated, [_, ..])) => (length, [truncated, &AFTER_ALL_VERSIONS].concat()),
@@ -262,7 +262,7 @@ impl<'v> HistoryKeys<'v> {
             },
         };
         // The layout of `schema::history_prefix`, with only the start of a key.
-        let encoded_length = u16::try_from(run).unwrap_or(u16::MAX).to_be_bytes();
+        let encoded_length = u16::try_from(seek_length).unwrap_or(u16::MAX).to_be_bytes();
         let target = [namespace_prefix(self.namespace).as_slice(), &encoded_length, &position].concat();
         if self.reverse {
             self.records.seek_for_prev(target);

@@ -14,7 +14,7 @@ impl ReadView<'_> {
     /// Like [`Self::scan_range`], for all keys with `prefix` in ascending order.
     ///
     /// # Errors
-    /// If a record is damaged.
+    /// If a record is corrupt.
     pub fn scan(
         &self,
         namespace: &Namespace,
@@ -30,7 +30,7 @@ impl ReadView<'_> {
     /// once they hold `max_bytes`.
     ///
     /// # Errors
-    /// If a record is damaged.
+    /// If a record is corrupt.
     pub fn scan_range(
         &self,
         range: &KeyRange,
