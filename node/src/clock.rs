@@ -11,8 +11,8 @@ pub use crate::compat::in_clock::*;
 /// Returns the wall-clock time, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn wall() -> TimeMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    TimeMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    TimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// A monotonic clock with millisecond resolution.
@@ -45,7 +45,7 @@ pub struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     fn below(&mut self, bound: u64) -> u64 {
-        let drawn = quipu_crypto::random::bytes::<8>().map_or(0, u64::from_le_bytes);
-        drawn.checked_rem(bound).unwrap_or(0)
+        let random = quipu_crypto::random::bytes::<8>().map_or(0, u64::from_le_bytes);
+        random.checked_rem(bound).unwrap_or(0)
     }
 }

@@ -103,12 +103,13 @@ pub struct EventLoop {
     must_restart: bool,
     /// The role, term and leader that were last logged.
     logged_role: Option<(Role, Term, Option<Slot>)>,
-    /// Whether the clock was wrong when it was last logged.
+    /// Whether this node's clock was last logged as being too far from its peers' clocks.
     clock_wrong: bool,
 }
 
 /// A shutdown in progress.
 struct PendingShutdown {
+    /// The monotonic time, in milliseconds, at which to exit even if leadership has not been transferred.
     until: u64,
     reason: Result<ExitReason, String>,
 }
@@ -119,16 +120,16 @@ const LEADERSHIP_TRANSFER_TIMEOUT_MS: u64 = 1_500;
 impl EventLoop {
     /// Creates an event loop for `replica`.
     #[must_use]
-    pub fn new(replica: Replica, ticks: MonotonicClock, hands: Handles) -> Self {
+    pub fn new(replica: Replica, ticks: MonotonicClock, handles: Handles) -> Self {
         Self {
             replica,
             ticks,
             barrier: DurabilityBarrier::default(),
-            timestamps: InFlightTimestamps::new(Arc::clone(&hands.stages)),
+            timestamps: InFlightTimestamps::new(Arc::clone(&handles.stages)),
             iteration_start: Instant::now(),
             last_batch_at: Instant::now(),
             sampled: Instant::now(),
-            handles: hands,
+            handles,
             next_ticket: 0,
             submitters: BTreeMap::new(),
             readers: HashMap::new(),
@@ -144,22 +145,22 @@ impl EventLoop {
     /// # Errors
     /// Returns the reason if the node halted because of a failure.
     pub fn run(mut self, inbox: &Inbox) -> Result<ExitReason, String> {
-        let mut ticked = self.ticks.now();
+        let mut last_tick = self.ticks.now();
         loop {
-            let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.can_accept_transactions());
+            let batch = inbox.wait(self.ticks.until(last_tick, TICK_MS), self.can_accept_transactions());
             let EventBatch { events, admitted } =
-                mail.ok_or("all threads that send events to the event loop have exited")?;
+                batch.ok_or("all threads that send events to the event loop have exited")?;
             self.iteration_start = Instant::now();
             let mut actions = Vec::new();
-            let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
+            let mut input_count = u64::try_from(events.len()).unwrap_or(u64::MAX);
             events.into_iter().for_each(|event| self.on_event(event, &mut actions));
             if let Some(admitted) = admitted {
                 self.last_batch_at = self.iteration_start;
-                taken = taken.saturating_add(self.submit(admitted, &mut actions));
+                input_count = input_count.saturating_add(self.submit(admitted, &mut actions));
             }
             let now = self.ticks.now();
-            if now.0.saturating_sub(ticked.0) >= TICK_MS {
-                ticked = now;
+            if now.0.saturating_sub(last_tick.0) >= TICK_MS {
+                last_tick = now;
                 self.sample_links();
                 self.step_replica(Event::Tick, &mut actions);
                 self.handles.roll.tick();
@@ -170,23 +171,26 @@ impl EventLoop {
                 self.publish_status();
             }
             let mut entropy = SystemEntropy;
-            let mut moment = StepContext {
+            let mut context = StepContext {
                 now,
                 wall: clock::wall(),
                 entropy: &mut entropy,
             };
-            self.replica.advance(&mut moment, &mut actions);
+            self.replica.advance(&mut context, &mut actions);
             actions.drain(..).for_each(|action| self.perform(action));
             self.replica.sign(&mut actions);
             actions.into_iter().for_each(|action| self.perform(action));
-            self.handles.stages.replica.record_batch(self.iteration_start, taken);
+            self.handles
+                .stages
+                .replica
+                .record_batch(self.iteration_start, input_count);
             if let Some(reason) = self.poll_exit(now.0) {
                 return reason;
             }
         }
     }
 
-    /// Tells the replica which peers have not answered only because their link is slow.
+    /// Tells the replica which peers have not responded only because their link is slow.
     fn sample_links(&mut self) {
         if self.iteration_start.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
             self.sampled = self.iteration_start;
@@ -204,12 +208,12 @@ impl EventLoop {
 
     fn step_replica(&mut self, event: Event, actions: &mut Vec<Action>) {
         let mut entropy = SystemEntropy;
-        let mut moment = StepContext {
+        let mut context = StepContext {
             now: self.ticks.now(),
             wall: clock::wall(),
             entropy: &mut entropy,
         };
-        self.replica.handle(&mut moment, event, actions);
+        self.replica.handle(&mut context, event, actions);
     }
 
     fn on_event(&mut self, event: LoopEvent, actions: &mut Vec<Action>) {
@@ -222,7 +226,7 @@ impl EventLoop {
                     self.timestamps.persisted(*seq, self.iteration_start);
                     self.barrier
                         .release(*seq)
-                        .for_each(|leaving| send(&self.handles.peers, leaving));
+                        .for_each(|outbound| send(&self.handles.peers, outbound));
                 }
                 self.step_replica(event, actions);
             }
@@ -231,9 +235,9 @@ impl EventLoop {
                 self.handles.stages.answer.queue.record(self.time_queued(since), count);
                 self.step_replica(Event::Executed(block), actions);
             }
-            LoopEvent::Read(answer) => {
+            LoopEvent::Read(reply_sender) => {
                 let ticket = self.issue_ticket();
-                self.readers.insert(ticket, answer);
+                self.readers.insert(ticket, reply_sender);
                 self.step_replica(Event::Read { ticket }, actions);
             }
             LoopEvent::Change { request, reply } => {
@@ -241,17 +245,17 @@ impl EventLoop {
                 self.submitters.insert(ticket, reply);
                 self.step_replica(Event::Change { ticket, request }, actions);
             }
-            LoopEvent::Suspicion(suspicion) => self.send_evidence_candidate(suspicion),
+            LoopEvent::Suspicion(candidate) => self.send_evidence_candidate(candidate),
             // Queue the halt after the pending actions, so that the first failure is the one reported.
             LoopEvent::Broken(reason) => actions.push(Action::Halt(reason)),
-            LoopEvent::Stop(end) => self.begin_shutdown(end, actions),
+            LoopEvent::Stop(exit_reason) => self.begin_shutdown(exit_reason, actions),
         }
     }
 
     /// Starts a graceful shutdown. A leader transfers leadership first.
-    fn begin_shutdown(&mut self, end: ExitReason, actions: &mut Vec<Action>) {
+    fn begin_shutdown(&mut self, exit_reason: ExitReason, actions: &mut Vec<Action>) {
         let until = self.ticks.now().0.saturating_add(LEADERSHIP_TRANSFER_TIMEOUT_MS);
-        let reason = Ok(end);
+        let reason = Ok(exit_reason);
         self.stop.get_or_insert(PendingShutdown { until, reason });
         self.step_replica(Event::Stop, actions);
     }
@@ -261,12 +265,12 @@ impl EventLoop {
         let AdmittedBatch { transactions, since } = admitted;
         let count = u64::try_from(transactions.len()).unwrap_or(u64::MAX);
         self.handles.stages.replica.queue.record(self.time_queued(since), count);
-        let leads = self.replica.leads();
-        for (transaction, bringer) in transactions {
-            if leads {
+        let is_leader = self.replica.leads();
+        for (transaction, submitter) in transactions {
+            if is_leader {
                 self.timestamps.submitted(transaction.id(), self.iteration_start);
             }
-            let origin = match bringer {
+            let origin = match submitter {
                 Submitter::Client { key, reply } => {
                     let ticket = self.issue_ticket();
                     self.submitters.insert(ticket, reply);
@@ -298,21 +302,21 @@ impl EventLoop {
                 frame,
                 after,
             } => {
-                let leaving = OutboundFrame {
+                let outbound = OutboundFrame {
                     to,
                     session,
                     class,
                     frame,
                 };
-                if let Some(leaving) = self.barrier.pass_or_hold(after, leaving) {
-                    send(&self.handles.peers, leaving);
+                if let Some(outbound) = self.barrier.pass_or_hold(after, outbound) {
+                    send(&self.handles.peers, outbound);
                 }
             }
-            Action::Recall(end) => self.handles.inspector.push(TipUpdate::Meets(end)),
+            Action::Recall(tip) => self.handles.inspector.push(TipUpdate::Meets(tip)),
             Action::Execute { height, block } => {
                 let since = Instant::now();
                 self.timestamps.committed(height, since);
-                self.send_or_halt(|hands| hands.executor.send(ExecuteRequest { height, block, since }).is_ok());
+                self.send_or_halt(|handles| handles.executor.send(ExecuteRequest { height, block, since }).is_ok());
             }
             Action::Fetch {
                 fetch,
@@ -320,20 +324,20 @@ impl EventLoop {
                 last,
                 max_bytes,
             } => {
-                let wanted = FetchRequest {
+                let request = FetchRequest {
                     fetch,
                     first,
                     last,
                     max_bytes,
                 };
-                self.send_or_halt(|hands| hands.fetcher.send(wanted).is_ok());
+                self.send_or_halt(|handles| handles.fetcher.send(request).is_ok());
             }
             Action::Answer { ticket, receipt } => self.respond(ticket, ResponseBody::Executed(receipt)),
             Action::AnswerFromIndex { ticket, id } => self.respond(ticket, self.response_from_index(id)),
             Action::Reject { ticket, rejection } => self.reject(ticket, rejection),
             Action::Changed { ticket, outcome } => {
-                let answer = outcome.map_or_else(ResponseBody::Refused, |begun| ResponseBody::Changing { begun });
-                self.respond(ticket, answer);
+                let response = outcome.map_or_else(ResponseBody::Refused, |begun| ResponseBody::Changing { begun });
+                self.respond(ticket, response);
             }
             Action::Members { committed, next } => self.on_membership_change(committed, next),
             Action::ReadNow { ticket, confirmed } => {
@@ -343,12 +347,12 @@ impl EventLoop {
             }
             Action::Certify(certificate) => {
                 self.handles.status.set_certified(certificate.height);
-                self.send_or_halt(|hands| hands.log.send(LogTask::Certify(certificate)).is_ok());
+                self.send_or_halt(|handles| handles.log.send(LogTask::Certify(certificate)).is_ok());
             }
             Action::Evidence(evidence) => Self::log_conflicting_blocks(&evidence),
-            Action::Distrusted { leader, said } => self.report_wrong_result(leader, said),
-            Action::Contradicted(found) => self.halt(found.save_evidence(&self.handles.store)),
-            Action::Diverged(found) => self.halt(found.save_evidence(&self.handles.store)),
+            Action::Distrusted { leader, said: header } => self.report_wrong_result(leader, header),
+            Action::Contradicted(conflict) => self.halt(conflict.save_evidence(&self.handles.store)),
+            Action::Diverged(conflict) => self.halt(conflict.save_evidence(&self.handles.store)),
             Action::Halt(reason) => self.halt(reason),
         }
     }
@@ -370,8 +374,8 @@ impl EventLoop {
     fn persist(&mut self, seq: PersistSeq, operations: Vec<LogOperation<ChainBlock>>, sync: bool) {
         for operation in &operations {
             if let LogOperation::Append(blocks) = operation {
-                let known = blocks.iter().filter_map(ValidatedBlock::of);
-                known.for_each(|known| self.handles.inspector.push(TipUpdate::Ends(known)));
+                let validated = blocks.iter().filter_map(ValidatedBlock::of);
+                validated.for_each(|validated| self.handles.inspector.push(TipUpdate::Ends(validated)));
             }
         }
         let write = LogWriteRequest {
@@ -381,7 +385,7 @@ impl EventLoop {
             sync,
             since: Instant::now(),
         };
-        self.send_or_halt(|hands| hands.log.send(LogTask::Write(write)).is_ok());
+        self.send_or_halt(|handles| handles.log.send(LogTask::Write(write)).is_ok());
     }
 
     /// Builds the response for a transaction from the transaction index.
@@ -393,12 +397,12 @@ impl EventLoop {
         }
     }
 
-    fn respond(&mut self, ticket: Ticket, answer: ResponseBody) {
+    fn respond(&mut self, ticket: Ticket, response: ResponseBody) {
         if let Some(reply) = self.submitters.remove(&ticket) {
-            if matches!(answer, ResponseBody::Executed(_)) {
+            if matches!(response, ResponseBody::Executed(_)) {
                 self.handles.stages.node.service.record(reply.age(), 1);
             }
-            reply.respond(answer);
+            reply.respond(response);
         }
     }
 
@@ -417,8 +421,8 @@ impl EventLoop {
     }
 
     /// Sends work to another thread, and halts the node if that thread has exited. The thread reports the cause itself.
-    fn send_or_halt(&mut self, give: impl FnOnce(&Handles) -> bool) {
-        if !give(&self.handles) {
+    fn send_or_halt(&mut self, try_send: impl FnOnce(&Handles) -> bool) {
+        if !try_send(&self.handles) {
             self.halt("a worker thread exited unexpectedly; see the log".to_owned());
         }
     }
@@ -439,22 +443,22 @@ impl EventLoop {
     /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
     /// leadership is transferred or the transfer times out.
     fn poll_exit(&mut self, now: u64) -> Option<Result<ExitReason, String>> {
-        let leads = self.replica.can_transfer_leadership();
+        let can_transfer = self.replica.can_transfer_leadership();
         let due = self
             .stop
             .as_ref()
-            .is_some_and(|stop| stop.reason.is_err() || !leads || now >= stop.until);
+            .is_some_and(|stop| stop.reason.is_err() || !can_transfer || now >= stop.until);
         due.then(|| self.stop.take().map_or(Ok(ExitReason::Stopped), |stop| stop.reason))
     }
 }
 
-fn send(peers: &Peers, leaving: OutboundFrame) {
+fn send(peers: &Peers, outbound: OutboundFrame) {
     let OutboundFrame {
         to,
         session,
         class,
         frame,
-    } = leaving;
+    } = outbound;
     if !peers.send(to, session, class, frame) {
         tracing::trace!(%to, "dropped a message: the session has ended or its send queue is full");
     }

@@ -1,12 +1,12 @@
 //! Evidence of misbehaviour by other nodes, saved as files in the node directory.
 //!
 //! The offender is named in the log and in the node's status. The node keeps running, because a single Byzantine peer
-//! must not be able to stop it. The equivocation detector finds the candidates. A certified fork, which does halt the
-//! node, is handled separately.
+//! must not be able to stop it. The equivocation detector finds the candidates. A certified fork or execution
+//! divergence does halt the node, and is saved under another name.
 //!
-//! Invariants: a file is written only if anyone with the genesis file can verify it. There is at most one file per node
-//! and kind of misbehaviour, so an offender cannot fill the disk. Candidates that are not yet proven are lost on
-//! restart.
+//! Invariants: an `evidence-*` file is written only if anyone with the genesis file can verify it. Evidence of an
+//! invalid snapshot also needs a copy of the chain. There is at most one such file per node and kind of misbehaviour,
+//! so an offender cannot fill the disk. Candidates that are not yet proven are lost on restart.
 
 pub mod divergence;
 pub mod equivocation;
@@ -35,9 +35,11 @@ pub use crate::compat::in_evidence::*;
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::telemetry::status::SharedStatus;
 
-/// How often to check whether a quorum has certified a result that contradicts a pending header.
+/// How long the thread must be idle before it checks whether a quorum has certified a result that contradicts a pending
+/// header.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for such a certificate. If a new leader is elected, it soon commits to execution results.
+/// How long to wait for such a certificate. It normally comes soon after a new leader is elected, whose blocks carry
+/// the correct execution commitment.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum number of headers that wait for a certificate.
 const MAX_PENDING_HEADERS: usize = 16;
@@ -77,13 +79,13 @@ impl EvidenceFiles {
     fn load_files(&mut self, genesis: &Block) {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()).filter(|path| is_evidence(path)) {
-            let guilty = fs::read(&path).ok().and_then(|bytes| {
+            let verified = fs::read(&path).ok().and_then(|bytes| {
                 let evidence = Evidence::decode(&bytes).ok();
                 let proven = evidence.and_then(|evidence| evidence.verify(genesis).ok());
                 proven.or_else(|| self.snapshot_signer(&bytes))
             });
-            match guilty {
-                Some(guilty) => self.record_offender(&guilty, &path),
+            match verified {
+                Some(verified) => self.record_offender(&verified, &path),
                 None => {
                     tracing::warn!(path = %path.display(),
                         "ignoring a file that is named like evidence but is not valid evidence");
@@ -100,13 +102,13 @@ impl EvidenceFiles {
         signed.accuse(&membership)
     }
 
-    fn record_offender(&mut self, guilty: &VerifiedEvidence, path: &Path) {
+    fn record_offender(&mut self, verified: &VerifiedEvidence, path: &Path) {
         let accused = MisbehavingNode {
-            slot: guilty.slot,
-            lie: guilty.to_string(),
+            slot: verified.slot,
+            lie: verified.to_string(),
             file: path.display().to_string(),
         };
-        self.proven.insert((guilty.slot, guilty.said.code()), accused);
+        self.proven.insert((verified.slot, verified.said.code()), accused);
     }
 
     /// Returns the nodes whose misbehaviour this node can prove.
@@ -119,17 +121,18 @@ impl EvidenceFiles {
     ///
     /// # Errors
     /// Fails if the store cannot be read or the file cannot be written.
-    pub fn examine(&mut self, suspicion: EvidenceCandidate) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
-        match suspicion {
-            EvidenceCandidate::Lie(lie) => self.save_if_new(*lie),
-            EvidenceCandidate::Block(shown) => {
-                let held = self.store.block(shown.header.height)?;
-                let held = held.as_ref().and_then(SignedHeader::of);
-                held.and_then(|held| Misbehaviour::in_headers(held, *shown))
-                    .map_or(Ok(None), |lie| self.save_if_new(lie))
+    pub fn examine(&mut self, candidate: EvidenceCandidate) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
+        match candidate {
+            EvidenceCandidate::Lie(misbehaviour) => self.save_if_new(*misbehaviour),
+            EvidenceCandidate::Block(received) => {
+                let local = self.store.block(received.header.height)?;
+                let local = local.as_ref().and_then(SignedHeader::of);
+                local
+                    .and_then(|local| Misbehaviour::in_headers(local, *received))
+                    .map_or(Ok(None), |misbehaviour| self.save_if_new(misbehaviour))
             }
-            EvidenceCandidate::Result(said) => {
-                self.pending.push_back((*said, Instant::now()));
+            EvidenceCandidate::Result(header) => {
+                self.pending.push_back((*header, Instant::now()));
                 if self.pending.len() > MAX_PENDING_HEADERS {
                     self.pending.pop_front();
                 }
@@ -143,52 +146,54 @@ impl EvidenceFiles {
     /// # Errors
     /// Fails if the store cannot be read or a file cannot be written.
     pub fn recheck_pending(&mut self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> {
-        let mut found = Vec::new();
-        for (said, since) in std::mem::take(&mut self.pending) {
-            match self.store.false_result(said.clone())? {
-                Some(lie) => found.extend(self.save_if_new(lie)?),
-                None if since.elapsed() < CERTIFICATE_TIMEOUT => self.pending.push_back((said, since)),
+        let mut new_evidence = Vec::new();
+        for (header, since) in std::mem::take(&mut self.pending) {
+            match self.store.false_result(header.clone())? {
+                Some(misbehaviour) => new_evidence.extend(self.save_if_new(misbehaviour)?),
+                None if since.elapsed() < CERTIFICATE_TIMEOUT => self.pending.push_back((header, since)),
                 None => {}
             }
         }
-        Ok(found)
+        Ok(new_evidence)
     }
 
-    fn save_if_new(&mut self, lie: Misbehaviour) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
+    fn save_if_new(&mut self, misbehaviour: Misbehaviour) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
         let Some(genesis) = self.store.header(Height::ZERO)? else {
             return Ok(None);
         };
         // Skip known misbehaviour early, so that repeating it causes little work.
-        let is_known = |said: Offence| self.proven.contains_key(&(lie.by, said.code()));
-        if lie.check_conflict(genesis.network).map_or(true, is_known) {
+        let is_known = |offence: Offence| self.proven.contains_key(&(misbehaviour.by, offence.code()));
+        if misbehaviour.check_conflict(genesis.network).map_or(true, is_known) {
             return Ok(None);
         }
-        let Some((evidence, guilty)) = self.store.evidence(lie)? else {
+        let Some((evidence, verified)) = self.store.evidence(misbehaviour)? else {
             return Ok(None);
         };
-        let path = self.dir.join(format!("{PREFIX}{}-{}", guilty.slot, guilty.said.code()));
+        let path = self
+            .dir
+            .join(format!("{PREFIX}{}-{}", verified.slot, verified.said.code()));
         atomic_file::write(&path, &evidence.encode(), WriteOptions::default()).map_err(|source| {
             EvidenceFilesError::File {
                 path: path.clone(),
                 source,
             }
         })?;
-        tracing::error!(slot = %guilty.slot, file = %path.display(),
-            "{guilty}. No honest node does this; anyone with the genesis file can verify the evidence file");
-        self.record_offender(&guilty, &path);
-        Ok(Some(guilty))
+        tracing::error!(slot = %verified.slot, file = %path.display(),
+            "{verified}. No honest node does this; anyone with the genesis file can verify the evidence file");
+        self.record_offender(&verified, &path);
+        Ok(Some(verified))
     }
 
     /// Runs the evidence thread until every sender of candidates is dropped.
-    pub fn run(mut self, suspicions: &Receiver<EvidenceCandidate>, status: &Arc<SharedStatus>) {
+    pub fn run(mut self, candidates: &Receiver<EvidenceCandidate>, status: &Arc<SharedStatus>) {
         loop {
             status.set(|node| node.accused = self.accused());
-            let looked = match suspicions.recv_timeout(RECHECK_INTERVAL) {
-                Ok(suspicion) => self.examine(suspicion).map(|_| ()),
+            let result = match candidates.recv_timeout(RECHECK_INTERVAL) {
+                Ok(candidate) => self.examine(candidate).map(|_| ()),
                 Err(RecvTimeoutError::Timeout) => self.recheck_pending().map(|_| ()),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            if let Err(error) = looked {
+            if let Err(error) = result {
                 tracing::error!(%error, "cannot save evidence of misbehaviour");
             }
         }
@@ -236,30 +241,30 @@ pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifes
 }
 
 /// Saves a proof of why this node halts, and returns a sentence that says where it is. If the node lacks the data for a
-/// proof, it saves the `Debug` output of `stop` instead, for a person to read.
+/// proof, it saves the `Debug` output of `conflict` instead, for a person to read.
 pub(crate) fn save_halt_proof(
     store: &Store,
     name: &str,
-    found: Result<Option<HaltProof>, StoreError>,
-    stop: &dyn fmt::Debug,
+    proof: Result<Option<HaltProof>, StoreError>,
+    conflict: &dyn fmt::Debug,
 ) -> String {
     let path = evidence_dir(store).join(name);
-    let (path, bytes, use_of_it) = match found {
+    let (path, bytes, usage) = match proof {
         Ok(Some(overruled)) => (
             path,
             overruled.encode(),
             "can be checked with `quipu evidence verify`".to_owned(),
         ),
         other => {
-            let why = other.err().map_or_else(
+            let reason = other.err().map_or_else(
                 || "the certified branch does not extend a block that this node has".to_owned(),
                 |error| error.to_string(),
             );
-            let text = format!("{stop:#?}\n").into_bytes();
+            let text = format!("{conflict:#?}\n").into_bytes();
             (
                 path.with_extension("txt"),
                 text,
-                format!("describes the conflict, but is not a proof: {why}"),
+                format!("describes the conflict, but is not a proof: {reason}"),
             )
         }
     };
@@ -270,7 +275,7 @@ pub(crate) fn save_halt_proof(
         ..WriteOptions::default()
     };
     match atomic_file::write(&path, &bytes, options) {
-        Ok(()) => format!("The file {} {use_of_it}", path.display()),
-        Err(error) => format!("The evidence could not be written: {error}. Details: {stop:?}"),
+        Ok(()) => format!("The file {} {usage}", path.display()),
+        Err(error) => format!("The evidence could not be written: {error}. Details: {conflict:?}"),
     }
 }

@@ -64,27 +64,27 @@ pub(crate) struct EventBatch {
 }
 
 impl Inbox {
-    /// Sleeps until an input arrives or the timeout `patience` elapses, then takes what is available. A batch of
-    /// transactions is taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
-    pub(crate) fn wait(&self, patience: Duration, with_transactions: bool) -> Option<EventBatch> {
-        let mut either = Select::new();
-        let event = either.recv(&self.events);
+    /// Sleeps until an input arrives or `timeout` elapses, then takes what is available. A batch of transactions is
+    /// taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
+    pub(crate) fn wait(&self, timeout: Duration, with_transactions: bool) -> Option<EventBatch> {
+        let mut select = Select::new();
+        let events_index = select.recv(&self.events);
         if with_transactions {
-            either.recv(&self.admitted);
+            select.recv(&self.admitted);
         }
-        let mut mail = EventBatch::default();
-        match either.select_timeout(patience) {
-            Ok(first) if first.index() == event => mail.events.push(first.recv(&self.events).ok()?),
+        let mut batch = EventBatch::default();
+        match select.select_timeout(timeout) {
+            Ok(first) if first.index() == events_index => batch.events.push(first.recv(&self.events).ok()?),
             // If the admission thread has exited, a separate event reports that.
-            Ok(first) => mail.admitted = first.recv(&self.admitted).ok(),
-            Err(_time_is_up) => {}
+            Ok(first) => batch.admitted = first.recv(&self.admitted).ok(),
+            Err(_timeout) => {}
         }
-        let room = MAX_EVENTS_PER_ITERATION.saturating_sub(mail.events.len());
-        mail.events.extend(self.events.try_iter().take(room));
-        if with_transactions && mail.admitted.is_none() {
-            mail.admitted = self.admitted.try_recv().ok();
+        let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.events.len());
+        batch.events.extend(self.events.try_iter().take(remaining));
+        if with_transactions && batch.admitted.is_none() {
+            batch.admitted = self.admitted.try_recv().ok();
         }
-        Some(mail)
+        Some(batch)
     }
 }
 

@@ -57,8 +57,8 @@ pub const MAX_PENDING_READS: usize = 65_536;
 pub const EXECUTION_QUEUE_BLOCKS: u64 = 64;
 /// The maximum size of the appends that a follower defers until its execution catches up, in bytes.
 pub const MAX_DEFERRED_BYTES: u64 = 32 * 1024 * 1024;
-/// How long an idle leader waits after its last block before it proposes an empty block that commits to the latest
-/// execution results, in milliseconds.
+/// How long an idle leader waits after its last block before it proposes an empty block that carries the latest
+/// execution commitment, in milliseconds.
 pub const IDLE_COMMITMENT_DELAY_MS: u64 = 100;
 /// The minimum interval between a leader's requests for commit signatures, in milliseconds. Each request costs every
 /// node about 0.1 ms of CPU time.
@@ -160,9 +160,9 @@ const _: () = assert!(
         < 512 * 1024 * 1024
 );
 
-const fn fits_many_senders(room: Capacity) -> bool {
-    room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
+const fn fits_many_senders(capacity: Capacity) -> bool {
+    capacity.bytes >= 64 * MAX_TRANSACTION_BYTES && capacity.items >= 1024
 }
 
-/// Maximum duration of a `RequestBody::waits`.
+/// The longest time that the node holds a long-polling request, one for which `RequestBody::waits` is true.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -105,22 +105,22 @@ pub struct MembershipPublisher {
 }
 
 impl MembershipPublisher {
-    /// Starts from the committed membership in the store. If that does not list this node, `told` is a newer membership
-    /// learned from peers.
+    /// Starts from the committed membership in the store. If that does not list this node, `from_peers` is a newer
+    /// membership learned from peers.
     #[must_use]
-    pub fn new(own: LocalNodeKeys, committed: MembershipAt, told: Option<MembershipAt>) -> Self {
-        let roll = Self {
+    pub fn new(own: LocalNodeKeys, committed: MembershipAt, from_peers: Option<MembershipAt>) -> Self {
+        let publisher = Self {
             own,
             members: watch::Sender::new(Arc::clone(&committed.membership)),
             directory: watch::Sender::new(Arc::default()),
             contacts: Arc::default(),
             committed,
             next: None,
-            from_peers: told,
+            from_peers,
             former: None,
         };
-        roll.publish();
-        roll
+        publisher.publish();
+        publisher
     }
 
     /// Adds the configured contacts: each is a further address of the node with its key, and is dialled first.
@@ -158,7 +158,7 @@ impl MembershipPublisher {
 
     /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node.
     pub fn change(&mut self, committed: MembershipAt, next: Option<Arc<Membership>>) -> MembershipEffect {
-        let place = self.effect_on_this_node(&committed.membership, next.as_deref());
+        let effect = self.effect_on_this_node(&committed.membership, next.as_deref());
         if committed.height != self.committed.height {
             let until = Instant::now()
                 .checked_add(REMOVAL_GRACE_PERIOD)
@@ -166,29 +166,33 @@ impl MembershipPublisher {
             let former = std::mem::replace(&mut self.committed, committed);
             self.former = Some((former.membership, until));
         }
-        self.from_peers.take_if(|told| told.height <= self.committed.height);
+        self.from_peers
+            .take_if(|learned| learned.height <= self.committed.height);
         self.next = next;
         self.publish();
-        place
+        effect
     }
 
     fn effect_on_this_node(&self, committed: &Membership, next: Option<&Membership>) -> MembershipEffect {
         let own = &self.own;
-        let names = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
-        let named = committed.node(own.slot).map(|node| node.key);
-        let coming = next.and_then(|next| next.node(own.slot)).map(|node| node.key).or(named);
+        let lists_this_node = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
+        let committed_key = committed.node(own.slot).map(|node| node.key);
+        let upcoming_key = next
+            .and_then(|next| next.node(own.slot))
+            .map(|node| node.key)
+            .or(committed_key);
         let settled = next.is_none() && committed.outgoing.is_empty();
-        let held = |key| key == own.key || Some(key) == own.next_key;
-        if settled && named.is_some_and(|key| key != own.key && held(key)) {
+        let holds_key = |key| key == own.key || Some(key) == own.next_key;
+        if settled && committed_key.is_some_and(|key| key != own.key && holds_key(key)) {
             return MembershipEffect::OtherKey;
         }
         // Restart only if no next key was loaded. A file with the wrong key would otherwise cause a restart at every
         // change.
-        if coming.is_some_and(|key| !held(key)) && own.next_key.is_none() && own.next_key_file.exists() {
+        if upcoming_key.is_some_and(|key| !holds_key(key)) && own.next_key.is_none() && own.next_key_file.exists() {
             return MembershipEffect::OtherKey;
         }
-        let gone = settled && !names(committed) && names(&self.committed.membership);
-        if gone {
+        let is_removed = settled && !lists_this_node(committed) && lists_this_node(&self.committed.membership);
+        if is_removed {
             MembershipEffect::Gone
         } else {
             MembershipEffect::Kept
@@ -204,12 +208,12 @@ impl MembershipPublisher {
 
     fn publish(&self) {
         self.members.send_replace(Arc::clone(&self.committed.membership));
-        let told = self.from_peers.as_ref().map(|told| &told.membership);
+        let from_peers = self.from_peers.as_ref().map(|from_peers| &from_peers.membership);
         let former = self.former.as_ref().map(|(former, _)| former);
         let committed = Some(&self.committed.membership);
-        let nodes = [committed, self.next.as_ref(), told, former];
+        let nodes = [committed, self.next.as_ref(), from_peers, former];
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
-        let members = [committed, told].into_iter().flatten();
+        let members = [committed, from_peers].into_iter().flatten();
         let directory = ConnectionDirectory {
             peers: peer_addresses(&nodes, &self.contacts, self.own.slot),
             members: members.flat_map(|membership| client_keys(membership)).collect(),
@@ -219,14 +223,14 @@ impl MembershipPublisher {
 }
 
 /// Returns the peers of all `memberships` without duplicates, in the order of the memberships.
-fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own: Slot) -> Vec<PeerAddress> {
+fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[SeedNode], own_slot: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
     // A node that is rotating its key still connects with the outgoing one.
     let nodes = memberships
         .iter()
         .flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
     for peer in nodes
-        .filter(|node| node.slot != own)
+        .filter(|node| node.slot != own_slot)
         .flat_map(|node| addresses(node, contacts))
     {
         if !peers.contains(&peer) {

@@ -140,7 +140,7 @@ pub struct Replica {
 impl Replica {
     /// Creates a replica from the state loaded at startup.
     #[must_use]
-    pub fn new(beginning: InitialState) -> Self {
+    pub fn new(initial: InitialState) -> Self {
         let InitialState {
             slot,
             keys,
@@ -150,15 +150,15 @@ impl Replica {
             executed_time,
             last_transactions,
             certificate,
-        } = beginning;
+        } = initial;
         let status = engine.status();
-        let agreement = ExecutionQuorum::new(executed);
+        let execution_quorum = ExecutionQuorum::new(executed);
         let network = base.network();
         let mut chain = ChainTips::new(base);
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
         above
             .map_while(|height| engine.block(height)?.tip())
-            .for_each(|end| chain.push(Arc::clone(end)));
+            .for_each(|tip| chain.push(Arc::clone(tip)));
         Self {
             slot,
             network,
@@ -166,13 +166,13 @@ impl Replica {
             role: status.role,
             leader: status.leader,
             committed: status.commit,
-            dispatched: agreement.executed_height(),
+            dispatched: execution_quorum.executed_height(),
             engine,
             engine_inputs: VecDeque::new(),
             sessions: BTreeMap::new(),
             chain,
             unsynced: 0,
-            execution_quorum: agreement,
+            execution_quorum,
             executed_time,
             clocks: ClockTracker::default(),
             timing: Timing::default(),
@@ -247,18 +247,18 @@ impl Replica {
     }
 
     /// Processes one event, and appends the resulting actions to `out`.
-    pub fn handle(&mut self, moment: &mut StepContext<'_>, event: Event, out: &mut Vec<Action>) {
-        self.clocks.observe(moment.now, moment.wall, self.executed_time);
+    pub fn handle(&mut self, context: &mut StepContext<'_>, event: Event, out: &mut Vec<Action>) {
+        self.clocks.observe(context.now, context.wall, self.executed_time);
         match event {
-            Event::Tick => self.on_tick(moment, out),
-            Event::PeerUp { peer, session } => self.on_peer_up(moment, peer, session, out),
-            Event::PeerDown { peer, session } => self.on_peer_down(moment, peer, session, out),
-            Event::Engine { from, session, message } => self.on_message(moment, from, session, message, out),
-            Event::Faulty { from } => self.step_engine(moment, Input::Distrust { leader: from }, out),
-            Event::Signed(signed) => self.on_commit_signature(moment, signed, out),
+            Event::Tick => self.on_tick(context, out),
+            Event::PeerUp { peer, session } => self.on_peer_up(context, peer, session, out),
+            Event::PeerDown { peer, session } => self.on_peer_down(context, peer, session, out),
+            Event::Engine { from, session, message } => self.on_message(context, from, session, message, out),
+            Event::Faulty { from } => self.step_engine(context, Input::Distrust { leader: from }, out),
+            Event::Signed(signed) => self.on_commit_signature(context, signed, out),
             Event::Certified(certificate) => self.on_peer_certificate(&certificate, out),
-            Event::Contradicted(contradiction) => self.on_certified_fork(contradiction, out),
-            Event::Submit { origin, transaction } => self.on_submit(moment.now, origin, transaction, out),
+            Event::Contradicted(fork) => self.on_certified_fork(fork, out),
+            Event::Submit { origin, transaction } => self.on_submit(context.now, origin, transaction, out),
             Event::NoRoom {
                 slot,
                 session,
@@ -275,34 +275,34 @@ impl Replica {
                 retry_after_ms,
             } => self.on_leader_busy(from, session, &transactions, retry_after_ms, out),
             Event::Change { ticket, request } => {
-                let outcome = self.begin_change(moment, *request, out);
+                let outcome = self.begin_change(context, *request, out);
                 out.push(Action::Changed { ticket, outcome });
             }
-            Event::Transfer { to } => self.step_engine(moment, Input::Transfer { to }, out),
-            Event::Read { ticket } => self.on_read(moment, ticket, out),
+            Event::Transfer { to } => self.step_engine(context, Input::Transfer { to }, out),
+            Event::Read { ticket } => self.on_read(context, ticket, out),
             Event::ReadIndex { from, session, number } => {
-                self.on_read_index_request(moment, from, session, number, out);
+                self.on_read_index_request(context, from, session, number, out);
             }
-            // Ignore these if their session has ended: they may answer a request of an earlier process, or report a
+            // Ignore these if their session has ended: they may respond to a request from before a restart, or report a
             // stale time.
             Event::ReadHeight { from, session, .. } | Event::Clock { from, session, .. }
                 if self.sessions.get(&from) != Some(&session) => {}
-            Event::ReadHeight { number, height, .. } => self.on_read_index_response(moment, number, height, out),
-            Event::Clock { from, time, .. } => self.on_peer_clock(from, time, moment.now),
+            Event::ReadHeight { number, height, .. } => self.on_read_index_response(context, number, height, out),
+            Event::Clock { from, time, .. } => self.on_peer_clock(from, time, context.now),
             Event::Expire { time } => self.request_block_at(time, out),
             Event::Persisted { seq } => {
                 self.unsynced = self.unsynced.saturating_sub(1);
                 self.certificates.on_persisted(seq);
-                self.step_engine(moment, Input::Persisted { seq }, out);
+                self.step_engine(context, Input::Persisted { seq }, out);
             }
-            Event::PersistFailed { seq } => self.step_engine(moment, Input::PersistFailed { seq }, out),
+            Event::PersistFailed { seq } => self.step_engine(context, Input::PersistFailed { seq }, out),
             Event::Loaded {
                 fetch,
                 previous,
                 blocks,
             } => {
                 self.step_engine(
-                    moment,
+                    context,
                     Input::Loaded {
                         fetch,
                         previous,
@@ -311,45 +311,45 @@ impl Replica {
                     out,
                 );
             }
-            Event::Executed(block) => self.on_block_executed(moment, &block, out),
-            Event::Space { enough } => self.step_engine(moment, Input::MayAppend(enough), out),
-            Event::Damaged { height, hash } => self.step_engine(moment, Input::Damaged { height, hash }, out),
+            Event::Executed(block) => self.on_block_executed(context, &block, out),
+            Event::Space { enough } => self.step_engine(context, Input::MayAppend(enough), out),
+            Event::Damaged { height, hash } => self.step_engine(context, Input::Damaged { height, hash }, out),
             Event::Stop => {
                 self.stopping = true;
-                self.transfer_leadership(moment, out);
+                self.transfer_leadership(context, out);
             }
         }
     }
 
-    fn on_peer_up(&mut self, moment: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_up(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         // A delayed event for an older session must not replace the current session.
         if self.sessions.get(&peer).is_some_and(|live| *live >= session) {
             return;
         }
         self.sessions.insert(peer, session);
-        self.step_engine(moment, Input::PeerUp { peer, session }, out);
-        self.send_clock_and_certificate(moment, peer, session, out);
+        self.step_engine(context, Input::PeerUp { peer, session }, out);
+        self.send_clock_and_certificate(context, peer, session, out);
     }
 
-    fn on_peer_down(&mut self, moment: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_down(&mut self, context: &mut StepContext<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
             self.clocks.remove_peer(peer);
         }
         self.deferred.drop_session(peer, session);
-        self.step_engine(moment, Input::PeerDown { peer, session }, out);
+        self.step_engine(context, Input::PeerDown { peer, session }, out);
     }
 
     /// Builds the blocks that are due, dispatches committed blocks for execution and flushes forwarded transactions.
     /// Call it after each batch of events.
-    pub fn advance(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        self.clocks.observe(moment.now, moment.wall, self.executed_time);
-        self.count_own_signature(moment, out);
-        self.finish_change(moment, out);
-        self.propose_due_blocks(moment, out);
+    pub fn advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        self.clocks.observe(context.now, context.wall, self.executed_time);
+        self.count_own_signature(context, out);
+        self.finish_change(context, out);
+        self.propose_due_blocks(context, out);
         self.publish_membership(out);
         self.dispatch_execution(out);
-        self.forward_pending(moment.now, out);
+        self.forward_pending(context.now, out);
         self.send_busy_reports(out);
     }
 
@@ -359,20 +359,20 @@ impl Replica {
         Some((leader, *self.sessions.get(&leader)?))
     }
 
-    fn on_tick(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        self.check_clock(moment, out);
-        self.step_engine(moment, Input::Tick, out);
-        self.certify_tip(moment, out);
+    fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        self.check_clock(context, out);
+        self.step_engine(context, Input::Tick, out);
+        self.certify_tip(context, out);
         if self.stopping {
-            self.transfer_leadership(moment, out);
+            self.transfer_leadership(context, out);
         }
-        self.sweep_pending(moment, out);
-        self.expire_reads(moment, out);
+        self.sweep_pending(context, out);
+        self.expire_reads(context, out);
     }
 
     fn on_message(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         message: Message<ChainBlock>,
@@ -382,28 +382,28 @@ impl Replica {
             self.execution_quorum.record_report(from, accepted.executed);
         }
         match message {
-            Message::Append(append) => self.on_append(moment, from, session, append, out),
-            message => self.step_engine(moment, Input::Receive { from, session, message }, out),
+            Message::Append(append) => self.on_append(context, from, session, append, out),
+            message => self.step_engine(context, Input::Receive { from, session, message }, out),
         }
     }
 
     /// Queues an input for the engine, and processes it along with any inputs that its outputs trigger.
-    fn step_engine(&mut self, moment: &mut StepContext<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
+    fn step_engine(&mut self, context: &mut StepContext<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
         self.engine_inputs.push_back(input);
-        self.drain_engine_inputs(moment, out);
+        self.drain_engine_inputs(context, out);
     }
 
-    fn drain_engine_inputs(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    fn drain_engine_inputs(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while let Some(input) = self.engine_inputs.pop_front() {
             let mut outputs = Vec::new();
-            self.engine.step(moment.now, moment.entropy, input, &mut outputs);
+            self.engine.step(context.now, context.entropy, input, &mut outputs);
             for output in outputs {
-                self.on_engine_output(moment, output, out);
+                self.on_engine_output(context, output, out);
             }
         }
     }
 
-    fn on_engine_output(&mut self, moment: &StepContext<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
+    fn on_engine_output(&mut self, context: &StepContext<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
         match output {
             Output::Persist { seq, operations, sync } => {
                 self.unsynced = self.unsynced.saturating_add(1);
@@ -453,7 +453,7 @@ impl Replica {
             }
             Output::ReadReady { ticket, height } => self.on_read_ready(ticket, Some(height), out),
             Output::ReadLost { ticket } => self.on_read_ready(ticket, None, out),
-            Output::Role(change) => self.on_role_change(moment, change, out),
+            Output::Role(change) => self.on_role_change(context, change, out),
             Output::Sign { block, after, .. } => self.schedule_signature(block, after),
             // Truncation is tracked through the log write, which orders it before that write's appends.
             Output::Truncated { .. } => {}
@@ -462,8 +462,8 @@ impl Replica {
         }
     }
 
-    fn on_role_change(&mut self, moment: &StepContext<'_>, change: RoleChange, out: &mut Vec<Action>) {
-        let before = self.role;
+    fn on_role_change(&mut self, context: &StepContext<'_>, change: RoleChange, out: &mut Vec<Action>) {
+        let previous_role = self.role;
         self.role = self.engine.status().role;
         match change {
             RoleChange::Follower { leader, .. } => {
@@ -475,10 +475,10 @@ impl Replica {
                 self.role = Role::Leader;
                 self.leader = Some(self.slot);
                 self.deferred.clear();
-                self.on_elected(moment, &votes, out);
+                self.on_elected(context, &votes, out);
             }
         }
-        if before == Role::Leader && self.role != Role::Leader {
+        if previous_role == Role::Leader && self.role != Role::Leader {
             self.mempool.clear();
             self.proposer.stop();
         }
@@ -486,8 +486,8 @@ impl Replica {
     }
 
     /// Asks the engine to transfer leadership. Repeated calls try one target after another.
-    fn transfer_leadership(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        self.step_engine(moment, Input::Transfer { to: None }, out);
+    fn transfer_leadership(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        self.step_engine(context, Input::Transfer { to: None }, out);
     }
 }
 

@@ -130,39 +130,39 @@ pub struct MessageValidator {
 }
 
 impl MessageValidator {
-    /// Creates a validator from the stored chain: `beginning` is the committed tip, and `stored` yields the blocks
+    /// Creates a validator from the stored chain: `startup_tip` is the committed tip, and `stored` yields the blocks
     /// above it.
     #[must_use]
     pub fn new(
         slot: Slot,
-        verified: Arc<SignatureCache>,
-        beginning: Arc<ChainTip>,
+        signatures: Arc<SignatureCache>,
+        startup_tip: Arc<ChainTip>,
         stored: impl Iterator<Item = ChainBlock>,
     ) -> Self {
-        let mut inspector = Self {
+        let mut validator = Self {
             slot,
-            network: beginning.network(),
-            signatures: verified,
+            network: startup_tip.network(),
+            signatures,
             cache: HashMap::new(),
             cache_limit: CACHED_BLOCKS,
             order: VecDeque::new(),
-            local_tip: Arc::clone(&beginning),
-            match_point: Arc::clone(&beginning),
-            startup_tip: beginning,
+            local_tip: Arc::clone(&startup_tip),
+            match_point: Arc::clone(&startup_tip),
+            startup_tip,
             forks: ForkTracker::default(),
             equivocations: EquivocationDetector::default(),
             last_certificate: None,
         };
         stored
             .filter_map(|block| ValidatedBlock::of(&block))
-            .for_each(|known| inspector.on_tip_update(TipUpdate::Ends(known)));
-        inspector
+            .for_each(|validated| validator.on_tip_update(TipUpdate::Ends(validated)));
+        validator
     }
 
     /// Sets the maximum number of cached blocks.
     #[must_use]
-    pub fn with_cache_limit(mut self, most: usize) -> Self {
-        self.cache_limit = most;
+    pub fn with_cache_limit(mut self, limit: usize) -> Self {
+        self.cache_limit = limit;
         self
     }
 
@@ -177,40 +177,41 @@ impl MessageValidator {
     }
 
     /// Checks a header from a peer, valid or not, for forks and equivocation.
-    fn observe_header(&mut self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) {
-        let end = self.local_tip.id().height;
-        self.forks.observe_header(stored, end, hash, shown);
-        let suspicion = self.equivocations.compare(stored, end, shown);
+    fn observe_header(&mut self, stored: &dyn Ancestors, received: &SignedHeader, hash: Hash) {
+        let tip_height = self.local_tip.id().height;
+        self.forks.observe_header(stored, tip_height, hash, received);
+        let candidate = self.equivocations.compare(stored, tip_height, received);
         self.equivocations
-            .push_candidate(suspicion.filter(|_| self.is_signed(stored, shown, hash)));
+            .push_candidate(candidate.filter(|_| self.is_signed(stored, received, hash)));
     }
 
     /// Returns whether the proposer signed this header, with a key from the current membership or from the one that the
     /// header references. This filters out forged headers before they cause further work.
-    fn is_signed(&self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) -> bool {
-        let now = Arc::clone(self.local_tip.membership());
-        let memberships = [Some(now), stored.membership(shown.header.membership)];
+    fn is_signed(&self, stored: &dyn Ancestors, received: &SignedHeader, hash: Hash) -> bool {
+        let current = Arc::clone(self.local_tip.membership());
+        let memberships = [Some(current), stored.membership(received.header.membership)];
         let keys = memberships.iter().flatten();
-        keys.flat_map(|membership| voter_keys(shown.header.proposer, membership))
-            .any(|(_, key)| signature::verify(&key, &hash, &shown.signature))
+        keys.flat_map(|membership| voter_keys(received.header.proposer, membership))
+            .any(|(_, key)| signature::verify(&key, &hash, &received.signature))
     }
 
     /// Records an update about the local chain, so that blocks that extend it can be validated.
-    pub fn on_tip_update(&mut self, news: TipUpdate) {
-        match news {
-            TipUpdate::Ends(known) => {
-                self.local_tip = Arc::clone(&known.tip);
-                self.cache_block(known);
+    pub fn on_tip_update(&mut self, update: TipUpdate) {
+        match update {
+            TipUpdate::Ends(validated) => {
+                self.local_tip = Arc::clone(&validated.tip);
+                self.cache_block(validated);
             }
             TipUpdate::Meets(tip) => self.match_point = tip,
         }
     }
 
     /// Caches a valid block, so that its children can be validated.
-    pub fn cache_block(&mut self, known: ValidatedBlock) {
-        let hash = known.tip.id().hash;
-        self.equivocations.record_header(known.tip.header(), known.signature);
-        if self.cache.insert(hash, known).is_none() {
+    pub fn cache_block(&mut self, validated: ValidatedBlock) {
+        let hash = validated.tip.id().hash;
+        self.equivocations
+            .record_header(validated.tip.header(), validated.signature);
+        if self.cache.insert(hash, validated).is_none() {
             self.order.push_back(hash);
         }
         while self.order.len() > self.cache_limit {
@@ -232,20 +233,20 @@ impl MessageValidator {
     ) -> Result<Message<ChainBlock>, ValidationError> {
         match message {
             Message::Append(append) => self.validate_append(stored, append).map(Message::Append),
-            Message::VoteAnswer(mut answer) if answer.granted => {
+            Message::VoteAnswer(mut vote) if vote.granted => {
                 // A vote that refers to an unknown block is a late response to an old candidacy. It does not count, but
                 // the voter is not at fault.
-                match self.find_tip(&answer.last.hash) {
-                    Some(last) => self.validate_vote(from, &mut answer, &last)?,
-                    None => answer.granted = false,
+                match self.find_tip(&vote.last.hash) {
+                    Some(last) => self.validate_vote(from, &mut vote, &last)?,
+                    None => vote.granted = false,
                 }
-                Ok(Message::VoteAnswer(answer))
+                Ok(Message::VoteAnswer(vote))
             }
             Message::Hello(hello) => {
                 self.validate_hello(from, hello.incarnation)?;
                 Ok(Message::Hello(hello))
             }
-            Message::Found(found) => self.validate_repair_response(stored, found).map(Message::Found),
+            Message::Found(response) => self.validate_repair_response(stored, response).map(Message::Found),
             other => other.map_blocks(|bytes| Ok(ChainBlock::stored(Block::decode(bytes.as_slice())?))),
         }
     }
@@ -260,11 +261,11 @@ impl MessageValidator {
         let (mut append, encoded) = take_blocks(append);
         let mut parent = self.find_tip(&append.previous.hash);
         let mut blocks: Vec<ChainBlock> = Vec::new();
-        let (mut fresh, mut proposers) = (Vec::new(), ProposerSignatures::default());
+        let (mut unverified, mut proposers) = (Vec::new(), ProposerSignatures::default());
         for bytes in encoded {
             let block = Block::decode(bytes.as_slice())?;
-            if let Some(shown) = SignedHeader::of(&block) {
-                self.observe_header(stored, &shown, block.hash());
+            if let Some(received) = SignedHeader::of(&block) {
+                self.observe_header(stored, &received, block.hash());
             }
             if let Some(certificate) = &block.body().certificate {
                 self.forks
@@ -278,8 +279,8 @@ impl MessageValidator {
             let Some(tip) = parent.clone() else {
                 // The parent is unknown, but the block itself may be known. If so, start the append there and validate
                 // the blocks after it.
-                if let Some(known) = self.find_tip(&block.hash()) {
-                    append.previous = known.id();
+                if let Some(validated) = self.find_tip(&block.hash()) {
+                    append.previous = validated.id();
                 }
                 continue;
             };
@@ -287,10 +288,14 @@ impl MessageValidator {
                 append.previous = tip.id();
             }
             // The hash covers everything except the proposer's signature, so if both match, this is the cached block.
-            let known = self.cache.get(&block.hash());
-            if let Some(known) = known.filter(|known| known.signature.as_ref() == block.signature()) {
-                parent = Some(Arc::clone(&known.tip));
-                blocks.push(ChainBlock::received(block, bytes.into_vec(), Arc::clone(&known.tip)));
+            let validated = self.cache.get(&block.hash());
+            if let Some(validated) = validated.filter(|validated| validated.signature.as_ref() == block.signature()) {
+                parent = Some(Arc::clone(&validated.tip));
+                blocks.push(ChainBlock::received(
+                    block,
+                    bytes.into_vec(),
+                    Arc::clone(&validated.tip),
+                ));
                 continue;
             }
             let Some(next) = self.check_block(stored, &tip, &blocks, &block, &mut proposers)? else {
@@ -298,21 +303,21 @@ impl MessageValidator {
                 break;
             };
             self.equivocations.record_opening_votes(&block, tip.id());
-            fresh.push(block.clone());
+            unverified.push(block.clone());
             blocks.push(ChainBlock::received(block, bytes.into_vec(), Arc::clone(&next)));
             parent = Some(next);
         }
-        self.verify_signatures(&fresh, &proposers)?;
+        self.verify_signatures(&unverified, &proposers)?;
         blocks
             .iter()
             .filter_map(ValidatedBlock::of)
-            .for_each(|known| self.cache_block(known));
-        let beginning = self.startup_tip.id();
-        if blocks.is_empty() && append.previous.height < beginning.height {
+            .for_each(|validated| self.cache_block(validated));
+        let startup_tip = self.startup_tip.id();
+        if blocks.is_empty() && append.previous.height < startup_tip.height {
             // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
             // there.
-            append.previous = beginning;
-            append.commit = append.commit.max(beginning);
+            append.previous = startup_tip;
+            append.commit = append.commit.max(startup_tip);
         }
         Ok(with_blocks(append, blocks))
     }
@@ -328,7 +333,7 @@ impl MessageValidator {
         block: &Block,
         proposers: &mut ProposerSignatures,
     ) -> Result<Option<Arc<ChainTip>>, ValidationError> {
-        let earlier = AncestorLookup {
+        let ancestors = AncestorLookup {
             validator: self,
             stored,
             parent,
@@ -337,31 +342,31 @@ impl MessageValidator {
         };
         let checked = if block.recovery().is_some() {
             // A forced recovery block itself lists the nodes that may sign it.
-            parent.check_with_ancestors(block, &earlier)
+            parent.check_with_ancestors(block, &ancestors)
         } else {
             let signature = block.signature().copied();
-            let good = parent.check_except_signature(block, &earlier);
-            good.and_then(|next| {
+            let result = parent.check_except_signature(block, &ancestors);
+            result.and_then(|next| {
                 proposers.push(parent.membership(), block.header(), block.hash(), signature)?;
                 Ok(next)
             })
         };
         match checked {
             Ok(next) => Ok(Some(Arc::new(next))),
-            Err(_) if earlier.missed.get() => Ok(None),
-            Err(fault) => Err(ValidationError::Fault {
+            Err(_) if ancestors.missed.get() => Ok(None),
+            Err(error) => Err(ValidationError::Fault {
                 height: block.header().height,
-                fault,
+                fault: error,
             }),
         }
     }
 
     /// Rejects a hello from a peer that has the right key but a different data directory. Such a peer is not bound by
-    /// that node's earlier promises, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
-    fn validate_hello(&self, from: Slot, found: Incarnation) -> Result<(), ValidationError> {
+    /// that node's earlier votes and acknowledgements, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
+    fn validate_hello(&self, from: Slot, announced: Incarnation) -> Result<(), ValidationError> {
         match self.local_tip.membership().in_slot(from).next() {
-            Some(node) if node.incarnation != found => Err(ValidationError::Incarnation {
-                found,
+            Some(node) if node.incarnation != announced => Err(ValidationError::Incarnation {
+                found: announced,
                 expected: node.incarnation,
             }),
             _ => Ok(()),
@@ -373,9 +378,9 @@ impl MessageValidator {
     fn validate_repair_response(
         &self,
         stored: &dyn Ancestors,
-        found: RepairResponse<BlockBytes>,
+        response: RepairResponse<BlockBytes>,
     ) -> Result<RepairResponse<ChainBlock>, ValidationError> {
-        let RepairResponse { height, hash, block } = found;
+        let RepairResponse { height, hash, block } = response;
         let block = block.map(|bytes| Block::decode(bytes.as_slice())).transpose()?;
         let block = match block {
             Some(block) if block.header().height > Height::ZERO => match self.proposer_membership(stored, &block) {
@@ -410,42 +415,42 @@ impl MessageValidator {
     /// Verifies all signatures in one batch. If that fails, verifies them again to find the invalid one.
     fn verify_signatures(&self, blocks: &[Block], proposers: &ProposerSignatures) -> Result<(), ValidationError> {
         let transactions: Vec<_> = blocks.iter().flat_map(Block::transactions).collect();
-        let known = self.signatures.known(&transactions);
+        let cached = self.signatures.known(&transactions);
         let blocks: Vec<&Block> = blocks.iter().collect();
-        let mut verdicts = known.iter().copied();
-        let claims = signatures::collect_signatures(&blocks, proposers, |_| verdicts.next().unwrap_or(false));
-        if claims.is_some_and(|claims| self.signatures.are_valid(&claims)) {
+        let mut is_cached = cached.iter().copied();
+        let signed_hashes = signatures::collect_signatures(&blocks, proposers, |_| is_cached.next().unwrap_or(false));
+        if signed_hashes.is_some_and(|signed_hashes| self.signatures.are_valid(&signed_hashes)) {
             return Ok(());
         }
-        let mut verdicts = known.into_iter();
-        let bad = |(height, fault)| ValidationError::Fault { height, fault };
-        proposers.check().map_err(bad)?;
+        let mut is_cached = cached.into_iter();
+        let invalid_block = |(height, fault)| ValidationError::Fault { height, fault };
+        proposers.check().map_err(invalid_block)?;
         Ok(signatures::check_unverified(&blocks, |_| {
-            verdicts.next().unwrap_or(false)
+            is_cached.next().unwrap_or(false)
         })?)
     }
 
     fn find_tip(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
-        if let Some(end) = [&self.local_tip, &self.match_point, &self.startup_tip]
+        if let Some(tip) = [&self.local_tip, &self.match_point, &self.startup_tip]
             .into_iter()
-            .find(|end| end.id().hash == *hash)
+            .find(|tip| tip.id().hash == *hash)
         {
-            return Some(Arc::clone(end));
+            return Some(Arc::clone(tip));
         }
-        self.cache.get(hash).map(|known| Arc::clone(&known.tip))
+        self.cache.get(hash).map(|validated| Arc::clone(&validated.tip))
     }
 
     /// Verifies a granted vote, and keeps only the signatures that count. The voter signs with all its keys, because it
     /// may not know the candidate's membership.
-    fn validate_vote(&mut self, from: Slot, answer: &mut VoteResponse, last: &ChainTip) -> Result<(), ValidationError> {
-        let entries = decode_vote_entries(&answer.signature).ok_or(ValidationError::Vote)?;
+    fn validate_vote(&mut self, from: Slot, vote: &mut VoteResponse, last: &ChainTip) -> Result<(), ValidationError> {
+        let entries = decode_vote_entries(&vote.signature).ok_or(ValidationError::Vote)?;
         let statement = VoteStatement {
             network: self.network,
             engine: EngineId::Raft,
-            term: answer.term,
+            term: vote.term,
             candidate: self.slot,
             voter: from,
-            last: answer.last,
+            last: vote.last,
         };
         let hash = statement.hash();
         let signed_by = |(outgoing, key): (bool, PublicKey)| {
@@ -463,8 +468,8 @@ impl MessageValidator {
         }
         // The engine counts a voter in every voter set that lists it, so the vote is granted only if all its listed
         // keys have signed.
-        answer.granted = !keys.is_empty() && counting.len() == keys.len();
-        answer.signature = VoteSignature(codec::encode(&counting));
+        vote.granted = !keys.is_empty() && counting.len() == keys.len();
+        vote.signature = VoteSignature(codec::encode(&counting));
         Ok(())
     }
 }

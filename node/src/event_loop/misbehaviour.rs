@@ -18,14 +18,15 @@ impl EventLoop {
     }
 
     /// Reports that the leader's header contains a different execution commitment than this node computed.
-    pub(super) fn report_wrong_result(&self, leader: Slot, said: Option<Box<SignedHeader>>) {
+    pub(super) fn report_wrong_result(&self, leader: Slot, header: Option<Box<SignedHeader>>) {
         tracing::error!(%leader, "the leader's execution result differs from the one this node computed");
-        said.into_iter()
-            .for_each(|said| self.send_evidence_candidate(EvidenceCandidate::Result(said)));
+        header
+            .into_iter()
+            .for_each(|header| self.send_evidence_candidate(EvidenceCandidate::Result(header)));
     }
 
     /// Passes a candidate to the evidence thread, or drops it if that thread's queue is full.
-    pub(super) fn send_evidence_candidate(&self, suspicion: EvidenceCandidate) {
-        let _busy = self.handles.suspicions.try_send(suspicion);
+    pub(super) fn send_evidence_candidate(&self, candidate: EvidenceCandidate) {
+        let _busy = self.handles.suspicions.try_send(candidate);
     }
 }

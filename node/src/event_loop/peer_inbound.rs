@@ -1,5 +1,5 @@
-//! The `inspect` thread, between the network and the event loop. It validates each peer frame in arrival order and
-//! routes it onwards.
+//! The validation thread (named `inspect`), between the network and the event loop. It validates each peer frame in
+//! arrival order, and routes it to the event loop or the ingress queue.
 
 use std::time::Instant;
 
@@ -35,16 +35,16 @@ pub enum FrameRoute {
 
 /// Validates one frame from the peer `from`, and decides where it goes. `stored` is the chain in the store.
 pub fn validate_frame(
-    inspector: &mut MessageValidator,
+    validator: &mut MessageValidator,
     stored: &dyn Ancestors,
     from: Slot,
     session: SessionId,
     frame: PeerFrame,
 ) -> FrameRoute {
     match frame {
-        PeerFrame::Engine(message) => match inspector.validate(stored, from, message) {
+        PeerFrame::Engine(message) => match validator.validate(stored, from, message) {
             Ok(message) => FrameRoute::On(Event::Engine { from, session, message }),
-            Err(finding) => FrameRoute::Faulty(finding),
+            Err(error) => FrameRoute::Faulty(error),
         },
         PeerFrame::Forward(transactions) => FrameRoute::ToAdmission(transactions),
         PeerFrame::ReadIndex { number } => FrameRoute::On(Event::ReadIndex { from, session, number }),
@@ -69,30 +69,30 @@ pub fn validate_frame(
             block,
             outgoing,
             signature,
-        } => match inspector.validate_commit_signature(from, block, outgoing, signature) {
+        } => match validator.validate_commit_signature(from, block, outgoing, signature) {
             Ok(signed) => signed.map_or(FrameRoute::Left, |signed| FrameRoute::On(Event::Signed(signed))),
-            Err(finding) => FrameRoute::Faulty(finding),
+            Err(error) => FrameRoute::Faulty(error),
         },
         PeerFrame::Certified { certificate, header } => {
-            match inspector.validate_certificate(stored, &certificate, header.map(|header| *header)) {
+            match validator.validate_certificate(stored, &certificate, header.map(|header| *header)) {
                 Ok(true) => FrameRoute::On(Event::Certified(*certificate)),
                 Ok(false) => FrameRoute::Left,
-                Err(finding) => FrameRoute::Faulty(finding),
+                Err(error) => FrameRoute::Faulty(error),
             }
         }
     }
 }
 
-/// Runs `inspect`. For a valid append, records the queueing and validation times, weighted by its number of
+/// Runs `validate`. For a valid append, records the queueing and validation times, weighted by its number of
 /// transactions.
 fn with_latency_recorded(
     stages: &PipelineLatencies,
     since: Instant,
-    inspect: impl FnOnce() -> FrameRoute,
+    validate: impl FnOnce() -> FrameRoute,
 ) -> FrameRoute {
-    let begun = Instant::now();
-    let passed = inspect();
-    if let FrameRoute::On(Event::Engine { message, .. }) = &passed
+    let started = Instant::now();
+    let route = validate();
+    if let FrameRoute::On(Event::Engine { message, .. }) = &route
         && let Message::Append(append) = message
     {
         let transactions = append
@@ -101,26 +101,29 @@ fn with_latency_recorded(
             .map(|block| block.block().transactions().len())
             .sum::<usize>();
         let count = u64::try_from(transactions).unwrap_or(u64::MAX);
-        let waited = begun.saturating_duration_since(since);
+        let waited = started.saturating_duration_since(since);
         stages.inspection.queue.record(waited, count);
-        stages.inspection.record_batch(begun, count);
+        stages.inspection.record_batch(started, count);
     }
-    passed
+    route
 }
 
 /// Runs the thread until the network or the event loop is gone.
 pub fn run(
-    mut inspector: MessageValidator,
+    mut validator: MessageValidator,
     stored: &CorruptionReporter,
-    mut peers: mpsc::Receiver<PeerEvent>,
-    chain: &DropOldestQueue<TipUpdate>,
+    mut peer_events: mpsc::Receiver<PeerEvent>,
+    tip_updates: &DropOldestQueue<TipUpdate>,
     events: &Sender<LoopEvent>,
-    door: &IngressSender,
+    ingress: &IngressSender,
     stages: &PipelineLatencies,
 ) {
-    while let Some(event) = peers.blocking_recv() {
-        chain.take().into_iter().for_each(|news| inspector.on_tip_update(news));
-        let told = match event {
+    while let Some(event) = peer_events.blocking_recv() {
+        tip_updates
+            .take()
+            .into_iter()
+            .for_each(|update| validator.on_tip_update(update));
+        let replica_event = match event {
             PeerEvent::Up { slot, session } => Some(Event::PeerUp { peer: slot, session }),
             PeerEvent::Down { slot, session } => Some(Event::PeerDown { peer: slot, session }),
             PeerEvent::Frame {
@@ -129,31 +132,31 @@ pub fn run(
                 frame,
                 since,
             } => match with_latency_recorded(stages, since, || {
-                validate_frame(&mut inspector, stored, from, session, *frame)
+                validate_frame(&mut validator, stored, from, session, *frame)
             }) {
                 FrameRoute::On(event) => Some(event),
                 FrameRoute::ToAdmission(transactions) => {
-                    let refused = door.offer_forwarded(from, session, transactions);
-                    (!refused.is_empty()).then_some(Event::NoRoom {
+                    let dropped = ingress.offer_forwarded(from, session, transactions);
+                    (!dropped.is_empty()).then_some(Event::NoRoom {
                         slot: from,
                         session,
-                        transactions: refused,
+                        transactions: dropped,
                     })
                 }
                 FrameRoute::Left => None,
-                FrameRoute::Faulty(finding) => {
-                    tracing::error!(%from, %finding, "peer sent an invalid message that no honest node sends");
+                FrameRoute::Faulty(error) => {
+                    tracing::error!(%from, finding = %error, "peer sent an invalid message that no honest node sends");
                     Some(Event::Faulty { from })
                 }
             },
         };
-        let contradiction = inspector.take_fork().map(Box::new).map(Event::Contradicted);
-        let suspicions = inspector
+        let fork = validator.take_fork().map(Box::new).map(Event::Contradicted);
+        let candidates = validator
             .take_evidence_candidates()
             .into_iter()
             .map(LoopEvent::Suspicion);
-        let events_now = contradiction.into_iter().chain(told).map(LoopEvent::Replica);
-        for event in suspicions.chain(events_now) {
+        let replica_events = fork.into_iter().chain(replica_event).map(LoopEvent::Replica);
+        for event in candidates.chain(replica_events) {
             if events.send(event).is_err() {
                 return;
             }

@@ -11,13 +11,13 @@ impl EventLoop {
     /// Copies the replica's status to the shared status, and logs changes of role, term, leader and clock health.
     pub(super) fn publish_status(&mut self) {
         let status = self.replica.status();
-        let standing = (status.role, status.term, status.leader);
+        let current_role = (status.role, status.term, status.leader);
         self.handles.status.record_tick();
-        if self.logged_role != Some(standing) {
+        if self.logged_role != Some(current_role) {
             if self.logged_role.is_some_and(|(_, _, leader)| leader != status.leader) {
                 self.handles.status.count_leader_change();
             }
-            self.logged_role = Some(standing);
+            self.logged_role = Some(current_role);
             let leader = status
                 .leader
                 .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
@@ -41,7 +41,7 @@ impl EventLoop {
         let executed = self.replica.executed();
         let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
         let certified = self.replica.certified();
-        let tally = self.handles.damages.stats();
+        let corruption = self.handles.damages.stats();
         self.handles.status.set(|node| {
             node.role = self.handles.roll.role(status.role).to_owned();
             node.term = status.term;
@@ -56,10 +56,10 @@ impl EventLoop {
                 .disk
                 .lost
                 .filter(|_| status.role == Role::Waiting || status.role == Role::Recovering);
-            node.disk.damaged = tally.damaged.load(Ordering::Relaxed);
-            node.disk.repaired = tally.repaired.load(Ordering::Relaxed);
-            node.disk.scrubbed = tally.scrubbed.load(Ordering::Relaxed);
-            node.disk.passed = tally.last_scrub_time();
+            node.disk.damaged = corruption.damaged.load(Ordering::Relaxed);
+            node.disk.repaired = corruption.repaired.load(Ordering::Relaxed);
+            node.disk.scrubbed = corruption.scrubbed.load(Ordering::Relaxed);
+            node.disk.passed = corruption.last_scrub_time();
         });
     }
 }

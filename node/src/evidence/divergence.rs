@@ -27,16 +27,16 @@ impl Divergence {
     /// Writes the evidence to the node directory, and returns a message that says why the node halts.
     #[must_use]
     pub fn save_evidence(&self, store: &Store) -> String {
-        let (height, other) = (self.found.height, &self.named.executed);
+        let (height, certified) = (self.found.height, &self.named.executed);
         let branch = [&self.named].into_iter().chain(&self.above).cloned();
-        let shown = store.overruled_result(self.found, &branch.collect::<Vec<_>>(), &self.certificate);
-        let kept = evidence::save_halt_proof(store, &format!("divergence-{height}"), shown, self);
+        let proof = store.overruled_result(self.found, &branch.collect::<Vec<_>>(), &self.certificate);
+        let location = evidence::save_halt_proof(store, &format!("divergence-{height}"), proof, self);
         format!(
             "a majority of the voters has certified a different result of executing the chain up to block \
-                 {height}: state {} and results {}, but this node computed {} and {}. {kept}. This node's state \
+                 {height}: state {} and results {}, but this node computed {} and {}. {location}. This node's state \
                  is wrong: check its data with `quipu verify`, then move the data directory aside and let the \
                  node sync again from its peers",
-            other.state_digest, other.results_chain, self.found.state_digest, self.found.results_chain,
+            certified.state_digest, certified.results_chain, self.found.state_digest, self.found.results_chain,
         )
     }
 }

@@ -34,13 +34,13 @@ pub enum EvidenceCandidate {
 }
 
 impl From<Misbehaviour> for EvidenceCandidate {
-    fn from(lie: Misbehaviour) -> Self {
-        Self::Lie(Box::new(lie))
+    fn from(misbehaviour: Misbehaviour) -> Self {
+        Self::Lie(Box::new(misbehaviour))
     }
 }
 
 /// Each voter's signed statements, keyed by the position (term, or term and height) that they refer to.
-type StatementsByVoter<Place, Statement> = BTreeMap<Slot, BTreeMap<Place, (Statement, Signature)>>;
+type StatementsByVoter<Position, Statement> = BTreeMap<Slot, BTreeMap<Position, (Statement, Signature)>>;
 
 /// Detects conflicting statements signed by the same node.
 #[derive(Debug, Default)]
@@ -61,69 +61,74 @@ impl EquivocationDetector {
     /// Records the header of a valid block.
     pub fn record_header(&mut self, header: &Header, signature: Option<Signature>) {
         let Some(signature) = signature else { return };
-        let place = (header.term, header.height);
-        if self.blocks.contains_key(&place) {
+        let position = (header.term, header.height);
+        if self.blocks.contains_key(&position) {
             return;
         }
         let header = header.clone();
         let signed = SignedHeader { header, signature };
         if signed.header.kind == BlockKind::Opening {
-            insert_bounded(&mut self.openings, place.0, signed.clone());
+            insert_bounded(&mut self.openings, position.0, signed.clone());
         }
-        insert_bounded(&mut self.blocks, place, signed);
+        insert_bounded(&mut self.blocks, position, signed);
     }
 
     /// Compares a header from a peer, valid or not, with the known valid headers, and returns a candidate if it
-    /// conflicts with one. `stored` is the chain in the store, and `end` is the height of its tip.
+    /// conflicts with one. `stored` is the chain in the store, and `tip_height` is the height of its tip.
     #[must_use]
-    pub fn compare(&self, stored: &dyn Ancestors, end: Height, shown: &SignedHeader) -> Option<EvidenceCandidate> {
-        let header = &shown.header;
+    pub fn compare(
+        &self,
+        stored: &dyn Ancestors,
+        tip_height: Height,
+        received: &SignedHeader,
+    ) -> Option<EvidenceCandidate> {
+        let header = &received.header;
         let (term, height) = (header.term, header.height);
-        let opened = || self.openings.get(&term).filter(|_| header.kind == BlockKind::Opening);
-        match self.blocks.get(&(term, height)).or_else(opened) {
+        let opening = || self.openings.get(&term).filter(|_| header.kind == BlockKind::Opening);
+        match self.blocks.get(&(term, height)).or_else(opening) {
             Some(known) if known.header == *header => None,
-            Some(known) => Misbehaviour::in_headers(known.clone(), shown.clone()).map(EvidenceCandidate::from),
-            None if height <= end => {
-                let (_, held) = stored.header(height)?;
-                (held.term == term && held != *header).then(|| EvidenceCandidate::Block(Box::new(shown.clone())))
+            Some(known) => Misbehaviour::in_headers(known.clone(), received.clone()).map(EvidenceCandidate::from),
+            None if height <= tip_height => {
+                let (_, local) = stored.header(height)?;
+                (local.term == term && local != *header).then(|| EvidenceCandidate::Block(Box::new(received.clone())))
             }
             None => None,
         }
     }
 
-    /// Records the votes in an opening block whose parent is `last`. The votes must have been verified; the proposer's
+    /// Records the votes in an opening block that extends `parent`. The votes must have been verified; the proposer's
     /// signature need not have been.
-    pub fn record_opening_votes(&mut self, block: &Block, last: BlockId) {
-        votes_in(block, last)
+    pub fn record_opening_votes(&mut self, block: &Block, parent: BlockId) {
+        votes_in(block, parent)
             .into_iter()
             .for_each(|vote| self.record_vote(vote));
     }
 
     /// Records a verified vote.
     pub fn record_vote(&mut self, vote: (VoteStatement, Signature)) {
-        let own = self.votes.entry(vote.0.voter).or_default();
-        let lie = match own.get(&vote.0.term) {
-            Some(known) => Misbehaviour::in_votes(*known, vote),
+        let recorded = self.votes.entry(vote.0.voter).or_default();
+        let misbehaviour = match recorded.get(&vote.0.term) {
+            Some(earlier) => Misbehaviour::in_votes(*earlier, vote),
             None => {
-                insert_bounded(own, vote.0.term, vote);
+                insert_bounded(recorded, vote.0.term, vote);
                 None
             }
         };
-        self.push_candidate(lie.map(EvidenceCandidate::from));
+        self.push_candidate(misbehaviour.map(EvidenceCandidate::from));
     }
 
     /// Records a verified commit signature, in which the node in slot `by` states that it has stored a block.
     pub fn stored(&mut self, by: Slot, stored: (CommitStatement, Signature)) {
-        let place = (stored.0.view, stored.0.height);
-        let own = self.stored.entry(by).or_default();
-        let lie = match own.get(&place) {
-            Some(known) => Misbehaviour::in_stored(by, *known, stored),
+        let position = (stored.0.view, stored.0.height);
+        let recorded = self.stored.entry(by).or_default();
+        let misbehaviour = match recorded.get(&position) {
+            Some(earlier) => Misbehaviour::in_stored(by, *earlier, stored),
             None => {
-                insert_bounded(own, place, stored);
+                insert_bounded(recorded, position, stored);
                 None
             }
         };
-        self.push_candidate(lie.map(EvidenceCandidate::from));
+        self.push_candidate(misbehaviour.map(EvidenceCandidate::from));
     }
 
     /// Records the commit signatures in a verified certificate.
@@ -135,15 +140,15 @@ impl EquivocationDetector {
     }
 
     /// Queues a candidate for [`Self::take`], unless the queue is full.
-    pub fn push_candidate(&mut self, found: Option<EvidenceCandidate>) {
-        let room = self.candidates.len() < MAX_CANDIDATES;
-        self.candidates.extend(found.filter(|_| room));
+    pub fn push_candidate(&mut self, candidate: Option<EvidenceCandidate>) {
+        let has_capacity = self.candidates.len() < MAX_CANDIDATES;
+        self.candidates.extend(candidate.filter(|_| has_capacity));
     }
 }
 
-fn insert_bounded<K: Ord, V>(kept: &mut BTreeMap<K, V>, place: K, said: V) {
-    kept.insert(place, said);
-    if kept.len() > MAX_STATEMENTS {
-        kept.pop_first();
+fn insert_bounded<K: Ord, V>(map: &mut BTreeMap<K, V>, position: K, statement: V) {
+    map.insert(position, statement);
+    if map.len() > MAX_STATEMENTS {
+        map.pop_first();
     }
 }

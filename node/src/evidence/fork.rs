@@ -45,12 +45,12 @@ impl CertifiedFork {
     pub fn save_evidence(&self, store: &Store) -> String {
         let height = self.held.height;
         let branch = [&self.shown.header].into_iter().chain(&self.above).cloned();
-        let found = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
-        let kept = evidence::save_halt_proof(store, &format!("contradiction-{height}"), found, self);
+        let proof = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
+        let location = evidence::save_halt_proof(store, &format!("contradiction-{height}"), proof, self);
         format!(
             "a majority of the voters has signed a different block at height {height} than the one this \
                  node committed: {} is certified, but this node has {}. One of the two histories is false, and \
-                 this node cannot tell which. {kept}. Compare the copies of several organisations before \
+                 this node cannot tell which. {location}. Compare the copies of several organisations before \
                  restarting any node{}",
             self.shown.header.hash(),
             self.held.hash(),
@@ -62,21 +62,21 @@ impl CertifiedFork {
     /// blocks are from different terms, there may be no provable equivocation by a single node.
     fn describe_offenders(&self, store: &Store) -> String {
         let mut files = EvidenceFiles::open(store.clone());
-        let mut suspicions = vec![EvidenceCandidate::Block(Box::new(self.shown.clone()))];
-        if let Ok(Some(own)) = store.certificate(self.certificate.height) {
-            let lies = Misbehaviour::in_certificates(self.held.network, &own, &self.certificate);
-            suspicions.extend(lies.into_iter().map(EvidenceCandidate::from));
+        let mut candidates = vec![EvidenceCandidate::Block(Box::new(self.shown.clone()))];
+        if let Ok(Some(local)) = store.certificate(self.certificate.height) {
+            let equivocations = Misbehaviour::in_certificates(self.held.network, &local, &self.certificate);
+            candidates.extend(equivocations.into_iter().map(EvidenceCandidate::from));
         }
-        for suspicion in suspicions {
-            if let Err(error) = files.examine(suspicion) {
+        for candidate in candidates {
+            if let Err(error) = files.examine(candidate) {
                 tracing::error!(%error, "cannot save evidence of misbehaviour");
             }
         }
         let accused = files.accused();
-        let said = accused
+        let descriptions = accused
             .iter()
             .map(|accused| format!(". {} ({})", accused.lie, accused.file));
-        said.collect()
+        descriptions.collect()
     }
 }
 
@@ -90,19 +90,20 @@ pub struct ForkTracker {
 
 impl ForkTracker {
     /// Records a header received from a peer, if it conflicts with the local chain or extends a tracked branch. `hash`
-    /// is the header's hash, and `end` is the height of the local tip.
-    pub fn observe_header(&mut self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader) {
-        let held = |height| stored.header(height).map(|(held, _)| held);
-        let is_here = |(hash, shown): &(Hash, SignedHeader)| held(shown.header.height) == Some(*hash);
-        if self.headers.front().is_some_and(is_here) {
+    /// is the header's hash, and `tip_height` is the height of the local tip.
+    pub fn observe_header(&mut self, stored: &dyn Ancestors, tip_height: Height, hash: Hash, received: &SignedHeader) {
+        let local_hash = |height| stored.header(height).map(|(local_hash, _)| local_hash);
+        let is_in_local_chain =
+            |(hash, received): &(Hash, SignedHeader)| local_hash(received.header.height) == Some(*hash);
+        if self.headers.front().is_some_and(is_in_local_chain) {
             // The local chain has legitimately switched to the tracked branch, so that branch no longer competes.
             self.headers.clear();
         }
-        let header = &shown.header;
-        let differs = || held(header.height).is_some_and(|held| held != hash);
-        let is_other = self.header(&header.previous).is_some() || (header.height <= end && differs());
-        if is_other && self.header(&hash).is_none() {
-            self.headers.push_back((hash, shown.clone()));
+        let header = &received.header;
+        let differs = || local_hash(header.height).is_some_and(|local_hash| local_hash != hash);
+        let is_competing = self.header(&header.previous).is_some() || (header.height <= tip_height && differs());
+        if is_competing && self.header(&hash).is_none() {
+            self.headers.push_back((hash, received.clone()));
             if self.headers.len() > MAX_TRACKED_HEADERS {
                 self.headers.pop_front();
             }
@@ -111,27 +112,32 @@ impl ForkTracker {
 
     fn header(&self, hash: &Hash) -> Option<&SignedHeader> {
         let found = self.headers.iter().find(|(known, _)| known == hash);
-        found.map(|(_, shown)| shown)
+        found.map(|(_, signed)| signed)
     }
 
     /// Checks whether a certificate from a peer, sent alone or in a block, proves a fork. Call [`Self::take`] for the
     /// result.
-    pub fn observe_certificate(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
-        if let Some(found) = self.find_fork(stored, end, certificate) {
-            self.found = Some(found);
+    pub fn observe_certificate(&mut self, stored: &dyn Ancestors, tip_height: Height, certificate: &Certificate) {
+        if let Some(fork) = self.find_fork(stored, tip_height, certificate) {
+            self.found = Some(fork);
         }
     }
 
-    fn find_fork(&self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) -> Option<CertifiedFork> {
+    fn find_fork(
+        &self,
+        stored: &dyn Ancestors,
+        tip_height: Height,
+        certificate: &Certificate,
+    ) -> Option<CertifiedFork> {
         let certified = self.header(&certificate.hash)?;
-        let below = std::iter::successors(Some(certified), |shown| self.header(&shown.header.previous));
-        let mut branch: Vec<&SignedHeader> = below.collect();
+        let ancestors = std::iter::successors(Some(certified), |shown| self.header(&shown.header.previous));
+        let mut branch: Vec<&SignedHeader> = ancestors.collect();
         let shown = branch.pop()?.clone();
         let certified = &certified.header;
         // The tracked block may have replaced the local one in the meantime.
-        let other = |(hash, _): &(Hash, Header)| *hash != shown.header.hash();
-        let (_, held) = stored.header(shown.header.height).filter(other)?;
-        let (_, last) = stored.header(certificate.height.min(end))?;
+        let differs = |(hash, _): &(Hash, Header)| *hash != shown.header.hash();
+        let (_, held) = stored.header(shown.header.height).filter(differs)?;
+        let (_, last) = stored.header(certificate.height.min(tip_height))?;
         let membership = stored
             .membership(last.membership)
             .filter(|_| last.membership == certified.membership)?;

@@ -1,4 +1,4 @@
-//! Check that a membership change does not give two nodes the same address.
+//! The check that a membership change does not give two nodes the same address.
 //!
 //! This is not a block validity rule, because existing chains may contain such a pair. The command line and the leader
 //! reject a change that would add one.

@@ -56,41 +56,41 @@ pub struct Admitter {
 
 impl Admitter {
     /// Processes batches until the ingress queue's senders or the event loop are gone.
-    pub fn run(&self, inside: &IngressReceiver) {
-        while self.serve(inside) {}
+    pub fn run(&self, ingress: &IngressReceiver) {
+        while self.serve(ingress) {}
     }
 
     /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
-    pub fn serve(&self, inside: &IngressReceiver) -> bool {
-        let Some(batch) = inside.next_batch() else {
+    pub fn serve(&self, ingress: &IngressReceiver) -> bool {
+        let Some(batch) = ingress.next_batch() else {
             return false;
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
-        for admission in &batch {
-            let waited = begun.saturating_duration_since(admission.since);
+        for queued in &batch {
+            let waited = started.saturating_duration_since(queued.since);
             self.stages.admission.queue.record(waited, 1);
         }
-        let transactions = self.admit(batch, inside);
-        self.stages.admission.record_batch(begun, count);
+        let transactions = self.admit(batch, ingress);
+        self.stages.admission.record_batch(started, count);
         // Waiting time from here on is recorded as queueing for the replica stage.
         let since = Instant::now();
         transactions.is_empty() || self.admitted.send(AdmittedBatch { transactions, since }).is_ok()
     }
 
     /// Checks a batch, responds to the transactions that fail, and returns the rest.
-    fn admit(&self, batch: Vec<QueuedTransaction>, inside: &IngressReceiver) -> Vec<(VerifiedTransaction, Submitter)> {
-        let (transactions, waiting) = self.check_batch(batch);
-        let verdicts = self.verified.verify_all(transactions);
-        let mut transactions = Vec::with_capacity(verdicts.len());
-        for (verdict, bringer) in verdicts.into_iter().zip(waiting) {
-            match verdict {
-                Ok(transaction) => transactions.push((transaction, bringer)),
+    fn admit(&self, batch: Vec<QueuedTransaction>, ingress: &IngressReceiver) -> Vec<(VerifiedTransaction, Submitter)> {
+        let (transactions, submitters) = self.check_batch(batch);
+        let results = self.verified.verify_all(transactions);
+        let mut transactions = Vec::with_capacity(results.len());
+        for (result, submitter) in results.into_iter().zip(submitters) {
+            match result {
+                Ok(transaction) => transactions.push((transaction, submitter)),
                 Err(_) => {
-                    if let Submitter::Peer { slot, .. } = bringer {
-                        inside.mark_untrusted(slot);
+                    if let Submitter::Peer { slot, .. } = submitter {
+                        ingress.mark_untrusted(slot);
                     }
-                    bringer.reply(ResponseBody::Rejected(Rejection::BadSignature));
+                    submitter.reply(ResponseBody::Rejected(Rejection::BadSignature));
                 }
             }
         }
@@ -105,14 +105,15 @@ impl Admitter {
             membership: &self.members.now(),
             now: self.status.time().max(self.status.executed_time()),
         };
-        let read = |QueuedTransaction { bytes, bringer, .. }| accept_or_respond(rules.read(bytes), bringer);
+        let read = |queued: QueuedTransaction| accept_or_respond(rules.read(queued.bytes), queued.bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();
         let ids: Vec<_> = read.iter().map(|(transaction, _)| ReplayKey::of(transaction)).collect();
         // If the batch lookup fails, look up each transaction separately, so that only the affected clients see the
         // store error.
         let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
-        let check =
-            |((transaction, bringer), executed)| accept_or_respond(self.check(&rules, transaction, executed), bringer);
+        let check = |((transaction, submitter), executed)| {
+            accept_or_respond(self.check(&rules, transaction, executed), submitter)
+        };
         read.into_iter().zip(executed).filter_map(check).unzip()
     }
 
@@ -132,16 +133,16 @@ impl Admitter {
             };
             found.map_err(|error| store_error_to_unavailable(&error))
         });
-        checked.map_err(|refusal| match *refusal {
+        checked.map_err(|response| match *response {
             // If this node lacks part of the history, the transaction may have been executed there. Respond with
             // "unavailable", so that the client asks another node.
             ResponseBody::Rejected(Rejection::Expired { .. }) => {
                 match self.store.check_known(Height::ZERO, Height(u64::MAX)) {
                     Err(error) => Box::new(ResponseBody::Unavailable(store_error_to_unavailable(&error))),
-                    Ok(()) => refusal,
+                    Ok(()) => response,
                 }
             }
-            _ => refusal,
+            _ => response,
         })
     }
 }
@@ -149,12 +150,12 @@ impl Admitter {
 /// Returns a transaction that passed a check, or responds to its submitter if it failed.
 fn accept_or_respond(
     checked: Result<SignedTransaction, Box<ResponseBody>>,
-    bringer: Submitter,
+    submitter: Submitter,
 ) -> Option<(SignedTransaction, Submitter)> {
     match checked {
-        Ok(transaction) => Some((transaction, bringer)),
-        Err(refusal) => {
-            bringer.reply(*refusal);
+        Ok(transaction) => Some((transaction, submitter)),
+        Err(response) => {
+            submitter.reply(*response);
             None
         }
     }

@@ -53,9 +53,9 @@ pub enum Submitter {
 impl Submitter {
     /// Responds to a client, which may have disconnected. A peer gets no response: it has made the same checks itself,
     /// or will reject the transaction when it expires.
-    pub fn reply(self, with: ResponseBody) {
+    pub fn reply(self, response: ResponseBody) {
         match self {
-            Self::Client { reply, .. } => reply.respond(with),
+            Self::Client { reply, .. } => reply.respond(response),
             Self::Peer { .. } => {}
         }
     }
@@ -105,14 +105,16 @@ struct DrainRate {
 }
 
 impl DrainRate {
-    /// Records that a batch of `count` transactions was taken at `now`, leaving `left` in the queue.
-    fn record_batch(&mut self, now: Instant, count: usize, left: usize) {
+    /// Records that a batch of `count` transactions was taken at `now`, leaving `remaining` in the queue.
+    fn record_batch(&mut self, now: Instant, count: usize, remaining: usize) {
         // If the last batch emptied the queue, there is no backlog to measure and the sample is zero.
         let (since, served) = self.last.unwrap_or((now, 0));
-        let took = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
-        let each = took.checked_div(u64::try_from(served).unwrap_or(u64::MAX)).unwrap_or(0);
-        self.nanos = (self.nanos / 8).saturating_mul(7).saturating_add(each / 8);
-        self.last = (left > 0).then_some((now, count));
+        let elapsed_nanos = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
+        let nanos_each = elapsed_nanos
+            .checked_div(u64::try_from(served).unwrap_or(u64::MAX))
+            .unwrap_or(0);
+        self.nanos = (self.nanos / 8).saturating_mul(7).saturating_add(nanos_each / 8);
+        self.last = (remaining > 0).then_some((now, count));
     }
 
     /// Estimates the time to drain `waiting` transactions, in milliseconds.
@@ -160,17 +162,17 @@ impl IngressSender {
             untrusted_peers: BTreeSet::new(),
             has_receiver: true,
         }));
-        let (bell, heard) = mpsc::sync_channel(1);
-        let inside = IngressReceiver {
+        let (wakeup_sender, wakeup_receiver) = mpsc::sync_channel(1);
+        let receiver = IngressReceiver {
             queue: Arc::clone(&queue),
-            wakeup: heard,
+            wakeup: wakeup_receiver,
         };
-        let door = Self {
+        let sender = Self {
             members,
             queue,
-            wakeup: bell,
+            wakeup: wakeup_sender,
         };
-        (door, inside)
+        (sender, receiver)
     }
 
     /// Returns a handle for monitoring the size of the queue.
@@ -191,21 +193,25 @@ impl IngressSender {
         self.push(SubQueueKey::Http(address), key, bytes, reply);
     }
 
-    fn push(&self, lane: SubQueueKey, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
+    fn push(&self, sub_queue: SubQueueKey, key: PublicKey, bytes: Vec<u8>, reply: Responder) {
         let (length, since) = (bytes.len(), Instant::now());
-        let bringer = Submitter::Client { key, reply };
-        let admission = QueuedTransaction { bytes, bringer, since };
+        let submitter = Submitter::Client { key, reply };
+        let queued = QueuedTransaction {
+            bytes,
+            bringer: submitter,
+            since,
+        };
         let mut queue = self.queue.lock();
         if !queue.has_receiver {
             return; // dropping the responder tells the client that the node is stopping
         }
-        let in_time = queue.drain_rate.wait_ms(queue.waiting.ahead(&lane)) <= ADMISSION_WAIT_MS;
-        let taken = if in_time {
-            queue.waiting.push(lane, admission, length)
+        let in_time = queue.drain_rate.wait_ms(queue.waiting.ahead(&sub_queue)) <= ADMISSION_WAIT_MS;
+        let pushed = if in_time {
+            queue.waiting.push(sub_queue, queued, length)
         } else {
-            Err(admission)
+            Err(queued)
         };
-        let Err(refused) = taken else {
+        let Err(rejected) = pushed else {
             drop(queue);
             return self.notify();
         };
@@ -214,7 +220,7 @@ impl IngressSender {
         let busy = Rejection::Busy {
             retry_after_ms: wait.clamp(RETRY_AFTER_MS, MAX_RETRY_AFTER_MS),
         };
-        refused.bringer.reply(ResponseBody::Rejected(busy));
+        rejected.bringer.reply(ResponseBody::Rejected(busy));
     }
 
     /// Queues transactions forwarded by a peer. Returns the ids of those that did not fit.
@@ -226,36 +232,42 @@ impl IngressSender {
     ) -> Vec<TransactionId> {
         let since = Instant::now();
         let members = self.members.now();
-        let mut refused = Vec::new();
+        let mut dropped = Vec::new();
         let mut queue = self.queue.lock();
         if !queue.has_receiver {
             // The node is stopping. The peer will notice when the session ends.
-            return refused;
+            return dropped;
         }
-        let believed = !queue.untrusted_peers.contains(&slot);
+        let is_trusted = !queue.untrusted_peers.contains(&slot);
         for bytes in transactions.into_iter().map(TransactionBytes::into_vec) {
-            let sender = SignedTransaction::claimed_sender(&bytes).filter(|_| believed);
+            let sender = SignedTransaction::claimed_sender(&bytes).filter(|_| is_trusted);
             let member = sender.filter(|sender| members.member(sender).is_some());
-            let lane = member.map_or(SubQueueKey::Peer(slot), |member| SubQueueKey::Forwarded(slot, member));
-            let (length, bringer) = (bytes.len(), Submitter::Peer { slot, session });
-            let pushed = queue
-                .waiting
-                .push(lane, QueuedTransaction { bytes, bringer, since }, length);
-            refused.extend(
+            let sub_queue = member.map_or(SubQueueKey::Peer(slot), |member| SubQueueKey::Forwarded(slot, member));
+            let (length, submitter) = (bytes.len(), Submitter::Peer { slot, session });
+            let pushed = queue.waiting.push(
+                sub_queue,
+                QueuedTransaction {
+                    bytes,
+                    bringer: submitter,
+                    since,
+                },
+                length,
+            );
+            dropped.extend(
                 pushed
                     .err()
-                    .and_then(|refused| SignedTransaction::id_of(&refused.bytes)),
+                    .and_then(|dropped| SignedTransaction::id_of(&dropped.bytes)),
             );
         }
         drop(queue);
         self.notify();
-        refused
+        dropped
     }
 
     fn notify(&self) {
-        // This fails only if a notification is already pending, or if the receiver was dropped and has answered all
+        // This fails only if a notification is already pending, or if the receiver was dropped and has responded to all
         // submissions.
-        let _rung = self.wakeup.try_send(());
+        let _sent = self.wakeup.try_send(());
     }
 }
 
@@ -268,13 +280,13 @@ impl IngressReceiver {
             let (mut batch, mut bytes) = (Vec::new(), 0_usize);
             while batch.len() < ADMISSION_BATCH
                 && bytes < ADMISSION_BATCH_BYTES
-                && let Some((admission, length)) = queue.waiting.pop()
+                && let Some((queued, length)) = queue.waiting.pop()
             {
-                batch.push(admission);
+                batch.push(queued);
                 bytes = bytes.saturating_add(length);
             }
-            let left = queue.waiting.held().items;
-            queue.drain_rate.record_batch(Instant::now(), batch.len(), left);
+            let remaining = queue.waiting.held().items;
+            queue.drain_rate.record_batch(Instant::now(), batch.len(), remaining);
             drop(queue);
             if !batch.is_empty() {
                 return Some(batch);
@@ -299,9 +311,9 @@ impl Drop for IngressReceiver {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
         queue.has_receiver = false;
-        let left = std::mem::replace(&mut queue.waiting, FairQueue::new(INGRESS_CAPACITY));
+        let abandoned = std::mem::replace(&mut queue.waiting, FairQueue::new(INGRESS_CAPACITY));
         drop(queue);
-        drop(left);
+        drop(abandoned);
     }
 }
 

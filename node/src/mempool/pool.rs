@@ -54,19 +54,19 @@ impl Mempool {
         MempoolAddResult::New
     }
 
-    /// Removes and returns the next transactions in fair order: at most `count`, ending with the one that brings their
-    /// size to `bytes`. Transactions whose expiry is outside `expiries`, or for which `skip` returns `true`, are
+    /// Removes and returns the next transactions in fair order: at most `max_count`, ending with the one that brings
+    /// their size to `bytes`. Transactions whose expiry is outside `expiries`, or for which `skip` returns `true`, are
     /// dropped, because they do not belong in the block.
     pub fn take(
         &mut self,
         expiries: &RangeInclusive<TimeMs>,
-        count: usize,
+        max_count: usize,
         bytes: usize,
         mut skip: impl FnMut(&TransactionId) -> bool,
     ) -> Vec<VerifiedTransaction> {
         let mut taken: Vec<VerifiedTransaction> = Vec::new();
         let mut size = 0_usize;
-        while taken.len() < count && size < bytes {
+        while taken.len() < max_count && size < bytes {
             let Some((transaction, length)) = self.queue.pop() else {
                 break;
             };

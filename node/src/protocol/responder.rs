@@ -15,11 +15,11 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Creates a handle and starts timing the request. `tell` is called once with the response, and must not block.
+    /// Creates a handle and starts timing the request. `callback` is called once with the response, and must not block.
     #[must_use]
-    pub fn new(tell: impl FnOnce(ResponseBody) + Send + 'static) -> Self {
+    pub fn new(callback: impl FnOnce(ResponseBody) + Send + 'static) -> Self {
         Self {
-            callback: Some(Box::new(tell)),
+            callback: Some(Box::new(callback)),
             since: Instant::now(),
         }
     }
@@ -31,13 +31,13 @@ impl Responder {
     }
 
     /// Sends the response.
-    pub fn respond(mut self, answer: ResponseBody) {
-        self.respond_once(answer);
+    pub fn respond(mut self, response: ResponseBody) {
+        self.respond_once(response);
     }
 
-    fn respond_once(&mut self, answer: ResponseBody) {
-        if let Some(tell) = self.callback.take() {
-            tell(answer);
+    fn respond_once(&mut self, response: ResponseBody) {
+        if let Some(callback) = self.callback.take() {
+            callback(response);
         }
     }
 }

@@ -24,11 +24,11 @@ impl<T> Clone for DropOldestQueue<T> {
 }
 
 impl<T> DropOldestQueue<T> {
-    /// Creates a queue that holds at most `most` items.
+    /// Creates a queue that holds at most `capacity` items.
     #[must_use]
-    pub fn new(most: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self {
-            capacity: most,
+            capacity,
             waiting: Arc::default(),
         }
     }

@@ -65,10 +65,10 @@ impl<K: Copy + Eq + Hash> Quotas<K> {
     /// item limit.
     #[must_use]
     pub fn has_room(&self, sender: &K, bytes: usize) -> bool {
-        let own = self.by_sender.get(sender).copied().unwrap_or_default();
-        let items = self.used.items.saturating_add(own.items);
-        let all = self.used.bytes.saturating_add(own.bytes).saturating_add(bytes);
-        items < self.limit.items && (bytes == 0 || all <= self.limit.bytes)
+        let usage = self.by_sender.get(sender).copied().unwrap_or_default();
+        let items = self.used.items.saturating_add(usage.items);
+        let total_bytes = self.used.bytes.saturating_add(usage.bytes).saturating_add(bytes);
+        items < self.limit.items && (bytes == 0 || total_bytes <= self.limit.bytes)
     }
 
     /// Charges one item of `bytes` bytes to `sender`, without checking the quota.
@@ -80,12 +80,12 @@ impl<K: Copy + Eq + Hash> Quotas<K> {
     /// Releases one item of `bytes` bytes that was charged to `sender`.
     pub fn release(&mut self, sender: &K, bytes: usize) {
         self.used.remove(bytes);
-        let own = self
+        let usage = self
             .by_sender
             .get_mut(sender)
             .expect("a sender that releases capacity has acquired some");
-        own.remove(bytes);
-        if own.items == 0 {
+        usage.remove(bytes);
+        if usage.items == 0 {
             self.by_sender.remove(sender);
         }
     }
@@ -134,15 +134,15 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
             return Err(item);
         }
         self.quotas.acquire(sender, bytes);
-        let turns = &mut self.schedule;
-        let lane = self.sub_queues.entry(sender).or_insert_with(|| {
-            turns.push_back(sender);
+        let schedule = &mut self.schedule;
+        let sub_queue = self.sub_queues.entry(sender).or_insert_with(|| {
+            schedule.push_back(sender);
             SubQueue {
                 waiting: VecDeque::new(),
                 credit: QUANTUM,
             }
         });
-        lane.waiting.push_back((item, bytes));
+        sub_queue.waiting.push_back((item, bytes));
         Ok(())
     }
 
@@ -152,23 +152,23 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         loop {
             // This is the only place that may report an empty queue. A failed lookup below is a broken invariant.
             let sender = *self.schedule.front()?;
-            let lane = self
+            let sub_queue = self
                 .sub_queues
                 .get_mut(&sender)
                 .expect("every scheduled sender has a sub-queue");
-            let bytes = lane.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
+            let bytes = sub_queue.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
             let cost = bytes.saturating_add(ITEM_COST);
-            if let Some(left) = lane.credit.checked_sub(cost) {
-                lane.credit = left;
-                let item = lane.waiting.pop_front().expect(NOT_EMPTY);
+            if let Some(remaining) = sub_queue.credit.checked_sub(cost) {
+                sub_queue.credit = remaining;
+                let item = sub_queue.waiting.pop_front().expect(NOT_EMPTY);
                 self.quotas.release(&sender, bytes);
-                if lane.waiting.is_empty() {
+                if sub_queue.waiting.is_empty() {
                     self.sub_queues.remove(&sender);
                     self.schedule.pop_front();
                 }
                 return Some(item);
             }
-            lane.credit = lane.credit.saturating_add(QUANTUM);
+            sub_queue.credit = sub_queue.credit.saturating_add(QUANTUM);
             self.schedule.rotate_left(1);
         }
     }
@@ -177,8 +177,11 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// queued as `sender` does.
     #[must_use]
     pub fn ahead(&self, sender: &K) -> usize {
-        let own = self.sub_queues.get(sender).map_or(0, |lane| lane.waiting.len());
-        own.saturating_mul(self.sub_queues.len()).min(self.quotas.used.items)
+        let queued = self
+            .sub_queues
+            .get(sender)
+            .map_or(0, |sub_queue| sub_queue.waiting.len());
+        queued.saturating_mul(self.sub_queues.len()).min(self.quotas.used.items)
     }
 
     /// Removes all items.

@@ -144,11 +144,11 @@ impl Replica {
     }
 
     /// On the leader: counts its own signatures once the signed block is locally durable.
-    pub(super) fn count_own_signature(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certificates.own.take_if(|(after, _)| *after <= durable) {
             own.into_iter()
-                .for_each(|signed| self.on_commit_signature(moment, signed, out));
+                .for_each(|signed| self.on_commit_signature(context, signed, out));
         }
     }
 
@@ -156,7 +156,7 @@ impl Replica {
     /// block.
     pub(super) fn on_commit_signature(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         signed: CommitSignature,
         out: &mut Vec<Action>,
     ) {
@@ -169,7 +169,9 @@ impl Replica {
         }
         let signatures = &mut self.certificates.signatures;
         signatures.insert((entry.slot, entry.outgoing), (block, entry.signature));
-        let of_block = signatures.iter().filter(|(_, (of, _))| *of == block);
+        let of_block = signatures
+            .iter()
+            .filter(|(_, (signed_block, _))| *signed_block == block);
         let entry = |((slot, outgoing), (_, signature)): (&(Slot, bool), &(BlockId, Signature))| SignatureEntry {
             slot: *slot,
             outgoing: *outgoing,
@@ -177,15 +179,17 @@ impl Replica {
         };
         let certificate = CommitSignature::statement(&tip).certified_by(of_block.map(entry).collect());
         match certificate::verify_with_voter_set(&certificate, tip.header(), &tip.membership().electorate(), true) {
-            Ok(()) => self.on_certificate_formed(moment, &certificate, out),
+            Ok(()) => self.on_certificate_formed(context, &certificate, out),
             Err(CertificateError::Quorum(QuorumError::NoMajority { .. })) => {}
-            Err(fault) => tracing::error!(%block, %fault, "verified signatures do not form a valid certificate"),
+            Err(error) => {
+                tracing::error!(%block, fault = %error, "verified signatures do not form a valid certificate");
+            }
         }
     }
 
     fn on_certificate_formed(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         certificate: &Certificate,
         out: &mut Vec<Action>,
     ) {
@@ -195,7 +199,7 @@ impl Replica {
         for (peer, session) in &self.sessions {
             self.send_certificate(*peer, *session, out);
         }
-        self.step_engine(moment, Input::Certified { height }, out);
+        self.step_engine(context, Input::Certified { height }, out);
     }
 
     /// Sends a peer the newest certificate. The peer may have missed it, or may have lacked its block at the time.
@@ -227,8 +231,8 @@ impl Replica {
         };
         // A certificate for a block that has not arrived yet can be ignored, because peers resend it.
         if height > self.certified() && height <= self.chain.tip().id().height && self.has_block(block) {
-            let own = self.engine.block(height).filter(|own| own.id() == block);
-            self.certificates.header = own.and_then(|own| SignedHeader::of(own.block()));
+            let local = self.engine.block(height).filter(|local| local.id() == block);
+            self.certificates.header = local.and_then(|local| SignedHeader::of(local.block()));
             self.certificates.newest = Some(certificate.clone());
             out.push(Action::Certify(certificate.clone()));
         }
@@ -236,14 +240,14 @@ impl Replica {
 
     /// Handles a certificate that conflicts with a block in the store, and halts the node if that block is committed.
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
-    pub(super) fn on_certified_fork(&self, found: Box<CertifiedFork>, out: &mut Vec<Action>) {
-        let height = found.held.height;
+    pub(super) fn on_certified_fork(&self, fork: Box<CertifiedFork>, out: &mut Vec<Action>) {
+        let height = fork.held.height;
         let replaced = self
             .engine
             .block(height)
-            .is_some_and(|own| own.id().hash == found.shown.header.hash());
+            .is_some_and(|local| local.id().hash == fork.shown.header.hash());
         if height <= self.committed.height && !replaced {
-            out.push(Action::Contradicted(found));
+            out.push(Action::Contradicted(fork));
         }
     }
 
@@ -264,28 +268,28 @@ impl Replica {
     /// On the leader: requests signatures for the block being proposed, if a request is due. This way an isolated block
     /// is certified as soon as it is committed.
     pub(super) fn request_signatures_if_due(&mut self, now: Tick) {
-        let certifying = &mut self.certificates;
-        let patience = if certifying.is_collecting {
+        let collector = &mut self.certificates;
+        let interval_ms = if collector.is_collecting {
             self.timing.scaled(CERTIFY_AGAIN_MS)
         } else {
             CERTIFY_INTERVAL_MS
         };
-        let asked = certifying.requested_at != Tick(0);
+        let has_requested = collector.requested_at != Tick(0);
         if !self.chain.tip().membership().parameters.certificates
-            || (asked && now.since(certifying.requested_at) < patience)
+            || (has_requested && now.since(collector.requested_at) < interval_ms)
         {
             return;
         }
-        certifying.requested_at = now;
-        certifying.is_collecting = true;
+        collector.requested_at = now;
+        collector.is_collecting = true;
         self.engine_inputs.push_back(Input::Certify);
     }
 
     /// On an idle leader: requests signatures for the tip, if it is not certified yet.
-    pub(super) fn certify_tip(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn certify_tip(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader && self.chain.tip().id().height > self.certified() {
-            self.request_signatures_if_due(moment.now);
-            self.drain_engine_inputs(moment, out);
+            self.request_signatures_if_due(context.now);
+            self.drain_engine_inputs(context, out);
         }
     }
 }

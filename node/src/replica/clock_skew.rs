@@ -12,7 +12,8 @@ use quipu_crypto::id::{Slot, TimeMs};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::quorum;
 
-/// A clock is wrong if it is further than this from the median, and has jumped if it moves by more at once.
+/// A clock is wrong if it is further than this from the median, and has jumped if it moves by more at once. In
+/// milliseconds.
 const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
 /// How long a jump of the wall clock must last before it is accepted as a correction.
 const JUMP_HOLD_MS: u64 = 10_000;
@@ -42,8 +43,8 @@ pub(super) struct ClockTracker {
 
 impl ClockTracker {
     /// Records a reading of the local clocks. Call it at the start of every step.
-    pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
-        (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
+    pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain_time: TimeMs) {
+        (self.wall, self.chain) = (offset(wall, now), offset(chain_time, now));
         let has_jumped = self.steady.is_some_and(|steady| are_far_apart(steady, self.wall));
         // A jump to a peer's time is a correction. Peers do not report their own recent jumps.
         let is_confirmed = || self.peers.values().any(|peer| !are_far_apart(*peer, self.wall));
@@ -125,7 +126,7 @@ impl ClockTracker {
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
         let agreed = self.agreed.values().min().copied();
         match agreed.or(is_behind_chain.then_some(self.chain)) {
-            Some(known) if later.abs_diff(known) < earlier.abs_diff(known) => later,
+            Some(reference) if later.abs_diff(reference) < earlier.abs_diff(reference) => later,
             _ => earlier,
         }
     }

@@ -153,7 +153,7 @@ pub enum Action {
         operations: Vec<LogOperation<ChainBlock>>,
         sync: bool,
     },
-    /// Send an encoded frame once the log write `after` is durable.
+    /// Send an encoded frame once the log write `after` is durable, or at once if `after` is `None`.
     Send {
         to: Slot,
         session: SessionId,
@@ -190,8 +190,8 @@ pub enum Action {
         committed: MembershipAt,
         next: Option<Arc<Membership>>,
     },
-    /// Serve the read from the executed state. `confirmed` is `false` if the read timed out or too many reads were
-    /// pending.
+    /// Complete a linearizable read. If `confirmed`, the executed state is recent enough to serve it. Otherwise the
+    /// read timed out or too many reads were pending.
     ReadNow { ticket: Ticket, confirmed: bool },
     /// Store this certificate, which is the newest. Its block was appended earlier.
     Certify(Certificate),

@@ -29,7 +29,7 @@ impl Replica {
 
     pub(super) fn on_block_executed(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         block: &ExecutedBlock,
         out: &mut Vec<Action>,
     ) {
@@ -51,16 +51,16 @@ impl Replica {
             height,
             digest: block.executed.hash(),
         };
-        self.step_engine(moment, Input::Executed { report }, out);
+        self.step_engine(context, Input::Executed { report }, out);
         self.respond_to_executed(block, out);
         self.release_reads(height, out);
-        self.retry_deferred(moment, out);
+        self.retry_deferred(context, out);
         if self.role == Role::Leader
             && self
                 .execution_quorum
                 .is_in_minority(&to_configuration(self.chain.tip().membership()).voters)
         {
-            self.transfer_leadership(moment, out);
+            self.transfer_leadership(context, out);
         }
     }
 }

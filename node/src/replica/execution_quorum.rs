@@ -92,29 +92,33 @@ impl ExecutionQuorum {
     }
 
     /// Returns the highest execution commitment on which this node and a majority of each voter set agree.
-    pub(super) fn quorum_commitment(&self, me: Slot, configuration: &Configuration) -> Option<&ExecutionCommitment> {
-        let own = self.executed_height();
-        let mut height = self.majority_height(me, own, &configuration.voters);
+    pub(super) fn quorum_commitment(
+        &self,
+        own_slot: Slot,
+        configuration: &Configuration,
+    ) -> Option<&ExecutionCommitment> {
+        let own_height = self.executed_height();
+        let mut height = self.majority_height(own_slot, own_height, &configuration.voters);
         if !configuration.outgoing.is_empty() {
-            height = height.min(self.majority_height(me, own, &configuration.outgoing));
+            height = height.min(self.majority_height(own_slot, own_height, &configuration.outgoing));
         }
         self.own.get(&height)
     }
 
-    fn majority_height(&self, me: Slot, own: Height, voters: &BTreeSet<Slot>) -> Height {
+    fn majority_height(&self, own_slot: Slot, own_height: Height, voters: &BTreeSet<Slot>) -> Height {
         let mut heights: Vec<Height> = voters
             .iter()
             .map(|slot| {
-                if *slot == me {
-                    own
+                if *slot == own_slot {
+                    own_height
                 } else {
                     self.agreed.get(slot).copied().unwrap_or_default()
                 }
             })
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
-        let quorum = voters.len() / 2;
-        heights.get(quorum).copied().unwrap_or_default().min(own)
+        let majority_index = voters.len() / 2;
+        heights.get(majority_index).copied().unwrap_or_default().min(own_height)
     }
 
     /// Returns whether a majority of the voters computed different results than this node. If so, it must not lead.

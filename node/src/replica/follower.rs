@@ -41,8 +41,8 @@ impl DeferredAppends {
     /// Returns the last block passed to the engine, if appends from this session and `term` are deferred behind it.
     /// Appends from another term do not count: a leader that was deposed and re-elected may have truncated that block.
     fn blocked_at(&self, from: Slot, session: SessionId, term: Term) -> Option<BlockId> {
-        let sent = |first: &&Append<ChainBlock>| self.from == Some((from, session)) && first.term == term;
-        self.queue.front().filter(sent).map(|first| first.previous)
+        let is_same_leader = |first: &&Append<ChainBlock>| self.from == Some((from, session)) && first.term == term;
+        self.queue.front().filter(is_same_leader).map(|first| first.previous)
     }
 
     /// Queues an append. If it would exceed [`MAX_DEFERRED_BYTES`] it is dropped, and the leader resends it.
@@ -89,7 +89,7 @@ enum BlockDisposition {
 impl Replica {
     pub(super) fn on_append(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         mut append: Append<ChainBlock>,
@@ -100,14 +100,14 @@ impl Replica {
         }
         // This append extends the deferred ones, so the engine sees only a heartbeat at the point where they wait.
         if let Some(waits_at) = self.deferred.blocked_at(from, session, append.term) {
-            let contact = to_heartbeat(&append, waits_at);
+            let heartbeat = to_heartbeat(&append, waits_at);
             if !append.blocks.is_empty() {
                 self.deferred.push(from, session, append);
             }
-            self.pass_append_to_engine(moment, from, session, contact, out);
+            self.pass_append_to_engine(context, from, session, heartbeat, out);
             return;
         }
-        if let Some(rest) = self.pass_prefix(moment, from, session, append, out) {
+        if let Some(rest) = self.pass_prefix(context, from, session, append, out) {
             self.deferred.push(from, session, rest);
         }
     }
@@ -120,19 +120,19 @@ impl Replica {
             append.previous = self.committed;
             append.commit = append.commit.max(self.committed);
         }
-        let end = self.chain.at(append.previous);
-        out.extend(end.cloned().map(Action::Recall));
+        let tip = self.chain.at(append.previous);
+        out.extend(tip.cloned().map(Action::Recall));
         append
     }
 
     /// Retries the deferred appends after execution has advanced.
-    pub(super) fn retry_deferred(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn retry_deferred(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while let Some((from, session, append)) = self.deferred.pop() {
             let parent = self.header_commitment(append.previous);
             let first = append
                 .blocks
                 .first()
-                .map(|block| self.classify_block(moment, &append, block, parent));
+                .map(|block| self.classify_block(context, &append, block, parent));
             if matches!(first, Some(BlockDisposition::Defer)) {
                 if self.has_block(append.previous) {
                     self.deferred.push_front(append);
@@ -141,7 +141,7 @@ impl Replica {
                 // The preceding blocks were lost. Drop this append, or it would block the queue forever.
                 continue;
             }
-            if let Some(rest) = self.pass_prefix(moment, from, session, append, out) {
+            if let Some(rest) = self.pass_prefix(context, from, session, append, out) {
                 if self.deferred.from == Some((from, session)) {
                     self.deferred.push_front(rest);
                 }
@@ -153,7 +153,7 @@ impl Replica {
     /// Passes the acceptable prefix of `append` to the engine. Returns the rest if it must be deferred.
     fn pass_prefix(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,
@@ -162,14 +162,14 @@ impl Replica {
         if append.term < self.engine.status().term {
             // A stale leader may legitimately send commitments that this node has long discarded. The engine accepts no
             // blocks from it anyway.
-            self.pass_append_to_engine(moment, from, session, append, out);
+            self.pass_append_to_engine(context, from, session, append, out);
             return None;
         }
         let mut parent = self.header_commitment(append.previous);
         let mut passed = 0_usize;
         let mut stopped_by = BlockDisposition::Pass;
         for block in &append.blocks {
-            match self.classify_block(moment, &append, block, parent) {
+            match self.classify_block(context, &append, block, parent) {
                 BlockDisposition::Pass => passed = passed.saturating_add(1),
                 other => {
                     stopped_by = other;
@@ -185,7 +185,7 @@ impl Replica {
         if !rest.is_empty() {
             prefix.commit = clamp_commit(append.commit, last);
         }
-        self.pass_append_to_engine(moment, from, session, prefix, out);
+        self.pass_append_to_engine(context, from, session, prefix, out);
         if matches!(stopped_by, BlockDisposition::Mismatch) {
             self.track_mismatch(&rest);
         }
@@ -199,10 +199,13 @@ impl Replica {
                 ..append
             }),
             BlockDisposition::Mismatch => {
-                let said = rest.first().and_then(|block| SignedHeader::of(block.block()));
-                let said = said.map(Box::new);
-                out.push(Action::Distrusted { leader: from, said });
-                self.step_engine(moment, Input::Distrust { leader: from }, out);
+                let header = rest.first().and_then(|block| SignedHeader::of(block.block()));
+                let header = header.map(Box::new);
+                out.push(Action::Distrusted {
+                    leader: from,
+                    said: header,
+                });
+                self.step_engine(context, Input::Distrust { leader: from }, out);
                 None
             }
         }
@@ -210,7 +213,7 @@ impl Replica {
 
     fn classify_block(
         &self,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
         append: &Append<ChainBlock>,
         block: &ChainBlock,
         parent: Option<ExecutionCommitment>,
@@ -219,7 +222,7 @@ impl Replica {
         if header.height <= self.committed.height {
             return BlockDisposition::Pass; // already committed; the engine compares its hash
         }
-        if header.height > append.commit.height && self.is_from_the_future(moment, header) {
+        if header.height > append.commit.height && self.is_from_the_future(context, header) {
             tracing::warn!(height = %header.height, time = %header.time,
                 "block time is too far ahead of this node's clock; ignoring the block for now");
             return BlockDisposition::TooFarAhead;
@@ -250,14 +253,14 @@ impl Replica {
 
     fn pass_append_to_engine(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         from: Slot,
         session: SessionId,
         append: Append<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
         self.step_engine(
-            moment,
+            context,
             Input::Receive {
                 from,
                 session,

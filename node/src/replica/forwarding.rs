@@ -1,8 +1,10 @@
 //! Forwarding of client transactions to the leader, and responses to their clients. A transaction is forwarded again
-//! after a timeout or a change of leader, and is answered when this node executes a block that contains it.
+//! after a timeout or a change of leader. Its clients get their response when this node executes a block that contains
+//! it.
 //!
-//! Invariant: no client waits forever. It gets either the transaction's result, or an expiry error once an executed
-//! block's time has reached the expiry. On an idle network, the leader is asked to propose such a block.
+//! Invariant: no client waits forever. Unless it is rejected as busy, it gets either the transaction's result, or an
+//! expiry error once an executed block's time has reached the expiry. On an idle network, the leader is asked to
+//! propose such a block.
 
 use quipu_client::protocol::{RETRY_AFTER_MS, Rejection, TransactionStatus};
 use quipu_consensus::engine::Role;
@@ -57,19 +59,20 @@ impl Replica {
         if self.waiting.join(&id, ticket, key) {
             return;
         }
-        let leads = self.role == Role::Leader;
-        if leads && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full {
+        let is_leader = self.role == Role::Leader;
+        if is_leader && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == MempoolAddResult::Full
+        {
             out.push(Action::Reject {
                 ticket,
                 rejection: busy,
             });
             return;
         }
-        let (arrival, unsettled) = self.waiting.insert(transaction, ticket);
-        if leads {
-            unsettled.mark_sent(now);
+        let (seq, pending) = self.waiting.insert(transaction, ticket);
+        if is_leader {
+            pending.mark_sent(now);
         } else {
-            self.waiting.outbox.push(arrival);
+            self.waiting.outbox.push(seq);
         }
     }
 
@@ -99,13 +102,13 @@ impl Replica {
                 after: None,
             });
         };
-        for arrival in std::mem::take(&mut self.waiting.outbox) {
-            let Some(unsettled) = self.waiting.get_mut(arrival) else {
+        for seq in std::mem::take(&mut self.waiting.outbox) {
+            let Some(pending) = self.waiting.get_mut(seq) else {
                 continue;
             };
-            unsettled.mark_sent(now);
-            size = size.saturating_add(unsettled.transaction.bytes().len());
-            batch.push(TransactionBytes::from(unsettled.transaction.bytes().to_vec()));
+            pending.mark_sent(now);
+            size = size.saturating_add(pending.transaction.bytes().len());
+            batch.push(TransactionBytes::from(pending.transaction.bytes().to_vec()));
             if size >= FORWARD_FRAME_BYTES {
                 send(&mut batch, &mut size);
             }
@@ -116,19 +119,18 @@ impl Replica {
     }
 
     fn move_outbox_to_mempool(&mut self, now: Tick, out: &mut Vec<Action>) {
-        let mut full = Vec::new();
-        for arrival in std::mem::take(&mut self.waiting.outbox) {
-            let Some(unsettled) = self.waiting.get_mut(arrival) else {
+        let mut rejected = Vec::new();
+        for seq in std::mem::take(&mut self.waiting.outbox) {
+            let Some(pending) = self.waiting.get_mut(seq) else {
                 continue;
             };
-            unsettled.mark_sent(now);
-            let id = unsettled.transaction.id();
-            if !self.proposer.in_chain(&id) && self.mempool.add(unsettled.transaction.clone()) == MempoolAddResult::Full
-            {
-                full.push(id);
+            pending.mark_sent(now);
+            let id = pending.transaction.id();
+            if !self.proposer.in_chain(&id) && self.mempool.add(pending.transaction.clone()) == MempoolAddResult::Full {
+                rejected.push(id);
             }
         }
-        self.reject_as_busy(&full, RETRY_AFTER_MS, out);
+        self.reject_as_busy(&rejected, RETRY_AFTER_MS, out);
     }
 
     /// Handles the leader's report that it had no capacity for these transactions.
@@ -150,12 +152,12 @@ impl Replica {
     /// Responds with *busy* to the clients of these transactions, except for those that another send may have
     /// delivered.
     fn reject_as_busy(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
-        for refused in transactions
+        for rejected in transactions
             .iter()
             .filter_map(|id| self.waiting.remove_if_sent_once(id))
         {
             let rejection = Rejection::Busy { retry_after_ms };
-            out.extend(refused.tickets().map(|ticket| Action::Reject {
+            out.extend(rejected.tickets().map(|ticket| Action::Reject {
                 ticket,
                 rejection: rejection.clone(),
             }));
@@ -179,10 +181,10 @@ impl Replica {
             return;
         }
         for (position, result) in (0_u32..).zip(&block.results) {
-            let Some(unsettled) = self.waiting.remove(&result.id) else {
+            let Some(pending) = self.waiting.remove(&result.id) else {
                 continue;
             };
-            for ticket in unsettled.tickets() {
+            for ticket in pending.tickets() {
                 out.push(if result.outcome == Outcome::Failed(Reason::Duplicate) {
                     Action::AnswerFromIndex { ticket, id: result.id }
                 } else {
@@ -205,42 +207,42 @@ impl Replica {
     /// Periodically sweeps the pending transactions. It resends those that timed out, rejects those that expired by the
     /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
     /// time.
-    pub(super) fn sweep_pending(&mut self, moment: &StepContext<'_>, out: &mut Vec<Action>) {
-        if moment.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
+    pub(super) fn sweep_pending(&mut self, context: &StepContext<'_>, out: &mut Vec<Action>) {
+        if context.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
             return;
         }
-        self.waiting.swept = moment.now;
-        let reached = self.executed_time;
-        let time = self.time(moment.now);
+        self.waiting.swept = context.now;
+        let executed_time = self.executed_time;
+        let time = self.time(context.now);
         // If the outbox is not empty, no leader is reachable, so there is no point in adding resends.
         let nothing_to_send = self.waiting.outbox.is_empty();
-        let all_arrived = self
+        let is_link_idle = self
             .leader_link_busy
-            .is_none_or(|busy| moment.now.since(busy) >= FORWARD_AGAIN_MS);
+            .is_none_or(|busy| context.now.since(busy) >= FORWARD_AGAIN_MS);
         let mut overdue: Option<TimeMs> = None;
         let mut expired = Vec::new();
-        let mut silent = Vec::new();
-        for (arrival, unsettled) in self.waiting.iter() {
-            let expires_at = unsettled.transaction.body().expires_at;
-            if expires_at <= reached {
-                expired.push(unsettled.transaction.id());
+        let mut timed_out = Vec::new();
+        for (seq, pending) in self.waiting.iter() {
+            let expires_at = pending.transaction.body().expires_at;
+            if expires_at <= executed_time {
+                expired.push(pending.transaction.id());
             } else if expires_at <= time {
                 overdue = Some(overdue.map_or(expires_at, |later| later.max(expires_at)));
-            } else if nothing_to_send && all_arrived && unsettled.is_due(moment.now) {
-                silent.push(arrival);
+            } else if nothing_to_send && is_link_idle && pending.is_due(context.now) {
+                timed_out.push(seq);
             }
         }
-        self.waiting.outbox.extend(silent);
+        self.waiting.outbox.extend(timed_out);
         for id in expired {
-            let Some(unsettled) = self.waiting.remove(&id) else {
+            let Some(pending) = self.waiting.remove(&id) else {
                 continue;
             };
-            let expires_at = unsettled.transaction.body().expires_at;
+            let expires_at = pending.transaction.body().expires_at;
             let rejection = Rejection::Expired {
                 expires_at,
-                now: reached,
+                now: executed_time,
             };
-            out.extend(unsettled.tickets().map(|ticket| Action::Reject {
+            out.extend(pending.tickets().map(|ticket| Action::Reject {
                 ticket,
                 rejection: rejection.clone(),
             }));
@@ -253,8 +255,8 @@ impl Replica {
     /// Requests a block whose time is at least `time`, on behalf of a waiting client.
     pub(super) fn request_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
-            let reached = self.chain.tip().header().time;
-            self.proposer.request_time(time, reached);
+            let tip_time = self.chain.tip().header().time;
+            self.proposer.request_time(time, tip_time);
         } else if let Some((leader, session)) = self.leader_session() {
             out.push(send_control_frame(leader, session, &PeerFrame::Expire { time }));
         }

@@ -46,12 +46,12 @@ impl PendingTransaction {
     /// Returns whether the transaction should be sent now. The timeout backs off exponentially, because resending does
     /// not help an overloaded leader.
     pub(super) fn is_due(&self, now: Tick) -> bool {
-        let patience = FORWARD_AGAIN_MS << self.send_count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
-        self.sent.is_none_or(|sent| now.0.saturating_sub(sent.0) >= patience)
+        let timeout_ms = FORWARD_AGAIN_MS << self.send_count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
+        self.sent.is_none_or(|sent| now.0.saturating_sub(sent.0) >= timeout_ms)
     }
 
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> + '_ {
-        self.requests.iter().map(|place| place.ticket)
+        self.requests.iter().map(|request| request.ticket)
     }
 }
 
@@ -69,6 +69,7 @@ pub(super) struct PendingTransactions {
     quotas: Quotas<PublicKey>,
     /// The transactions to send at the next opportunity.
     pub(super) outbox: Vec<PendingSeq>,
+    /// When the pending transactions were last checked for timeouts and expiry.
     pub(super) swept: Tick,
 }
 
@@ -96,11 +97,11 @@ impl PendingTransactions {
 
     /// Iterates over the pending transactions, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = (PendingSeq, &PendingTransaction)> {
-        self.all.iter().map(|(arrival, unsettled)| (*arrival, unsettled))
+        self.all.iter().map(|(seq, pending)| (*seq, pending))
     }
 
-    pub(super) fn get_mut(&mut self, arrival: PendingSeq) -> Option<&mut PendingTransaction> {
-        self.all.get_mut(&arrival)
+    pub(super) fn get_mut(&mut self, seq: PendingSeq) -> Option<&mut PendingTransaction> {
+        self.all.get_mut(&seq)
     }
 
     /// Returns whether the quotas allow another request for this transaction from `caller`.
@@ -115,11 +116,11 @@ impl PendingTransactions {
 
     /// Adds a request to a transaction that is already pending. Returns `false` if the transaction is not pending.
     pub(super) fn join(&mut self, id: &TransactionId, ticket: Ticket, caller: PublicKey) -> bool {
-        let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get_mut(arrival));
-        let Some(unsettled) = unsettled else {
+        let pending = self.by_id.get(id).and_then(|seq| self.all.get_mut(seq));
+        let Some(pending) = pending else {
             return false;
         };
-        unsettled.requests.push(PendingRequest {
+        pending.requests.push(PendingRequest {
             ticket,
             charged_to: caller,
         });
@@ -133,42 +134,42 @@ impl PendingTransactions {
         transaction: VerifiedTransaction,
         ticket: Ticket,
     ) -> (PendingSeq, &mut PendingTransaction) {
-        let holder = transaction.body().sender;
-        self.quotas.acquire(holder, transaction.bytes().len());
+        let signer = transaction.body().sender;
+        self.quotas.acquire(signer, transaction.bytes().len());
         self.last = PendingSeq(self.last.0.saturating_add(1));
         self.by_id.insert(transaction.id(), self.last);
-        let unsettled = PendingTransaction {
+        let pending = PendingTransaction {
             transaction,
             requests: vec![PendingRequest {
                 ticket,
-                charged_to: holder,
+                charged_to: signer,
             }],
             sent: None,
             send_count: 0,
         };
-        (self.last, self.all.entry(self.last).or_insert(unsettled))
+        (self.last, self.all.entry(self.last).or_insert(pending))
     }
 
     /// Removes a transaction whose outcome is known, and releases its quota.
     pub(super) fn remove(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
-        let arrival = self.by_id.remove(id)?;
-        let unsettled = self
+        let seq = self.by_id.remove(id)?;
+        let pending = self
             .all
-            .remove(&arrival)
+            .remove(&seq)
             .expect("every indexed id has a pending transaction");
-        let mut bytes = unsettled.transaction.bytes().len();
-        for place in &unsettled.requests {
-            self.quotas.release(&place.charged_to, bytes);
+        let mut bytes = pending.transaction.bytes().len();
+        for request in &pending.requests {
+            self.quotas.release(&request.charged_to, bytes);
             bytes = 0;
         }
-        Some(unsettled)
+        Some(pending)
     }
 
     /// Removes a transaction that the leader had no capacity for. If it was sent more than once it stays pending,
     /// because another send may have been accepted.
     pub(super) fn remove_if_sent_once(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
-        let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get(arrival))?;
-        if unsettled.send_count > 1 {
+        let pending = self.by_id.get(id).and_then(|seq| self.all.get(seq))?;
+        if pending.send_count > 1 {
             return None;
         }
         self.remove(id)
@@ -176,7 +177,7 @@ impl PendingTransactions {
 
     /// Queues every pending transaction to be sent again, after a change of leader.
     pub(super) fn resend_all(&mut self) {
-        self.all.values_mut().for_each(|unsettled| unsettled.sent = None);
+        self.all.values_mut().for_each(|pending| pending.sent = None);
         self.outbox = self.all.keys().copied().collect();
     }
 }

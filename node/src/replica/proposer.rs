@@ -26,7 +26,8 @@ use crate::limits::{
 };
 use crate::protocol::block::{ChainBlock, decode_vote_entries, to_configuration};
 
-/// The minimum interval between empty blocks that clients request, to settle an expiry or to get a fresh proof.
+/// The minimum interval between empty blocks that clients request, to reach a transaction's expiry or to get a fresh
+/// proof, in milliseconds.
 const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
 
 /// The state that a leader needs to build blocks.
@@ -84,12 +85,12 @@ impl ProposerState {
         self.awaiting.insert(peer);
     }
 
-    /// Records that a client is waiting for block time to reach `expiry`. `reached` is the time of the tip.
+    /// Records that a client is waiting for block time to reach `expiry`. `tip_time` is the time of the tip.
     ///
     /// A late request for a time that was already reached is ignored: no block would clear it, and it would hide later
     /// requests.
-    pub(super) fn request_time(&mut self, expiry: TimeMs, reached: TimeMs) {
-        if expiry <= reached {
+    pub(super) fn request_time(&mut self, expiry: TimeMs, tip_time: TimeMs) {
+        if expiry <= tip_time {
             return;
         }
         self.expiry = Some(self.expiry.map_or(expiry, |earlier| earlier.min(expiry)));
@@ -139,7 +140,7 @@ impl Replica {
     /// this node may not add blocks.
     pub(super) fn on_elected(
         &mut self,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
         votes: &[(Slot, VoteSignature)],
         out: &mut Vec<Action>,
     ) {
@@ -153,7 +154,7 @@ impl Replica {
             }
             return;
         };
-        let own = VoteStatement {
+        let own_vote = VoteStatement {
             network: self.network,
             engine: EngineId::Raft,
             term: proposal.term,
@@ -161,7 +162,9 @@ impl Replica {
             voter: self.slot,
             last: proposal.parent,
         };
-        let mut entries = self.keys.sign(self.slot, self.chain.tip().membership(), &own.hash());
+        let mut entries = self
+            .keys
+            .sign(self.slot, self.chain.tip().membership(), &own_vote.hash());
         entries.extend(
             votes
                 .iter()
@@ -171,11 +174,11 @@ impl Replica {
         entries.sort_unstable_by_key(|entry| (entry.slot, entry.outgoing));
         entries.dedup_by_key(|entry| (entry.slot, entry.outgoing));
         self.collect_unexecuted_ids();
-        self.proposer.last_built_at = moment.now;
+        self.proposer.last_built_at = context.now;
         self.certificates.begin_term();
         // The opening block commits the blocks of earlier terms, which any peer's clients may be waiting for.
         self.proposer.awaiting.extend(self.sessions.keys());
-        self.propose(moment, Items::Votes(entries), out);
+        self.propose(context, Items::Votes(entries), out);
     }
 
     /// Collects the ids of the appended but unexecuted transactions, so that they are not proposed again.
@@ -195,51 +198,51 @@ impl Replica {
     /// Adds this node's signatures to an outgoing granted vote. Other messages are returned unchanged.
     pub(super) fn sign_vote(&self, candidate: Slot, message: Message<ChainBlock>) -> Message<ChainBlock> {
         match message {
-            Message::VoteAnswer(mut answer) if answer.granted => {
+            Message::VoteAnswer(mut response) if response.granted => {
                 let statement = VoteStatement {
                     network: self.network,
                     engine: EngineId::Raft,
-                    term: answer.term,
+                    term: response.term,
                     candidate,
                     voter: self.slot,
-                    last: answer.last,
+                    last: response.last,
                 };
                 let entries = self.keys.sign_all(self.slot, &statement.hash());
-                answer.signature = VoteSignature(quipu_ledger::codec::encode(&entries));
-                Message::VoteAnswer(answer)
+                response.signature = VoteSignature(quipu_ledger::codec::encode(&entries));
+                Message::VoteAnswer(response)
             }
             other => other,
         }
     }
 
     /// Builds and proposes as many blocks as are due.
-    pub(super) fn propose_due_blocks(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
-            if proposal.opening || !self.is_block_due(moment) {
+            if proposal.opening || !self.is_block_due(context) {
                 return;
             }
-            let time = self.block_time(moment);
+            let time = self.block_time(context);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
-            let (leading, expiries) = (&self.proposer, time.next()..=latest);
+            let (proposer, expiries) = (&self.proposer, time.next()..=latest);
             let taken = self
                 .mempool
                 .take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| {
-                    leading.in_chain(id)
+                    proposer.in_chain(id)
                 });
-            if taken.is_empty() && !self.is_empty_block_due(moment) {
+            if taken.is_empty() && !self.is_empty_block_due(context) {
                 return;
             }
             self.proposer.in_chain.extend(taken.iter().map(|tx| tx.id()));
-            self.proposer.last_built_at = moment.now;
+            self.proposer.last_built_at = context.now;
             let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
-            let before = self.chain.tip().id().height;
-            self.propose(moment, Items::Transactions(items), out);
+            let previous_height = self.chain.tip().id().height;
+            self.propose(context, Items::Transactions(items), out);
             if self.proposer.awaited_time(time).is_some() {
-                (self.proposer.expiry, self.proposer.expiry_served_at) = (None, Some(moment.now));
+                (self.proposer.expiry, self.proposer.expiry_served_at) = (None, Some(context.now));
             }
-            self.drain_engine_inputs(moment, out);
-            if self.chain.tip().id().height == before {
+            self.drain_engine_inputs(context, out);
+            if self.chain.tip().id().height == previous_height {
                 return;
             }
         }
@@ -248,36 +251,36 @@ impl Replica {
     /// Returns whether a block is due. A full block never waits. Others wait for the disk and for execution. A small
     /// block also waits until earlier blocks are committed, because every block has a fixed cost on every node, and
     /// transactions that arrive in the meantime can join it.
-    fn is_block_due(&self, moment: &StepContext<'_>) -> bool {
+    fn is_block_due(&self, context: &StepContext<'_>) -> bool {
         if self.mempool.is_empty() {
-            return self.is_empty_block_due(moment);
+            return self.is_empty_block_due(context);
         }
         let uncommitted = self.chain.tip().id().height.since(self.committed.height);
         let bytes = self.mempool.bytes();
-        let in_time = uncommitted == 0 || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES);
-        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time && !self.is_execution_backlogged(moment))
+        let pipeline_allows = uncommitted == 0 || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES);
+        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && pipeline_allows && !self.is_execution_backlogged(context))
     }
 
     /// Returns whether execution is so far behind that another block would only queue for it. Proposing anyway would
     /// fragment the load: each small block's responses trigger the next small block, and the per-block cost slows
     /// execution further.
-    fn is_execution_backlogged(&self, moment: &StepContext<'_>) -> bool {
-        let waited = moment.now.0.saturating_sub(self.proposer.last_built_at.0);
+    fn is_execution_backlogged(&self, context: &StepContext<'_>) -> bool {
+        let waited = context.now.0.saturating_sub(self.proposer.last_built_at.0);
         self.committed.height.since(self.execution_quorum.executed_height()) >= UNEXECUTED_BLOCKS
             && waited < EXECUTION_WAIT_MS
     }
 
-    fn is_empty_block_due(&self, moment: &StepContext<'_>) -> bool {
+    fn is_empty_block_due(&self, context: &StepContext<'_>) -> bool {
         let tip = self.chain.tip().header();
-        let awaited = self.proposer.awaited_time(self.block_time(moment));
+        let awaited = self.proposer.awaited_time(self.block_time(context));
         let served_at = self.proposer.expiry_served_at;
-        let may_serve = served_at.is_none_or(|at| moment.now.since(at) >= REQUESTED_BLOCK_INTERVAL_MS);
+        let may_serve = served_at.is_none_or(|at| context.now.since(at) >= REQUESTED_BLOCK_INTERVAL_MS);
         if may_serve && awaited.is_some_and(|expiry| tip.time < expiry) {
             return true;
         }
-        let idle = moment.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
-        let unnamed = self.proposer.last_transactions > tip.executed.height;
-        idle && unnamed && self.next_commitment().height >= self.proposer.last_transactions
+        let idle = context.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
+        let lacks_commitment = self.proposer.last_transactions > tip.executed.height;
+        idle && lacks_commitment && self.next_commitment().height >= self.proposer.last_transactions
     }
 
     /// Returns the execution commitment for the next block: the highest that this node and a quorum agree on, or the
@@ -292,16 +295,16 @@ impl Replica {
     }
 
     /// Builds the next block and queues it for the engine.
-    pub(super) fn propose(&mut self, moment: &StepContext<'_>, items: Items, out: &mut Vec<Action>) {
-        match self.build_block(moment, self.engine.status().term, items) {
-            Ok(block) => self.queue_proposal(moment, block),
+    pub(super) fn propose(&mut self, context: &StepContext<'_>, items: Items, out: &mut Vec<Action>) {
+        match self.build_block(context, self.engine.status().term, items) {
+            Ok(block) => self.queue_proposal(context, block),
             Err(error) => out.push(Action::Halt(format!("this node built an invalid block: {error}"))),
         }
     }
 
     /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
-    pub(super) fn queue_proposal(&mut self, moment: &StepContext<'_>, block: ChainBlock) {
-        self.request_signatures_if_due(moment.now);
+    pub(super) fn queue_proposal(&mut self, context: &StepContext<'_>, block: ChainBlock) {
+        self.request_signatures_if_due(context.now);
         let awaited_by = self.proposer.awaiting.clone();
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();
@@ -311,11 +314,11 @@ impl Replica {
 
     pub(super) fn build_block(
         &self,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
         term: Term,
         items: Items,
     ) -> Result<ChainBlock, BuildError> {
-        let time = self.time_for(moment, &items);
+        let time = self.time_for(context, &items);
         let body = Body {
             items,
             certificate: self.certificate_to_carry(),

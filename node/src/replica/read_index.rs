@@ -2,7 +2,7 @@
 //! this node has executed that height.
 //!
 //! Invariants: a confirmed read is served only from a state at or above its height. Every read is eventually confirmed
-//! or times out.
+//! or times out, unless it fails at once because too many are pending.
 
 use std::collections::BTreeMap;
 
@@ -61,8 +61,8 @@ impl LinearizableReads {
     }
 
     fn len(&self) -> usize {
-        let asked = self.requests.values().map(|question| question.readers.len());
-        asked
+        let requested = self.requests.values().map(|request| request.readers.len());
+        requested
             .fold(self.waiting.len(), usize::saturating_add)
             .saturating_add(self.confirming.len())
             .saturating_add(self.confirmed.len())
@@ -70,7 +70,7 @@ impl LinearizableReads {
 }
 
 impl Replica {
-    pub(super) fn on_read(&mut self, moment: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Action>) {
+    pub(super) fn on_read(&mut self, context: &mut StepContext<'_>, ticket: Ticket, out: &mut Vec<Action>) {
         if self.reads.len() >= MAX_PENDING_READS {
             out.push(Action::ReadNow {
                 ticket,
@@ -78,58 +78,58 @@ impl Replica {
             });
             return;
         }
-        self.reads.waiting.push((ticket, moment.now));
-        self.confirm_reads(moment, out);
+        self.reads.waiting.push((ticket, context.now));
+        self.confirm_reads(context, out);
     }
 
     /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
     /// all of them, and reads that arrive in the meantime share the next request.
-    fn confirm_reads(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
-            let asked = std::mem::take(&mut self.reads.requests);
-            let asked = asked.into_values().flat_map(|question| question.readers);
-            let readers: Vec<PendingRead> = asked.chain(std::mem::take(&mut self.reads.waiting)).collect();
+            let requested = std::mem::take(&mut self.reads.requests);
+            let requested = requested.into_values().flat_map(|request| request.readers);
+            let readers: Vec<PendingRead> = requested.chain(std::mem::take(&mut self.reads.waiting)).collect();
             for (ticket, since) in readers {
-                self.confirm_with_engine(moment, ReadOrigin::Client(ticket), since, out);
+                self.confirm_with_engine(context, ReadOrigin::Client(ticket), since, out);
             }
             return;
         }
         let Some(leader) = self.leader_session() else { return };
-        let now = moment.now;
-        let last = self.reads.requests.last_key_value().map(|(_, question)| question);
-        let is_open = |question: &ReadIndexRequest| {
-            question.leader == leader && now.0.saturating_sub(question.sent_at.0) < READ_INDEX_RETRY_MS
+        let now = context.now;
+        let last = self.reads.requests.last_key_value().map(|(_, request)| request);
+        let is_outstanding = |request: &ReadIndexRequest| {
+            request.leader == leader && now.0.saturating_sub(request.sent_at.0) < READ_INDEX_RETRY_MS
         };
-        if last.is_some_and(is_open) || (last.is_none() && self.reads.waiting.is_empty()) {
+        if last.is_some_and(is_outstanding) || (last.is_none() && self.reads.waiting.is_empty()) {
             return;
         }
         let number = self.reads.next_number();
-        let question = ReadIndexRequest {
+        let request = ReadIndexRequest {
             leader,
             sent_at: now,
             readers: std::mem::take(&mut self.reads.waiting),
         };
-        self.reads.requests.insert(number, question);
+        self.reads.requests.insert(number, request);
         let (slot, session) = leader;
         out.push(send_control_frame(slot, session, &PeerFrame::ReadIndex { number }));
     }
 
     fn confirm_with_engine(
         &mut self,
-        moment: &mut StepContext<'_>,
-        asker: ReadOrigin,
+        context: &mut StepContext<'_>,
+        origin: ReadOrigin,
         since: Tick,
         out: &mut Vec<Action>,
     ) {
         let number = self.reads.next_number();
-        self.reads.confirming.insert(number, (asker, since));
+        self.reads.confirming.insert(number, (origin, since));
         let ticket = ReadTicket(number);
-        self.step_engine(moment, Input::Read { ticket }, out);
+        self.step_engine(context, Input::Read { ticket }, out);
     }
 
     pub(super) fn on_read_index_request(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         slot: Slot,
         session: SessionId,
         number: u64,
@@ -143,16 +143,16 @@ impl Replica {
             ));
             return;
         }
-        let asker = ReadOrigin::Peer { slot, session, number };
-        self.confirm_with_engine(moment, asker, moment.now, out);
+        let origin = ReadOrigin::Peer { slot, session, number };
+        self.confirm_with_engine(context, origin, context.now, out);
     }
 
     /// Handles the engine's result for a read: its height, or `None` if leadership could not be confirmed.
     pub(super) fn on_read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
-        let Some((asker, since)) = self.reads.confirming.remove(&ticket.0) else {
+        let Some((origin, since)) = self.reads.confirming.remove(&ticket.0) else {
             return;
         };
-        match asker {
+        match origin {
             ReadOrigin::Peer { slot, session, number } => {
                 out.push(send_control_frame(
                     slot,
@@ -167,7 +167,7 @@ impl Replica {
     /// Handles the leader's response to a `ReadIndex` request.
     pub(super) fn on_read_index_response(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         number: u64,
         height: Option<Height>,
         out: &mut Vec<Action>,
@@ -177,12 +177,12 @@ impl Replica {
         }
         let later = self.reads.requests.split_off(&number.saturating_add(1));
         let answered = std::mem::replace(&mut self.reads.requests, later);
-        for reader in answered.into_values().flat_map(|question| question.readers) {
+        for reader in answered.into_values().flat_map(|request| request.readers) {
             self.resolve_read(reader, height, out);
         }
         // If the leader could not confirm the reads, retry at the next tick instead of immediately.
         if height.is_some() {
-            self.confirm_reads(moment, out);
+            self.confirm_reads(context, out);
         }
     }
 
@@ -212,33 +212,33 @@ impl Replica {
 
     /// Fails the reads that have timed out, including confirmed ones that wait for lagging execution or a block repair.
     /// Retries the others if a retry is due.
-    pub(super) fn expire_reads(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        let now = moment.now.0;
-        let patience = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
-        let late = move |since: &Tick| now.saturating_sub(since.0) >= patience;
+    pub(super) fn expire_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        let now = context.now.0;
+        let timeout_ms = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
+        let late = move |since: &Tick| now.saturating_sub(since.0) >= timeout_ms;
         let reads = &mut self.reads;
-        let mut given_up: Vec<Ticket> = Vec::new();
-        let mut give_up = |readers: &mut Vec<PendingRead>| {
+        let mut expired: Vec<Ticket> = Vec::new();
+        let mut expire = |readers: &mut Vec<PendingRead>| {
             let late = readers.extract_if(.., |(_, since)| late(since));
-            given_up.extend(late.map(|(ticket, _)| ticket));
+            expired.extend(late.map(|(ticket, _)| ticket));
         };
-        give_up(&mut reads.waiting);
+        expire(&mut reads.waiting);
         reads
             .requests
             .values_mut()
-            .for_each(|question| give_up(&mut question.readers));
-        reads.requests.retain(|_, question| !late(&question.sent_at));
+            .for_each(|request| expire(&mut request.readers));
+        reads.requests.retain(|_, request| !late(&request.sent_at));
         let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
-        given_up.extend(confirming.filter_map(|(_, (asker, _))| match asker {
+        expired.extend(confirming.filter_map(|(_, (origin, _))| match origin {
             ReadOrigin::Client(ticket) => Some(ticket),
             ReadOrigin::Peer { .. } => None,
         }));
-        let behind = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
-        given_up.extend(behind.map(|(_, (ticket, _))| ticket));
-        out.extend(given_up.into_iter().map(|ticket| Action::ReadNow {
+        let unexecuted = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
+        expired.extend(unexecuted.map(|(_, (ticket, _))| ticket));
+        out.extend(expired.into_iter().map(|ticket| Action::ReadNow {
             ticket,
             confirmed: false,
         }));
-        self.confirm_reads(moment, out);
+        self.confirm_reads(context, out);
     }
 }

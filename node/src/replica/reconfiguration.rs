@@ -25,7 +25,7 @@ impl Replica {
     /// Starts the requested membership change. Returns the height of its joint membership block.
     pub(super) fn begin_change(
         &mut self,
-        moment: &mut StepContext<'_>,
+        context: &mut StepContext<'_>,
         request: SignedRequest,
         out: &mut Vec<Action>,
     ) -> Result<Height, ChangeRejection> {
@@ -41,41 +41,41 @@ impl Replica {
             return Err(ChangeRejection::UnderWay { begun });
         }
         let proposal = self.engine.proposal().ok_or(ChangeRejection::NotYet)?;
-        let asked = request.request.membership.clone();
+        let requested = request.request.membership.clone();
         let items = Items::Membership(Box::new(tip.begin_change(request)));
-        let block = self.build_block(moment, proposal.term, items);
+        let block = self.build_block(context, proposal.term, items);
         let block = block.map_err(|error| ChangeRejection::Invalid(error.to_string()))?;
         tip.check_stored(block.block())
-            .map_err(|fault| ChangeRejection::Invalid(fault.to_string()))?;
-        addresses::check_distinct(tip.membership(), &asked)
-            .map_err(|shared| ChangeRejection::Invalid(shared.to_string()))?;
+            .map_err(|invalid| ChangeRejection::Invalid(invalid.to_string()))?;
+        addresses::check_distinct(tip.membership(), &requested)
+            .map_err(|duplicate| ChangeRejection::Invalid(duplicate.to_string()))?;
         let peers = self.engine.status().peers;
-        let answering = PeerLiveness {
+        let liveness = PeerLiveness {
             own: self.slot,
             peers: &peers,
-            now: moment.now,
+            now: context.now,
         };
-        answering.check_change(tip.membership(), &asked)?;
+        liveness.check_change(tip.membership(), &requested)?;
         if proposal.change != AllowedChange::Joint {
             return Err(ChangeRejection::NotYet);
         }
         let height = block.block().header().height;
-        self.queue_proposal(moment, block);
-        self.drain_engine_inputs(moment, out);
+        self.queue_proposal(context, block);
+        self.drain_engine_inputs(context, out);
         Ok(height)
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
     /// started it.
-    pub(super) fn finish_change(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        let may = |engine: &super::BoxedEngine| {
+    pub(super) fn finish_change(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        let allows_final_block = |engine: &super::BoxedEngine| {
             let proposal = engine.proposal();
             proposal.is_some_and(|proposal| proposal.change == AllowedChange::Final && !proposal.opening)
         };
         if self.role != Role::Leader
             || self.stopping
             || self.chain.tip().pending_change().is_none()
-            || !may(&self.engine)
+            || !allows_final_block(&self.engine)
         {
             return;
         }
@@ -83,25 +83,25 @@ impl Replica {
             .newest_certificate()
             .and_then(|newest| self.chain.tip().end_change(newest));
         if let Some(record) = record {
-            self.propose(moment, Items::Membership(Box::new(record)), out);
-            self.drain_engine_inputs(moment, out);
+            self.propose(context, Items::Membership(Box::new(record)), out);
+            self.drain_engine_inputs(context, out);
         }
     }
 
     /// Publishes the committed and the uncommitted membership, if either has changed.
     pub(super) fn publish_membership(&mut self, out: &mut Vec<Action>) {
         let (committed, tip) = (self.chain.committed_tip(), self.chain.tip());
-        let standing = (committed.membership_height(), tip.membership_height());
-        if self.published_membership == Some(standing) {
+        let heights = (committed.membership_height(), tip.membership_height());
+        if self.published_membership == Some(heights) {
             return;
         }
-        self.published_membership = Some(standing);
+        self.published_membership = Some(heights);
         out.push(Action::Members {
             committed: MembershipAt {
                 height: committed.membership_height(),
                 membership: Arc::clone(committed.membership()),
             },
-            next: (standing.0 != standing.1).then(|| Arc::clone(tip.membership())),
+            next: (heights.0 != heights.1).then(|| Arc::clone(tip.membership())),
         });
     }
 }
@@ -115,39 +115,39 @@ struct PeerLiveness<'a> {
 
 impl PeerLiveness<'_> {
     /// Checks that every new voter has caught up, and that the responsive voters form a majority in both memberships.
-    fn check_change(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRejection> {
-        let votes = |slot: Slot| now.voters().any(|voter| voter.slot == slot);
-        if let Some(behind) = asked
+    fn check_change(&self, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
+        let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
+        if let Some(lagging) = requested
             .voters()
-            .find(|node| !votes(node.slot) && !self.is_caught_up(node.slot))
+            .find(|node| !is_voter(node.slot) && !self.is_caught_up(node.slot))
         {
-            let node = behind.name.clone();
+            let node = lagging.name.clone();
             return Err(ChangeRejection::Behind { node });
         }
-        self.check_majority(now)?;
-        self.check_majority(asked)
+        self.check_majority(current)?;
+        self.check_majority(requested)
     }
 
     fn is_caught_up(&self, slot: Slot) -> bool {
-        let near = self.peers.get(&slot).and_then(|peer| peer.near_since);
-        near.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
+        let caught_up_since = self.peers.get(&slot).and_then(|peer| peer.near_since);
+        caught_up_since.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
     }
 
     fn check_majority(&self, membership: &Membership) -> Result<(), ChangeRejection> {
-        let answers =
+        let is_responsive =
             |node: &&Node| node.slot == self.own || self.peers.get(&node.slot).is_some_and(|peer| peer.active);
-        let (answering, silent): (Vec<&Node>, Vec<&Node>) = membership.voters().partition(answers);
-        let all = answering.len().saturating_add(silent.len());
+        let (responsive, unresponsive): (Vec<&Node>, Vec<&Node>) = membership.voters().partition(is_responsive);
+        let all = responsive.len().saturating_add(unresponsive.len());
         let need = majority(all);
-        if answering.len() >= need {
+        if responsive.len() >= need {
             return Ok(());
         }
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Err(ChangeRejection::NoQuorum {
             voters: count(all),
             need: count(need),
-            answering: count(answering.len()),
-            silent: silent.into_iter().map(|node| node.name.clone()).collect(),
+            answering: count(responsive.len()),
+            silent: unresponsive.into_iter().map(|node| node.name.clone()).collect(),
         })
     }
 }

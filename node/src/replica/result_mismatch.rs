@@ -24,16 +24,13 @@ pub(super) struct MismatchedBranch {
 }
 
 impl MismatchedBranch {
-    fn new(found: ExecutionCommitment, first: &ChainBlock) -> Self {
+    fn new(computed: ExecutionCommitment, first: &ChainBlock) -> Self {
         let headers = vec![(first.id().hash, first.block().header().clone())];
-        Self {
-            computed: found,
-            headers,
-        }
+        Self { computed, headers }
     }
 
     fn contains(&self, hash: Hash) -> bool {
-        self.headers.iter().any(|(held, _)| *held == hash)
+        self.headers.iter().any(|(tracked, _)| *tracked == hash)
     }
 
     fn first_height(&self) -> Height {
@@ -72,29 +69,29 @@ impl Replica {
     /// branch and the local commitment for that height is no longer retained.
     pub(super) fn track_mismatch(&mut self, blocks: &[ChainBlock]) {
         let Some(first) = blocks.first() else { return };
-        let goes_on = |refused: &MismatchedBranch| refused.contains(first.id().hash) || refused.is_followed_by(first);
-        if !self.mismatched.as_ref().is_some_and(goes_on) {
-            let Some(found) = self
+        let continues = |branch: &MismatchedBranch| branch.contains(first.id().hash) || branch.is_followed_by(first);
+        if !self.mismatched.as_ref().is_some_and(continues) {
+            let Some(computed) = self
                 .execution_quorum
                 .commitment_at(first.block().header().executed.height)
             else {
                 return;
             };
-            self.mismatched = Some(MismatchedBranch::new(*found, first));
+            self.mismatched = Some(MismatchedBranch::new(*computed, first));
         }
         // Add the rest of the append, so that the branch has no gap when the leader sends more.
         self.mismatched
             .iter_mut()
-            .for_each(|refused| blocks.iter().for_each(|block| refused.extend(block)));
+            .for_each(|branch| blocks.iter().for_each(|block| branch.extend(block)));
     }
 
     /// Extends the rejected branch with validated blocks from a leader, and checks the certificates that they carry.
     pub(super) fn extend_mismatched_branch(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
         // A different block was committed at the rejected block's height, so the leader was wrong.
         self.mismatched
-            .take_if(|refused| refused.first_height() <= self.committed.height);
-        let Some(refused) = &mut self.mismatched else { return };
-        blocks.iter().for_each(|block| refused.extend(block));
+            .take_if(|branch| branch.first_height() <= self.committed.height);
+        let Some(branch) = &mut self.mismatched else { return };
+        blocks.iter().for_each(|block| branch.extend(block));
         for block in blocks {
             if let Some(certificate) = &block.block().body().certificate {
                 self.halt_if_diverged(certificate, out);
@@ -104,15 +101,15 @@ impl Replica {
 
     /// Halts the node if a verified certificate is for a rejected block. Returns whether it is.
     pub(super) fn halt_if_diverged(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
-        let found = self
+        let divergence = self
             .mismatched
             .as_ref()
-            .and_then(|refused| refused.to_divergence(certificate));
-        let diverged = found.is_some();
+            .and_then(|branch| branch.to_divergence(certificate));
+        let diverged = divergence.is_some();
         if diverged {
             self.mismatched = None;
         }
-        out.extend(found.map(|found| Action::Diverged(Box::new(found))));
+        out.extend(divergence.map(|divergence| Action::Diverged(Box::new(divergence))));
         diverged
     }
 }

@@ -42,23 +42,23 @@ impl Replica {
 
     /// Runs at every tick. Tells the engine whether it may campaign, transfers leadership if the clock is wrong, and
     /// reports the clock to the peers when that is due.
-    pub(super) fn check_clock(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
+    pub(super) fn check_clock(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         // A node that lacks one of its listed keys could not build an opening block, because its own vote would not
         // count in both voter sets.
         let membership = self.chain.tip().membership();
-        let signs = self.keys.has_all_keys(self.slot, membership);
-        let may_campaign = !self.stopping && signs && self.clocks.can_lead(membership.voters().count());
+        let has_all_keys = self.keys.has_all_keys(self.slot, membership);
+        let may_campaign = !self.stopping && has_all_keys && self.clocks.can_lead(membership.voters().count());
         if may_campaign != self.may_campaign {
             self.may_campaign = may_campaign;
-            self.step_engine(moment, Input::MayCampaign(may_campaign), out);
+            self.step_engine(context, Input::MayCampaign(may_campaign), out);
         }
-        if self.clocks.is_transfer_due(moment.now) && self.leads() {
-            self.transfer_leadership(moment, out);
+        if self.clocks.is_transfer_due(context.now) && self.leads() {
+            self.transfer_leadership(context, out);
         }
-        if moment.now.since(self.clock_sent) >= CLOCK_INTERVAL_MS {
-            self.clock_sent = moment.now;
+        if context.now.since(self.clock_sent) >= CLOCK_INTERVAL_MS {
+            self.clock_sent = context.now;
             for (peer, session) in &self.sessions {
-                self.send_clock_and_certificate(moment, *peer, *session, out);
+                self.send_clock_and_certificate(context, *peer, *session, out);
             }
         }
     }
@@ -66,19 +66,19 @@ impl Replica {
     /// Sends a peer this node's clock and its newest certificate.
     pub(super) fn send_clock_and_certificate(
         &self,
-        moment: &StepContext<'_>,
+        context: &StepContext<'_>,
         to: Slot,
         session: SessionId,
         out: &mut Vec<Action>,
     ) {
-        let time = self.clocks.to_report(moment.now);
+        let time = self.clocks.to_report(context.now);
         out.push(send_control_frame(to, session, &PeerFrame::Clock { time }));
         self.send_certificate(to, session, out);
     }
 
     /// Returns the time for a block with transactions that is built now.
-    pub(super) fn block_time(&self, moment: &StepContext<'_>) -> TimeMs {
-        self.clocks.for_block(moment.now).max(self.chain.tip().header().time)
+    pub(super) fn block_time(&self, context: &StepContext<'_>) -> TimeMs {
+        self.clocks.for_block(context.now).max(self.chain.tip().header().time)
     }
 
     /// Returns the time for a block with these items.
@@ -87,26 +87,26 @@ impl Replica {
     /// confirm it: a transaction or a request that has not expired shows that the clock is not far ahead. A block
     /// without either therefore moves the chain's time only a little past its parent, or past an expiry that a client
     /// is waiting for.
-    pub(super) fn time_for(&self, moment: &StepContext<'_>, items: &Items) -> TimeMs {
-        let time = self.block_time(moment);
-        let has_witness = match items {
+    pub(super) fn time_for(&self, context: &StepContext<'_>, items: &Items) -> TimeMs {
+        let time = self.block_time(context);
+        let is_confirmed_by_client = match items {
             Items::Transactions(transactions) => !transactions.is_empty(),
             Items::Membership(record) => matches!(**record, MembershipRecord::Joint { .. }),
             Items::Votes(_) => false,
         };
         let tip = self.chain.tip();
-        if has_witness || tip.membership().voters().nth(1).is_some() {
+        if is_confirmed_by_client || tip.membership().voters().nth(1).is_some() {
             return time;
         }
-        let known = self.proposer.awaited_time(time).max(Some(tip.header().time));
-        time.min(known.unwrap_or(time).plus(UNCONFIRMED_TIME_STEP_MS))
+        let confirmed_time = self.proposer.awaited_time(time).max(Some(tip.header().time));
+        time.min(confirmed_time.unwrap_or(time).plus(UNCONFIRMED_TIME_STEP_MS))
     }
 
-    /// Whether a follower must refuse an uncommitted block for now, because its time is in the future. This holds for
+    /// Whether a follower must ignore an uncommitted block for now, because its time is in the future. This holds for
     /// blocks of earlier terms too, or the next election would make such a block final. A block that repeats the time
-    /// of the tip does not move the chain's time, so a chain that is already ahead can go on.
-    pub(super) fn is_from_the_future(&self, moment: &StepContext<'_>, header: &Header) -> bool {
-        let is_ahead = header.time.since(self.time(moment.now)) > MAX_TIME_AHEAD_MS;
+    /// of the tip does not move the chain's time, so a chain that is already ahead can still grow.
+    pub(super) fn is_from_the_future(&self, context: &StepContext<'_>, header: &Header) -> bool {
+        let is_ahead = header.time.since(self.time(context.now)) > MAX_TIME_AHEAD_MS;
         is_ahead && header.time != self.chain.tip().header().time
     }
 }

@@ -43,9 +43,9 @@ impl ChainTips {
     /// Returns the tip at block `id`, if that block is in the local chain at or above the commit height.
     pub(super) fn at(&self, id: BlockId) -> Option<&Arc<ChainTip>> {
         let first = self.committed_tip().header().height;
-        let place = usize::try_from(id.height.get().checked_sub(first.get())?).ok()?;
-        let end = self.below.get(place).unwrap_or(&self.tip);
-        (end.id() == id).then_some(end)
+        let index = usize::try_from(id.height.get().checked_sub(first.get())?).ok()?;
+        let tip = self.below.get(index).unwrap_or(&self.tip);
+        (tip.id() == id).then_some(tip)
     }
 
     pub(super) fn push(&mut self, tip: Arc<ChainTip>) {
@@ -64,7 +64,7 @@ impl ChainTips {
 
     /// Discards the tips below the commit height `height`. Committed blocks are never truncated.
     pub(super) fn discard_below(&mut self, height: Height) {
-        while self.below.front().is_some_and(|end| end.header().height < height) {
+        while self.below.front().is_some_and(|tip| tip.header().height < height) {
             self.below.pop_front();
         }
     }

@@ -63,12 +63,8 @@ impl CorruptionReporter {
     /// Creates a reporter for `store` that sends its reports to the event loop through `events`.
     #[must_use]
     pub fn new(store: Store, events: Sender<LoopEvent>) -> Self {
-        let tally = Arc::default();
-        Self {
-            store,
-            events,
-            stats: tally,
-        }
+        let stats = Arc::default();
+        Self { store, events, stats }
     }
 
     /// Returns the corruption and repair counters.
@@ -129,10 +125,11 @@ impl CorruptionReporter {
     /// Reads a block that must exist. If it is corrupt, requests a repair and waits for it.
     ///
     /// # Errors
-    /// Returns any error other than a corrupt block. Returns that one too if the event loop is gone.
+    /// Returns any error other than a corrupt block; one that is caused by the environment, such as a lack of file
+    /// descriptors, is first retried for 10 seconds. Returns the corruption error too if the event loop is gone.
     pub fn wait_for(&self, height: Height) -> Result<Block, StoreError> {
-        let mut told: Option<Instant> = None;
-        let begun = Instant::now();
+        let mut reported_at: Option<Instant> = None;
+        let started = Instant::now();
         loop {
             let error = match self.store.block(height) {
                 Ok(Some(block)) => return Ok(block),
@@ -142,12 +139,12 @@ impl CorruptionReporter {
                 },
                 Err(error) => error,
             };
-            let may_pass = error.is_environmental() && begun.elapsed() < READ_RETRY_TIMEOUT;
-            if !may_pass && !matches!(error, StoreError::DamagedBlock { .. }) {
+            let may_be_transient = error.is_environmental() && started.elapsed() < READ_RETRY_TIMEOUT;
+            if !may_be_transient && !matches!(error, StoreError::DamagedBlock { .. }) {
                 return Err(error);
             }
-            if told.is_none_or(|told| told.elapsed() >= REPORT_RETRY_INTERVAL) {
-                told = Some(Instant::now());
+            if reported_at.is_none_or(|reported_at| reported_at.elapsed() >= REPORT_RETRY_INTERVAL) {
+                reported_at = Some(Instant::now());
                 if !self.report(&error) {
                     return Err(error);
                 }

@@ -30,22 +30,22 @@ const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the monitor until the event loop is gone or the store fails.
 pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &SharedStatus) {
-    let mut watch = FreeSpaceThreshold { floor, enough: true };
-    let mut held = WriteStallDetector::default();
+    let mut threshold = FreeSpaceThreshold { floor, enough: true };
+    let mut stall_detector = WriteStallDetector::default();
     loop {
-        if let Some(why) = held.check(store) {
-            return drop(events.send(LoopEvent::Broken(why)));
+        if let Some(reason) = stall_detector.check(store) {
+            return drop(events.send(LoopEvent::Broken(reason)));
         }
         let crossed = match store.free_space() {
             Ok(free) => {
                 status.set(|node| node.disk.free = free);
-                watch.update(free).map(|enough| (enough, free))
+                threshold.update(free).map(|enough| (enough, free))
             }
             Err(error) => {
-                let gone = events.send(LoopEvent::Broken(format!(
+                let sent = events.send(LoopEvent::Broken(format!(
                     "cannot read the free space of the store's disk: {error}"
                 )));
-                return drop(gone);
+                return drop(sent);
             }
         };
         if let Some((enough, free)) = crossed {
@@ -116,8 +116,8 @@ pub struct DiskSpace {
 /// # Errors
 /// Fails if the file system cannot be queried.
 pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<DiskSpace> {
-    let answer = rustix::fs::statvfs(dir)?;
-    let free = answer.f_bavail.saturating_mul(answer.f_frsize);
+    let stats = rustix::fs::statvfs(dir)?;
+    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     let mut needed = in_memory;
     if fs::metadata(dir)?.dev() != fs::metadata(store.dir())?.dev() {
         for entry in fs::read_dir(store.dir())? {
@@ -137,12 +137,12 @@ struct FreeSpaceThreshold {
 impl FreeSpaceThreshold {
     /// Returns whether there is enough free space, or `None` if that has not changed.
     fn update(&mut self, free: u64) -> Option<bool> {
-        let wanted = if self.enough {
+        let required = if self.enough {
             self.floor
         } else {
             self.floor.saturating_add(self.floor / 8)
         };
-        let enough = free >= wanted;
+        let enough = free >= required;
         (enough != std::mem::replace(&mut self.enough, enough)).then_some(enough)
     }
 }

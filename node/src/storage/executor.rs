@@ -36,22 +36,22 @@ pub struct ExecuteRequest {
 /// Runs the executor thread until the queue is closed or execution fails.
 pub fn run(
     mut executor: Executor,
-    damages: &CorruptionReporter,
+    corruption: &CorruptionReporter,
     queue: &Receiver<ExecuteRequest>,
     events: &Sender<LoopEvent>,
     status: &SharedStatus,
     stages: &PipelineLatencies,
 ) {
     for ExecuteRequest { height, block, since } in queue {
-        let begun = Instant::now();
-        let event = match execute(&mut executor, (damages, status), height, block) {
+        let started = Instant::now();
+        let event = match execute(&mut executor, (corruption, status), height, block) {
             Ok(block) => {
                 status.set_executed(block.id.height, block.time);
                 status.count_results(&block.results);
                 let count = u64::try_from(block.results.len()).unwrap_or(u64::MAX);
-                let waited = begun.saturating_duration_since(since);
+                let waited = started.saturating_duration_since(since);
                 stages.execution.queue.record(waited, count);
-                stages.execution.record_batch(begun, count);
+                stages.execution.record_batch(started, count);
                 LoopEvent::Executed {
                     block,
                     since: Instant::now(),
@@ -59,8 +59,8 @@ pub fn run(
             }
             Err(error) => LoopEvent::Broken(format!("block {height} could not be executed: {error}")),
         };
-        let broken = matches!(event, LoopEvent::Broken(_));
-        if events.send(event).is_err() || broken {
+        let has_failed = matches!(event, LoopEvent::Broken(_));
+        if events.send(event).is_err() || has_failed {
             return;
         }
     }
@@ -68,21 +68,21 @@ pub fn run(
 
 fn execute(
     executor: &mut Executor,
-    (damages, status): (&CorruptionReporter, &SharedStatus),
+    (corruption, status): (&CorruptionReporter, &SharedStatus),
     height: Height,
     block: Option<Block>,
 ) -> Result<ExecutedBlock, StoreError> {
     let block = match block {
         Some(block) => block,
-        None => damages.wait_for(height)?,
+        None => corruption.wait_for(height)?,
     };
-    let done = executor.execute(&block)?;
-    status.cache_block(&block, &done.results);
+    let output = executor.execute(&block)?;
+    status.cache_block(&block, &output.results);
     Ok(ExecutedBlock {
         id: block.id(),
         time: block.header().time,
-        executed: done.executed,
-        results: done.results,
+        executed: output.executed,
+        results: output.results,
     })
 }
 
@@ -102,7 +102,7 @@ pub struct FetchRequest {
 /// Runs the fetcher thread until the queue is closed or the event loop is gone.
 pub fn run_fetcher(
     store: &Store,
-    damages: &CorruptionReporter,
+    corruption: &CorruptionReporter,
     queue: &Receiver<FetchRequest>,
     events: &Sender<LoopEvent>,
 ) {
@@ -114,7 +114,7 @@ pub fn run_fetcher(
     } in queue
     {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-        let (previous, blocks) = read_valid_blocks(store, damages, first, last, max_bytes);
+        let (previous, blocks) = read_valid_blocks(store, corruption, first, last, max_bytes);
         let blocks = blocks.into_iter().map(ChainBlock::stored).collect();
         if events
             .send(LoopEvent::Replica(Event::Loaded {
@@ -133,7 +133,7 @@ pub fn run_fetcher(
 /// `first`.
 fn read_valid_blocks(
     store: &Store,
-    damages: &CorruptionReporter,
+    corruption: &CorruptionReporter,
     first: Height,
     last: Height,
     max_bytes: usize,
@@ -145,12 +145,12 @@ fn read_valid_blocks(
         Err(error) => error,
     };
     tracing::error!(%first, %last, %error, "cannot read blocks for a lagging peer");
-    damages.report(&error);
+    corruption.report(&error);
     let StoreError::DamagedBlock { height, .. } = error else {
         return Default::default();
     };
     let below = height.previous().filter(|below| *below >= first);
-    let sound = below.and_then(|below| store.blocks(first, below, max_bytes).ok());
-    let (previous, blocks) = sound.unwrap_or_default();
+    let valid = below.and_then(|below| store.blocks(first, below, max_bytes).ok());
+    let (previous, blocks) = valid.unwrap_or_default();
     (previous.unwrap_or_default(), blocks)
 }

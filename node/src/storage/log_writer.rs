@@ -80,16 +80,16 @@ struct GroupCommit {
 }
 
 impl GroupCommit {
-    fn from_tasks(drained: Vec<LogWriteRequest>, certificates: Vec<Certificate>) -> Self {
-        let sync = drained.iter().any(|write| write.sync);
+    fn from_tasks(writes: Vec<LogWriteRequest>, certificates: Vec<Certificate>) -> Self {
+        let sync = writes.iter().any(|write| write.sync);
         let mut batch = Self {
             log: Vec::new(),
             sync,
             watermark: None,
         };
-        for operation in drained.into_iter().flat_map(|write| write.operations) {
+        for operation in writes.into_iter().flat_map(|write| write.operations) {
             match operation {
-                LogOperation::Watermark(noted) => batch.watermark = Some(noted).filter(|_| sync),
+                LogOperation::Watermark(watermark) => batch.watermark = Some(watermark).filter(|_| sync),
                 other => batch.log.extend(to_log_changes(other)),
             }
         }
@@ -101,23 +101,23 @@ impl GroupCommit {
 impl LogWriter {
     /// Runs the thread until the queue is closed or a write fails.
     pub fn run(mut self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
-        let mut synced = Instant::now();
+        let mut watermark_synced_at = Instant::now();
         while let Ok(first) = queue.recv() {
-            let mut drained = Vec::new();
+            let mut writes = Vec::new();
             // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
             // cannot be proven to other nodes.
             let mut certificates = Vec::new();
             for task in iter::once(first).chain(queue.try_iter().take(MAX_BATCH_TASKS)) {
                 match task {
-                    LogTask::Write(write) => drained.push(write),
+                    LogTask::Write(write) => writes.push(write),
                     LogTask::Certify(newest) => certificates.push(newest),
                 }
             }
-            let begun = Instant::now();
-            let count = self.record_queue_times(&drained, begun);
-            let seqs: Vec<PersistSeq> = drained.iter().map(|write| write.seq).collect();
-            let written = self.write(GroupCommit::from_tasks(drained, certificates), &mut synced);
-            self.stages.log.record_batch(begun, count);
+            let started = Instant::now();
+            let count = self.record_queue_times(&writes, started);
+            let seqs: Vec<PersistSeq> = writes.iter().map(|write| write.seq).collect();
+            let written = self.write(GroupCommit::from_tasks(writes, certificates), &mut watermark_synced_at);
+            self.stages.log.record_batch(started, count);
             if let Err(error) = &written {
                 tracing::error!(%error, "log write failed; stopping the node");
             }
@@ -137,8 +137,8 @@ impl LogWriter {
     }
 
     /// Records how long each write was queued, and returns the total number of transactions that they append.
-    fn record_queue_times(&self, drained: &[LogWriteRequest], now: Instant) -> u64 {
-        drained.iter().fold(0, |count, write| {
+    fn record_queue_times(&self, writes: &[LogWriteRequest], now: Instant) -> u64 {
+        writes.iter().fold(0, |count, write| {
             let waited = now.saturating_duration_since(write.since);
             self.stages.log.queue.record(waited, write.transactions);
             count.saturating_add(write.transactions)
@@ -146,12 +146,8 @@ impl LogWriter {
     }
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
-    fn write(&mut self, batch: GroupCommit, synced: &mut Instant) -> Result<(), WriteError> {
-        let GroupCommit {
-            log,
-            sync,
-            watermark: promise,
-        } = batch;
+    fn write(&mut self, batch: GroupCommit, watermark_synced_at: &mut Instant) -> Result<(), WriteError> {
+        let GroupCommit { log, sync, watermark } = batch;
         self.store.write_log(&log, sync)?;
         for change in &log {
             if let LogChange::Restore(block) = change {
@@ -159,10 +155,10 @@ impl LogWriter {
                 tracing::info!(block = %block.id(), "repaired a corrupt block");
             }
         }
-        if let Some(promise) = promise {
-            self.watermark.write(&promise).map_err(WriteError::Watermark)?;
-            if synced.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS) {
-                *synced = Instant::now();
+        if let Some(watermark) = watermark {
+            self.watermark.write(&watermark).map_err(WriteError::Watermark)?;
+            if watermark_synced_at.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS) {
+                *watermark_synced_at = Instant::now();
                 self.watermark.sync().map_err(WriteError::Watermark)?;
             }
         }

@@ -37,16 +37,16 @@ const MAX_CPU_BACKOFF: Duration = Duration::from_millis(250);
 const MIN_SLEEP: Duration = Duration::from_millis(5);
 
 /// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
-pub fn run(store: &Store, pace: ScrubRate, damages: &CorruptionReporter, scratch: &Path) {
+pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scratch: &Path) {
     lower_thread_priority();
     loop {
         let mut pass = ScrubPass {
             store,
-            damages,
+            damages: corruption,
             tables: open_uncached(store, scratch),
             has_repaired: false,
         };
-        let ended = pass.run(pace);
+        let outcome = pass.run(rate);
         // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
         // disk again.
         if pass.has_repaired
@@ -55,15 +55,15 @@ pub fn run(store: &Store, pace: ScrubRate, damages: &CorruptionReporter, scratch
             tracing::error!(%error, "the scrubber cannot flush the repaired blocks to disk");
         }
         drop(pass);
-        match ended {
+        match outcome {
             ScrubOutcome::Complete => {
-                damages.stats().passed.store(clock::wall().get(), Ordering::Relaxed);
+                corruption.stats().passed.store(clock::wall().get(), Ordering::Relaxed);
                 tracing::debug!("the scrubber completed a pass over all stored blocks");
             }
             ScrubOutcome::Abandoned => {}
             ScrubOutcome::Shutdown => return,
         }
-        thread::sleep(pace.rest);
+        thread::sleep(rate.rest);
     }
 }
 
@@ -81,8 +81,8 @@ fn open_uncached(store: &Store, scratch: &Path) -> Option<UncachedReader> {
 enum ScrubOutcome {
     /// The pass reached block 0.
     Complete,
-    /// The pass stopped at a header that was not repaired in time, or at a block that the operating system did not let
-    /// it read.
+    /// The pass stopped early: the last executed block could not be determined, a header was not repaired in time, or
+    /// the operating system did not let the scrubber read a block.
     Abandoned,
     /// The event loop is gone.
     Shutdown,
@@ -98,14 +98,14 @@ struct ScrubPass<'a> {
 }
 
 impl ScrubPass<'_> {
-    fn run(&mut self, pace: ScrubRate) -> ScrubOutcome {
+    fn run(&mut self, rate: ScrubRate) -> ScrubOutcome {
         let Some((mut height, mut hash)) = last_executed_block(self.store) else {
             return ScrubOutcome::Abandoned;
         };
-        let mut budget = ScrubThrottle::new(pace.bytes_per_second);
+        let mut throttle = ScrubThrottle::new(rate.bytes_per_second);
         loop {
             match self.check_block(height, hash) {
-                Ok(bytes) => budget.spend(bytes),
+                Ok(bytes) => throttle.spend(bytes),
                 Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
                     tracing::warn!(%height, %error, "the scrubber cannot read the store; it will try again later");
                     return ScrubOutcome::Abandoned;
@@ -117,10 +117,10 @@ impl ScrubPass<'_> {
             let Some(next) = height.previous() else {
                 return ScrubOutcome::Complete;
             };
-            let Some(below) = parent_hash(self.store, height, hash) else {
+            let Some(parent) = parent_hash(self.store, height, hash) else {
                 return ScrubOutcome::Abandoned;
             };
-            (height, hash) = (next, below);
+            (height, hash) = (next, parent);
         }
     }
 
@@ -147,17 +147,17 @@ impl ScrubPass<'_> {
     /// `false` if the event loop is gone.
     fn repair(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
         let repaired = || self.damages.stats().repaired.load(Ordering::Relaxed);
-        let (before, begin) = (repaired(), Instant::now());
-        let asked = if error.is_environmental() {
+        let (before, started) = (repaired(), Instant::now());
+        let requested = if error.is_environmental() {
             self.damages.request_repair_after_io_error(height, hash, error)
         } else {
             tracing::error!(%height, %hash, "the scrubber found a corrupt block; fetching it from a peer");
             self.damages.request_repair(height, hash)
         };
-        if !asked {
+        if !requested {
             return false;
         }
-        while repaired() == before && begin.elapsed() < REPAIR_TIMEOUT {
+        while repaired() == before && started.elapsed() < REPAIR_TIMEOUT {
             thread::sleep(REPAIR_POLL_INTERVAL);
         }
         self.has_repaired |= repaired() > before;
@@ -199,22 +199,24 @@ impl ScrubThrottle {
 
     /// Accounts for `bytes` read, and sleeps if necessary.
     fn spend(&mut self, bytes: u64) {
-        let rest = self.sleep_time(bytes, Instant::now(), process::run_queue_wait());
-        if rest >= MIN_SLEEP {
-            thread::sleep(rest);
+        let pause = self.sleep_time(bytes, Instant::now(), process::run_queue_wait());
+        if pause >= MIN_SLEEP {
+            thread::sleep(pause);
             self.waited = process::run_queue_wait();
         }
     }
 
-    /// Returns how long to sleep after reading `bytes`. `waiting` is this thread's total run-queue wait so far.
-    fn sleep_time(&mut self, bytes: u64, now: Instant, waiting: Duration) -> Duration {
-        let worth = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second);
-        let worth = Duration::from_micros(worth.unwrap_or_default());
+    /// Returns how long to sleep after reading `bytes`. `total_wait` is this thread's total run-queue wait so far.
+    fn sleep_time(&mut self, bytes: u64, now: Instant, total_wait: Duration) -> Duration {
+        let cost = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second);
+        let cost = Duration::from_micros(cost.unwrap_or_default());
         let paid = self.paid.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
-        self.paid = paid.checked_add(worth).unwrap_or(paid);
-        let early = self.paid.saturating_duration_since(now);
-        let way = waiting.saturating_sub(self.waited).saturating_mul(CPU_BACKOFF_FACTOR);
-        early.max(way.min(MAX_CPU_BACKOFF))
+        self.paid = paid.checked_add(cost).unwrap_or(paid);
+        let rate_delay = self.paid.saturating_duration_since(now);
+        let backoff = total_wait
+            .saturating_sub(self.waited)
+            .saturating_mul(CPU_BACKOFF_FACTOR);
+        rate_delay.max(backoff.min(MAX_CPU_BACKOFF))
     }
 }
 

@@ -86,27 +86,27 @@ impl WatermarkFile {
     /// Fails on an I/O error, or if the file is corrupt or belongs to another node.
     pub fn open(dir: &Path, incarnation: Incarnation) -> Result<(Self, Option<Watermark>), WatermarkError> {
         let path = dir.join(WATERMARK_FILE);
-        let failed = |source| WatermarkError::File {
+        let io_error = |source| WatermarkError::File {
             path: path.clone(),
             source,
         };
         let file = match File::options().read(true).write(true).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let file = create(&path, incarnation).map_err(failed)?;
+                let file = create(&path, incarnation).map_err(io_error)?;
                 let number = 0;
-                let made = Self {
+                let created = Self {
                     file,
                     incarnation,
                     number,
                 };
-                return Ok((made, None));
+                return Ok((created, None));
             }
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(io_error(error)),
         };
         let slots = [
-            read_slot(&file, 0).map_err(failed)?,
-            read_slot(&file, 1).map_err(failed)?,
+            read_slot(&file, 0).map_err(io_error)?,
+            read_slot(&file, 1).map_err(io_error)?,
         ];
         let last = slots.into_iter().flatten().max_by_key(|slot| slot.number);
         let Some(last) = last else {
@@ -131,12 +131,12 @@ impl WatermarkFile {
     ///
     /// # Errors
     /// Fails on an I/O error. The previous watermark remains intact.
-    pub fn write(&mut self, promise: &Watermark) -> io::Result<()> {
+    pub fn write(&mut self, watermark: &Watermark) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
         let slot = WatermarkSlot {
             number,
             incarnation: self.incarnation,
-            promise: *promise,
+            promise: *watermark,
         };
         self.file.write_all_at(&slot.encode(), offset(number))?;
         self.number = number;
@@ -252,8 +252,8 @@ impl WatermarkSlot {
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, left) = rest.split_first_chunk::<N>()?;
-    *rest = left;
+    let (taken, remaining) = rest.split_first_chunk::<N>()?;
+    *rest = remaining;
     Some(*taken)
 }
 

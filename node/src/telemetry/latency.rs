@@ -73,12 +73,12 @@ pub struct StageLatency {
 }
 
 impl StageLatency {
-    /// Records that the stage processed a batch of `count` transactions, from `begun` until now.
-    pub fn record_batch(&self, begun: Instant, count: u64) {
-        let took = begun.elapsed();
-        self.service.record(took, count);
+    /// Records that the stage processed a batch of `count` transactions, from `started` until now.
+    pub fn record_batch(&self, started: Instant, count: u64) {
+        let elapsed = started.elapsed();
+        self.service.record(elapsed, count);
         self.batches.fetch_add(1, Ordering::Relaxed);
-        self.busy.fetch_add(nanos(took), Ordering::Relaxed);
+        self.busy.fetch_add(nanos(elapsed), Ordering::Relaxed);
     }
 }
 

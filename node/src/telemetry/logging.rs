@@ -74,9 +74,9 @@ impl LogFilter {
     /// If the filter is invalid, logging was started before, or no thread can be started.
     pub fn begin_queued(config: &ConfigFile, filter: Option<&str>) -> Result<Self, LogError> {
         queue::start().map_err(|error| LogError::SetUp(error.to_string()))?;
-        let logs = Self::install(config, filter, || queue::LineWriter)?;
+        let handle = Self::install(config, filter, || queue::LineWriter)?;
         queue::capture_panics();
-        Ok(logs)
+        Ok(handle)
     }
 
     fn install<W>(config: &ConfigFile, filter: Option<&str>, writer: W) -> Result<Self, LogError>
@@ -84,25 +84,25 @@ impl LogFilter {
         W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
     {
         let text = filter.unwrap_or(&config.log);
-        let logs = tracing_subscriber::fmt()
+        let builder = tracing_subscriber::fmt()
             .with_env_filter(parse_filter(text)?)
-            // It would report a failed write with `eprintln!`, which panics if that fails too.
+            // Otherwise the subscriber reports a failed write with `eprintln!`, which panics if that fails too.
             .log_internal_errors(false)
             .with_writer(writer)
             .with_ansi(false);
-        let (begun, reload) = match config.log_format {
+        let (initialised, reload) = match config.log_format {
             LogFormat::Text => {
-                let logs = logs.with_filter_reloading();
-                let reload = reload_fn(logs.reload_handle());
-                (logs.try_init(), reload)
+                let builder = builder.with_filter_reloading();
+                let reload = reload_fn(builder.reload_handle());
+                (builder.try_init(), reload)
             }
             LogFormat::Json => {
-                let logs = logs.json().with_filter_reloading();
-                let reload = reload_fn(logs.reload_handle());
-                (logs.try_init(), reload)
+                let builder = builder.json().with_filter_reloading();
+                let reload = reload_fn(builder.reload_handle());
+                (builder.try_init(), reload)
             }
         };
-        begun.map_err(|error| LogError::SetUp(error.to_string()))?;
+        initialised.map_err(|error| LogError::SetUp(error.to_string()))?;
         Ok(Self::new(text, reload))
     }
 
@@ -124,9 +124,9 @@ impl LogFilter {
     pub fn set(&self, text: &str) -> Result<(), LogError> {
         let filter = parse_filter(text)?;
         // Hold the lock across the reload, so that the stored text always matches the active filter.
-        let mut now = self.0.current.lock();
+        let mut current = self.0.current.lock();
         (self.0.reload)(filter).map_err(|error| LogError::SetUp(error.to_string()))?;
-        text.clone_into(&mut now);
+        text.clone_into(&mut current);
         Ok(())
     }
 }
@@ -136,17 +136,17 @@ fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> ReloadFn {
 }
 
 fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
-    let wrong = |message: String| LogError::Filter {
+    let invalid = |message: String| LogError::Filter {
         filter: text.chars().take(80).collect(),
         message,
     };
     if text.trim().is_empty() {
-        return Err(wrong("it is empty".to_owned()));
+        return Err(invalid("it is empty".to_owned()));
     }
     if text.len() > MAX_FILTER_BYTES {
-        return Err(wrong(format!("it has more than {MAX_FILTER_BYTES} bytes")));
+        return Err(invalid(format!("it has more than {MAX_FILTER_BYTES} bytes")));
     }
-    EnvFilter::try_new(released_targets::with_current_paths(text)).map_err(|error| wrong(error.to_string()))
+    EnvFilter::try_new(released_targets::with_current_paths(text)).map_err(|error| invalid(error.to_string()))
 }
 
 #[cfg(test)]

@@ -29,9 +29,9 @@ pub struct SharedStatus {
     recent: Mutex<VecDeque<(Block, Vec<Outcome>)>>,
     certified: watch::Sender<Height>,
     began: Instant,
-    /// When the event loop last ticked, in milliseconds since `began`.
+    /// When the event loop last ticked, in milliseconds since `started_at`.
     last_tick_ms: AtomicU64,
-    /// The replica's estimate of the time at `began`, or 0 before the event loop's first tick.
+    /// The replica's estimate of the time at `started_at`, or 0 before the event loop's first tick.
     began_time: AtomicU64,
     applied: AtomicU64,
     failed: AtomicU64,
@@ -70,8 +70,8 @@ impl SharedStatus {
 
     /// Publishes the replica's estimate of the current time.
     pub(crate) fn set_time(&self, time: TimeMs) {
-        let began = time.get().saturating_sub(self.age_ms());
-        self.began_time.store(began, Ordering::Relaxed);
+        let start_time = time.get().saturating_sub(self.age_ms());
+        self.began_time.store(start_time, Ordering::Relaxed);
     }
 
     /// Returns the current time by the replica's estimate, which is right even if this node's wall clock alone is
@@ -79,7 +79,7 @@ impl SharedStatus {
     pub(crate) fn time(&self) -> TimeMs {
         match self.began_time.load(Ordering::Relaxed) {
             0 => clock::wall(),
-            began => TimeMs(began).plus(self.age_ms()),
+            start_time => TimeMs(start_time).plus(self.age_ms()),
         }
     }
 
@@ -91,8 +91,8 @@ impl SharedStatus {
     /// Returns the time since the event loop's last tick. Much more than 10 ms means that the loop is stalled.
     #[must_use]
     pub fn since_last_tick(&self) -> Duration {
-        let turned = Duration::from_millis(self.last_tick_ms.load(Ordering::Relaxed));
-        self.began.elapsed().saturating_sub(turned)
+        let last_tick = Duration::from_millis(self.last_tick_ms.load(Ordering::Relaxed));
+        self.began.elapsed().saturating_sub(last_tick)
     }
 
     /// Counts a change of the known leader, including a change to or from no leader.

@@ -75,17 +75,17 @@ impl InFlightTimestamps {
     }
 
     /// Records that the engine requested the log write `seq`. Returns the number of transactions that it appends.
-    pub fn appended(&mut self, seq: PersistSeq, operations: &[LogOperation<ChainBlock>], leads: bool) -> u64 {
+    pub fn appended(&mut self, seq: PersistSeq, operations: &[LogOperation<ChainBlock>], is_leader: bool) -> u64 {
         let appends = operations.iter().filter_map(|operation| match operation {
             LogOperation::Append(blocks) => Some(blocks),
             _ => None,
         });
-        let mut all = 0_u64;
+        let mut total = 0_u64;
         for block in appends.flatten() {
             let now = Instant::now();
             let ids = block.block().transactions().iter().map(SignedTransaction::id);
             let transactions = u64::try_from(block.block().transactions().len()).unwrap_or(u64::MAX);
-            all = all.saturating_add(transactions);
+            total = total.saturating_add(transactions);
             for id in ids.filter(is_sampled) {
                 if let Some(since) = self.pooled.remove(&id) {
                     self.stages
@@ -97,7 +97,7 @@ impl InFlightTimestamps {
             let height = block.id().height;
             self.record_deferral(height, transactions, now);
             // Blocks previously appended at this height or above were truncated.
-            self.in_flight.retain(|under| under.height < height);
+            self.in_flight.retain(|in_flight| in_flight.height < height);
             self.in_flight.push_back(InFlightBlock {
                 height,
                 seq,
@@ -106,18 +106,21 @@ impl InFlightTimestamps {
                 durable: None,
             });
         }
-        if !leads {
+        if !is_leader {
             self.pooled.clear();
         }
         while self.in_flight.len() > MAX_BLOCKS {
             self.in_flight.pop_front();
         }
-        all
+        total
     }
 
     fn record_deferral(&mut self, height: Height, transactions: u64, now: Instant) {
-        while let Some((heard, since)) = self.heard.pop_front_if(|(heard, _)| *heard <= height) {
-            if heard == height {
+        while let Some((received_height, since)) = self
+            .heard
+            .pop_front_if(|(received_height, _)| *received_height <= height)
+        {
+            if received_height == height {
                 let waited = now.saturating_duration_since(since);
                 self.stages.gate.queue.record(waited, transactions);
                 return;
@@ -127,23 +130,23 @@ impl InFlightTimestamps {
 
     /// Records that the write `seq` is durable.
     pub fn persisted(&mut self, seq: PersistSeq, now: Instant) {
-        for under in &mut self.in_flight {
-            if under.seq == seq && under.durable.is_none() {
-                under.durable = Some(now);
-                let took = now.saturating_duration_since(under.appended);
-                self.stages.order.queue.record(took, under.transactions);
+        for in_flight in &mut self.in_flight {
+            if in_flight.seq == seq && in_flight.durable.is_none() {
+                in_flight.durable = Some(now);
+                let elapsed = now.saturating_duration_since(in_flight.appended);
+                self.stages.order.queue.record(elapsed, in_flight.transactions);
             }
         }
     }
 
     /// Records that the block at `height` is committed and locally durable, and is being dispatched for execution.
     pub fn committed(&mut self, height: Height, now: Instant) {
-        while let Some(under) = self.in_flight.pop_front_if(|under| under.height <= height) {
-            if under.height == height
-                && let Some(durable) = under.durable
+        while let Some(in_flight) = self.in_flight.pop_front_if(|in_flight| in_flight.height <= height) {
+            if in_flight.height == height
+                && let Some(durable) = in_flight.durable
             {
-                let took = now.saturating_duration_since(durable);
-                self.stages.order.service.record(took, under.transactions);
+                let elapsed = now.saturating_duration_since(durable);
+                self.stages.order.service.record(elapsed, in_flight.transactions);
             }
         }
     }

@@ -100,8 +100,8 @@ impl MessageValidator {
         }
     }
 
-    /// Verifies a certificate that was sent outside a block. Returns `false` if the certified block is unknown. `shown`
-    /// is the header that the sender claims for that block.
+    /// Verifies a certificate that was sent outside a block. Returns `false` if the certified block is unknown.
+    /// `claimed` is the header that the sender claims for that block.
     ///
     /// # Errors
     /// Fails if the certificate is invalid.
@@ -109,10 +109,10 @@ impl MessageValidator {
         &mut self,
         stored: &dyn Ancestors,
         certificate: &Certificate,
-        shown: Option<SignedHeader>,
+        claimed: Option<SignedHeader>,
     ) -> Result<bool, ValidationError> {
-        if let Some(shown) = shown.filter(|shown| shown.header.hash() == certificate.hash) {
-            self.observe_header(stored, &shown, certificate.hash);
+        if let Some(claimed) = claimed.filter(|claimed| claimed.header.hash() == certificate.hash) {
+            self.observe_header(stored, &claimed, certificate.hash);
         }
         self.forks
             .observe_certificate(stored, self.local_tip.id().height, certificate);
@@ -152,23 +152,23 @@ pub(super) struct AncestorLookup<'a> {
 }
 
 impl AncestorLookup<'_> {
-    /// Follows parent hashes down to `height`. Once the walk reaches a block that the store also has, the store
-    /// answers, because the two chains are identical below it.
+    /// Follows parent hashes down to `height`. Once the walk leaves the blocks in memory, the store is read if it has
+    /// the same block there, because the two chains are then identical below it.
     fn find<T>(
         &self,
         height: Height,
-        seen: impl Fn(&ChainTip) -> T,
+        from_tip: impl Fn(&ChainTip) -> T,
         stored: impl Fn(&dyn Ancestors) -> Option<T>,
     ) -> Option<T> {
         let mut hash = self.parent.header().previous;
         let mut at = self.parent.id().height.previous()?;
         while at >= height {
             let Some(tip) = self.find_in_memory(&hash) else {
-                let same = self.stored.header(at).is_some_and(|(found, _)| found == hash);
-                return if same { stored(self.stored) } else { None };
+                let is_same_chain = self.stored.header(at).is_some_and(|(found, _)| found == hash);
+                return if is_same_chain { stored(self.stored) } else { None };
             };
             if at == height {
-                return Some(seen(&tip));
+                return Some(from_tip(&tip));
             }
             hash = tip.header().previous;
             at = at.previous()?;
@@ -177,8 +177,9 @@ impl AncestorLookup<'_> {
     }
 
     fn find_in_memory(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
-        let came = self.blocks.iter().find(|block| block.id().hash == *hash);
-        came.and_then(ChainBlock::tip)
+        let in_append = self.blocks.iter().find(|block| block.id().hash == *hash);
+        in_append
+            .and_then(ChainBlock::tip)
             .cloned()
             .or_else(|| self.validator.find_tip(hash))
     }
@@ -194,12 +195,12 @@ impl AncestorLookup<'_> {
 
 impl Ancestors for AncestorLookup<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let seen = |tip: &ChainTip| (tip.id().hash, tip.header().clone());
-        self.record_if_missing(height, self.find(height, seen, |stored| stored.header(height)))
+        let from_tip = |tip: &ChainTip| (tip.id().hash, tip.header().clone());
+        self.record_if_missing(height, self.find(height, from_tip, |stored| stored.header(height)))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let seen = |tip: &ChainTip| Arc::clone(tip.membership());
-        self.record_if_missing(height, self.find(height, seen, |stored| stored.membership(height)))
+        let from_tip = |tip: &ChainTip| Arc::clone(tip.membership());
+        self.record_if_missing(height, self.find(height, from_tip, |stored| stored.membership(height)))
     }
 }

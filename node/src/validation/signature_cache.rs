@@ -34,18 +34,18 @@ pub struct SignatureCache {
 impl SignatureCache {
     /// Creates an empty cache that verifies signatures on the given pool.
     #[must_use]
-    pub fn with(checkers: SignaturePool) -> Self {
+    pub fn with(pool: SignaturePool) -> Self {
         Self {
-            pool: checkers,
+            pool,
             ..Self::default()
         }
     }
 
-    /// Returns whether every signature in `claims` is valid. It caches nothing, because the validator caches whole
-    /// blocks.
+    /// Returns whether every signature in `signed_hashes` is valid. It caches nothing, because the validator caches
+    /// whole blocks.
     #[must_use]
-    pub fn are_valid(&self, claims: &[SignedHash]) -> bool {
-        self.pool.are_valid(claims)
+    pub fn are_valid(&self, signed_hashes: &[SignedHash]) -> bool {
+        self.pool.are_valid(signed_hashes)
     }
 
     /// Verifies a batch of transactions, and caches those with a valid signature.
@@ -54,20 +54,23 @@ impl SignatureCache {
         &self,
         transactions: Vec<SignedTransaction>,
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
-        let begun = Instant::now();
-        let verdicts = self.pool.verify_all(transactions);
-        let (count, took) = (u64::try_from(verdicts.len()), u64::try_from(begun.elapsed().as_nanos()));
+        let started = Instant::now();
+        let results = self.pool.verify_all(transactions);
+        let (count, took) = (
+            u64::try_from(results.len()),
+            u64::try_from(started.elapsed().as_nanos()),
+        );
         self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
         self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
         let mut generations = self.generations.lock();
-        for transaction in verdicts.iter().flatten() {
+        for transaction in results.iter().flatten() {
             if generations.young.len() >= CACHED_TRANSACTIONS {
                 generations.old = std::mem::take(&mut generations.young);
             }
             generations.young.insert(transaction.id(), *transaction.signature());
         }
         drop(generations);
-        verdicts
+        results
     }
 
     /// Returns the number of signatures that [`Self::verify_all`] has checked since startup, and the total time it
@@ -85,11 +88,11 @@ impl SignatureCache {
         transactions
             .iter()
             .map(|transaction| {
-                let remembered = generations
+                let cached = generations
                     .young
                     .get(&transaction.id())
                     .or_else(|| generations.old.get(&transaction.id()));
-                remembered == Some(transaction.signature())
+                cached == Some(transaction.signature())
             })
             .collect()
     }

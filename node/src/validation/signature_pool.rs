@@ -44,15 +44,15 @@ impl SignaturePool {
         )
     }
 
-    /// Returns whether every signature in `claims` is valid. Returns `true` for an empty slice.
+    /// Returns whether every signature in `signed_hashes` is valid. Returns `true` for an empty slice.
     #[must_use]
-    pub fn are_valid(&self, claims: &[SignedHash]) -> bool {
+    pub fn are_valid(&self, signed_hashes: &[SignedHash]) -> bool {
         match &self.0 {
-            Some(pool) if claims.len() >= 2 * MIN_CHUNK_SIGNATURES => {
-                let part = chunk_size(claims.len(), pool);
-                pool.install(|| claims.par_chunks(part).all(signature::verify_batch))
+            Some(pool) if signed_hashes.len() >= 2 * MIN_CHUNK_SIGNATURES => {
+                let chunk_len = chunk_size(signed_hashes.len(), pool);
+                pool.install(|| signed_hashes.par_chunks(chunk_len).all(signature::verify_batch))
             }
-            _ => claims.chunks(SIGNATURE_BATCH_SIZE).all(signature::verify_batch),
+            _ => signed_hashes.chunks(SIGNATURE_BATCH_SIZE).all(signature::verify_batch),
         }
     }
 
@@ -69,9 +69,9 @@ impl SignaturePool {
         else {
             return VerifiedTransaction::verify_all(transactions);
         };
-        let part = chunk_size(transactions.len(), pool);
-        let parts = transactions.into_par_iter().chunks(part);
-        pool.install(|| parts.flat_map_iter(VerifiedTransaction::verify_all).collect())
+        let chunk_len = chunk_size(transactions.len(), pool);
+        let chunks = transactions.into_par_iter().chunks(chunk_len);
+        pool.install(|| chunks.flat_map_iter(VerifiedTransaction::verify_all).collect())
     }
 }
 

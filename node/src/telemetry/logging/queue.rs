@@ -167,11 +167,11 @@ pub fn flush() {
     drain(EXIT_FLUSH_TIMEOUT);
 }
 
-fn drain(patience: Duration) {
+fn drain(timeout: Duration) {
     let started = Instant::now();
     let mut queue = QUEUE.lock();
-    while (queue.writing || !queue.lines.is_empty()) && started.elapsed() < patience.saturating_mul(FLUSH_LIMIT) {
-        if WRITTEN.wait_for(&mut queue, patience).timed_out() {
+    while (queue.writing || !queue.lines.is_empty()) && started.elapsed() < timeout.saturating_mul(FLUSH_LIMIT) {
+        if WRITTEN.wait_for(&mut queue, timeout).timed_out() {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Keeps log filters working that name modules by the paths of earlier releases.
+//! Translation of log filters that name modules by the paths of earlier releases.
 //!
 //! The target of a log line is its module path, so a filter such as `quipu_node::http=debug` would stop matching when
 //! that module moves. If you move a module that logs, add a row to [`MOVED`].
