@@ -56,7 +56,7 @@ impl BackupService {
     /// Creates the service for the node directory `dir`. Backups go to the configured `backup.dir`.
     #[must_use]
     pub fn new(dir: &Path, config: &ConfigFile, store: Store, status: Arc<SharedStatus>) -> Self {
-        let folder = BackupDir {
+        let backup_dir = BackupDir {
             dir: dir.join(&config.backup.dir),
             min_free: config.min_free(),
             write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
@@ -65,7 +65,7 @@ impl BackupService {
         Self(Arc::new(Inner {
             store,
             status,
-            folder,
+            folder: backup_dir,
             last,
         }))
     }
@@ -73,15 +73,15 @@ impl BackupService {
     /// Starts the backup `id` if it is new, and responds with its state when it finishes or after a timeout. The client
     /// polls by repeating the request with the same id.
     pub async fn answer(&self, caller: PublicKey, id: [u8; 16]) -> ResponseBody {
-        if let Err(refusal) = tokio::task::block_in_place(|| self.0.authorise(caller)) {
-            return ResponseBody::Unavailable(refusal);
+        if let Err(error) = tokio::task::block_in_place(|| self.0.authorise(caller)) {
+            return ResponseBody::Unavailable(error);
         }
         let mut last = self.0.last.subscribe();
         if self.try_claim(id) {
             self.spawn(id);
         }
-        let is_over = |job: &Option<BackupJob>| !job.as_ref().is_some_and(|job| job.id == id && job.is_running());
-        let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, last.wait_for(is_over)).await;
+        let is_finished = |job: &Option<BackupJob>| !job.as_ref().is_some_and(|job| job.id == id && job.is_running());
+        let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, last.wait_for(is_finished)).await;
         let state = match &*last.borrow() {
             Some(job) if job.id == id => job.state.clone(),
             _ => BackupState::Failed(
@@ -94,12 +94,12 @@ impl BackupService {
     /// Records `id` as the running backup and returns true, unless it is the latest id or a backup is running.
     fn try_claim(&self, id: [u8; 16]) -> bool {
         self.0.last.send_if_modified(|last| {
-            let begins = !last.as_ref().is_some_and(|job| job.id == id || job.is_running());
-            if begins {
+            let is_new = !last.as_ref().is_some_and(|job| job.id == id || job.is_running());
+            if is_new {
                 let state = BackupState::Running { done: 0, total: 0 };
                 *last = Some(BackupJob { id, state });
             }
-            begins
+            is_new
         })
     }
 
@@ -164,8 +164,8 @@ impl Inner {
 /// The organisation that runs the node in `slot`, according to the membership at the last executed block.
 fn operating_organisation(store: &Store, slot: Slot) -> Result<Option<Organisation>, StoreError> {
     let executed = store.header(store.view()?.height())?;
-    let in_force = executed.map_or(Height::ZERO, |header| header.membership);
-    let Some(block) = store.block(in_force)? else {
+    let membership_height = executed.map_or(Height::ZERO, |header| header.membership);
+    let Some(block) = store.block(membership_height)? else {
         return Ok(None);
     };
     let Items::Membership(record) = &block.body().items else {

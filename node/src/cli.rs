@@ -221,22 +221,22 @@ impl InitArgs {
             .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
         let mut config = node_dir::default_config(listen);
         config.operations.listen = operations.or(config.operations.listen);
-        let wish = node_dir::InitOptions {
+        let options = node_dir::InitOptions {
             dir,
             name,
             address,
             listen,
             passphrase,
         };
-        let public = node_dir::init_with(&wish, &config)?;
+        let public = node_dir::init_with(&options, &config)?;
         print_stdout(&format!(
             "node '{}' created in {}\nkey          {}\nincarnation  {}\npublic file  {}\n\
              Send the public file to the person who assembles the genesis, then copy genesis.toml into the directory.",
             public.name,
-            wish.dir.display(),
+            options.dir.display(),
             public.key,
             public.incarnation,
-            wish.dir.join(PUBLIC_FILE).display(),
+            options.dir.join(PUBLIC_FILE).display(),
         ))
     }
 }
@@ -254,12 +254,12 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILE_LIMIT) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
-    let ended = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let stop = signals::shutdown_signal()?;
         start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
-    match ended? {
+    match result? {
         ExitReason::Stopped => {
             tracing::info!("node stopped");
             Ok(())
@@ -276,8 +276,8 @@ fn restart_process() -> anyhow::Error {
     signals::ignore_harmless();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
-    let mut again = std::process::Command::new("/proc/self/exe");
-    anyhow::Error::from(again.arg0(name).args(arguments).exec()).context("cannot restart the node")
+    let mut command = std::process::Command::new("/proc/self/exe");
+    anyhow::Error::from(command.arg0(name).args(arguments).exec()).context("cannot restart the node")
 }
 
 /// Bypasses the log filter, because a mistyped filter would hide the warning about itself.

@@ -239,18 +239,18 @@ pub enum ConfigError {
 /// [`ConfigError`] names the file and the field.
 pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
     let path = dir.join(CONFIG_FILE);
-    let failed = |source: std::io::Error| match source.kind() {
+    let read_error = |source: std::io::Error| match source.kind() {
         std::io::ErrorKind::NotFound => ConfigError::NoConfig { dir: dir.to_owned() },
         _ => ConfigError::Read {
             path: path.clone(),
             source,
         },
     };
-    let length = std::fs::metadata(&path).map_err(failed)?.len();
+    let length = std::fs::metadata(&path).map_err(read_error)?.len();
     if length > MAX_CONFIG_BYTES {
         return Err(ConfigError::TooLong { path, length });
     }
-    let bytes = std::fs::read(&path).map_err(failed)?;
+    let bytes = std::fs::read(&path).map_err(read_error)?;
     let invalid = |error: &dyn std::error::Error| ConfigError::Invalid {
         path: path.clone(),
         message: error.to_string(),

@@ -204,7 +204,7 @@ pub struct Network {
 impl Network {
     /// Starts listening, dialling peers and serving clients. Must be called within a Tokio runtime.
     ///
-    /// `peer_events` may be small: when it is full, it applies backpressure to the peers' streams. `calls` handles
+    /// `peer_events` may be small: when it is full, it applies backpressure to the peers' streams. `handler` handles
     /// client requests.
     ///
     /// # Errors
@@ -214,22 +214,22 @@ impl Network {
         key: &SecretKey,
         directory: watch::Receiver<Arc<ConnectionDirectory>>,
         peer_events: mpsc::Sender<PeerEvent>,
-        calls: Arc<dyn RequestHandler>,
+        handler: Arc<dyn RequestHandler>,
     ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let endpoint = listen(&settings, key, &identity)?;
-        let listening = |source| NetworkError::Listen {
+        let listen_error = |source| NetworkError::Listen {
             address: settings.listen,
             source,
         };
-        let address = endpoint.local_addr().map_err(listening)?;
+        let address = endpoint.local_addr().map_err(listen_error)?;
         let (closing, closed) = watch::channel(None);
-        let (alive, ended) = mpsc::channel(1);
+        let (alive, tasks_exited) = mpsc::channel(1);
         let peers = Peers::new();
         let clients = Arc::<ClientConnections>::default();
         let outgoing = Arc::<OutgoingSockets>::default();
-        let drain = settings.drain_timeout;
-        let shared = Arc::new(NetworkContext {
+        let drain_timeout = settings.drain_timeout;
+        let context = Arc::new(NetworkContext {
             settings,
             identity,
             endpoint: endpoint.clone(),
@@ -237,13 +237,13 @@ impl Network {
             directory,
             events: peer_events,
             peers: peers.clone(),
-            calls,
+            calls: handler,
             clients: Arc::clone(&clients),
             closing: closed,
             _alive: alive,
         });
-        tokio::spawn(accept::run(Arc::clone(&shared)));
-        tokio::spawn(dial::run(shared));
+        tokio::spawn(accept::run(Arc::clone(&context)));
+        tokio::spawn(dial::run(context));
         Ok(Self {
             endpoint,
             outgoing,
@@ -251,8 +251,8 @@ impl Network {
             peers,
             clients,
             closing,
-            ended,
-            drain,
+            ended: tasks_exited,
+            drain: drain_timeout,
         })
     }
 
@@ -327,28 +327,28 @@ fn listen(
     let crypto = identity.server(&accept::PROTOCOLS);
     let crypto = crypto.map_err(|error| NetworkError::Key(error.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    let times = ConnectionTimeouts {
+    let timeouts = ConnectionTimeouts {
         idle: settings.idle_timeout,
         keep_alive: Some(settings.keep_alive),
     };
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
-        .transport_config(Arc::new(quipu_client::transport::quic::accept_config(times)))
+        .transport_config(Arc::new(quipu_client::transport::quic::accept_config(timeouts)))
         .validation_token_config(tokens)
         .migration(false)
         .max_incoming(settings.max_handshakes);
     let runtime = quinn::default_runtime().ok_or(NetworkError::NoRuntime)?;
-    let listening = |source| NetworkError::Listen {
+    let listen_error = |source| NetworkError::Listen {
         address: settings.listen,
         source,
     };
-    let socket = quipu_client::transport::quic::socket(settings.listen).map_err(listening)?;
+    let socket = quipu_client::transport::quic::socket(settings.listen).map_err(listen_error)?;
     quinn::Endpoint::new(
         quipu_client::transport::quic::endpoint(key),
         Some(server),
         socket,
         runtime,
     )
-    .map_err(listening)
+    .map_err(listen_error)
 }

@@ -200,11 +200,11 @@ impl PreparedNode {
 pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, StartError> {
     let (config, extra) = config::read_all(dir)?;
     // Check the certificates now: a new node starts its HTTP API only after state sync, which may take hours.
-    let served = [
+    let tls_settings = [
         config.http.as_ref().and_then(|http| http.tls.as_ref()),
         config.operations.listen.and(config.operations.tls.as_ref()),
     ];
-    for tls in served.into_iter().flatten() {
+    for tls in tls_settings.into_iter().flatten() {
         http::load_tls_acceptor(dir, tls)?;
     }
     let key_path = dir.join(KEY_FILE);
@@ -252,73 +252,85 @@ pub async fn run(
 ) -> Result<ExitReason, StartError> {
     let lock = lock_directory(&prepared.dir)?;
     let health = Health::default();
-    let supervised = SystemdNotifier::begin(health.clone());
+    let systemd = SystemdNotifier::begin(health.clone());
     let (config, credentials) = (&prepared.config.operations, prepared.credentials.operations.clone());
-    let _answers = AdminServer::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
+    let _admin_server = AdminServer::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
     let stop = async {
         stop.await;
-        supervised.stopping();
+        systemd.stopping();
     };
-    let ended = start_and_serve(&prepared, &health, &supervised, stop).await;
+    let result = start_and_serve(&prepared, &health, &systemd, stop).await;
     drop(lock);
-    ended
+    result
 }
 
 /// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.
 async fn start_and_serve(
     prepared: &PreparedNode,
     health: &Health,
-    supervised: &SystemdNotifier,
+    systemd: &SystemdNotifier,
     stop: impl Future<Output = ()>,
 ) -> Result<ExitReason, StartError> {
     let data = prepared.dir.join(DATA_DIR);
     let store = open_store(prepared, &data)?;
-    let failed = |message: String| StartError::Store {
+    let store_error = |message: String| StartError::Store {
         data: data.clone(),
         message,
     };
-    let wrong = |error: StoreError| failed(error.to_string());
-    let starts = store.starts().map_err(wrong)?;
-    let mut kept = LoadedWatermark::read(prepared, starts)?;
-    repair_genesis_block(prepared, &store).map_err(wrong)?;
+    let from_store = |error: StoreError| store_error(error.to_string());
+    let starts = store.starts().map_err(from_store)?;
+    let mut watermark = LoadedWatermark::read(prepared, starts)?;
+    repair_genesis_block(prepared, &store).map_err(from_store)?;
     let mut stop = std::pin::pin!(stop);
-    let place = tokio::select! {
-        place = identity::find(prepared, &store) => place?,
+    let node_identity = tokio::select! {
+        node_identity = identity::find(prepared, &store) => node_identity?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
     let store = tokio::select! {
-        store = state_sync::run(prepared, &place, store) => store?,
+        store = state_sync::run(prepared, &node_identity, store) => store?,
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
-    let workers = ExecutionPool::new(prepared.config.execution.threads).map_err(wrong)?;
-    let executor = Executor::open_with(&store, workers).map_err(wrong)?;
-    let ticks = MonotonicClock::start();
-    let begins = load::LoadOptions {
-        node: &place.node,
-        keys: &place.keys,
-        watermark: kept.watermark,
+    let workers = ExecutionPool::new(prepared.config.execution.threads).map_err(from_store)?;
+    let executor = Executor::open_with(&store, workers).map_err(from_store)?;
+    let clock = MonotonicClock::start();
+    let options = load::LoadOptions {
+        node: &node_identity.node,
+        keys: &node_identity.keys,
+        watermark: watermark.watermark,
         settings: prepared.extra.timing.engine_settings(),
     };
-    let restart = load::read(&store, executor.executed(), &begins, ticks.now(), &mut SystemEntropy).map_err(failed)?;
-    kept.compare(prepared, &store, starts, &restart)?;
-    if let Some(from) = restart.cut {
+    let startup =
+        load::read(&store, executor.executed(), &options, clock.now(), &mut SystemEntropy).map_err(store_error)?;
+    watermark.compare(prepared, &store, starts, &startup)?;
+    if let Some(from) = startup.cut {
         tracing::error!(%from, "corrupt block above the executed height; truncating the log to fetch it again");
     }
-    if restart.cut.is_some() || restart.lacking != store.recovering().map_err(wrong)? {
+    if startup.cut.is_some() || startup.lacking != store.recovering().map_err(from_store)? {
         // One atomic write: after the truncation, the recovery target may be the only record of the lost blocks.
-        let cut = restart.cut.map(|from| LogChange::Truncate { from });
-        let changes: Vec<_> = cut.into_iter().chain([LogChange::Recover(restart.lacking)]).collect();
-        store.write_log(&changes, true).map_err(wrong)?;
+        let truncation = startup.cut.map(|from| LogChange::Truncate { from });
+        let changes: Vec<_> = truncation
+            .into_iter()
+            .chain([LogChange::Recover(startup.lacking)])
+            .collect();
+        store.write_log(&changes, true).map_err(from_store)?;
     }
-    let parts = Components::start(prepared, &place, store.clone(), executor, restart, kept, ticks)?;
-    health.set_running(parts.handles());
-    supervised.ready(&place.node.name);
-    let ended = parts.serve(stop).await;
-    if ended.is_ok() {
+    let components = Components::start(
+        prepared,
+        &node_identity,
+        store.clone(),
+        executor,
+        startup,
+        watermark,
+        clock,
+    )?;
+    health.set_running(components.handles());
+    systemd.ready(&node_identity.node.name);
+    let result = components.serve(stop).await;
+    if result.is_ok() {
         // Derived data has no write-ahead log. Flushing it now saves re-executing blocks at the next start.
-        store.close().map_err(|error| failed(error.to_string()))?;
+        store.close().map_err(|error| store_error(error.to_string()))?;
     }
-    ended
+    result
 }
 
 /// Rewrites block 0 if the stored copy is corrupt. It is derived from the genesis file, so no peer is needed.
@@ -336,7 +348,7 @@ fn repair_genesis_block(prepared: &PreparedNode, store: &Store) -> Result<(), St
 
 fn lock_directory(dir: &Path) -> Result<File, StartError> {
     let path = dir.join(LOCK_FILE);
-    let failed = |source| StartError::File {
+    let io_error = |source| StartError::File {
         path: path.clone(),
         source,
     };
@@ -345,17 +357,17 @@ fn lock_directory(dir: &Path) -> Result<File, StartError> {
         .truncate(false)
         .write(true)
         .open(&path)
-        .map_err(failed)?;
+        .map_err(io_error)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(StartError::InUse { dir: dir.to_owned() }),
-        Err(TryLockError::Error(source)) => Err(failed(source)),
+        Err(TryLockError::Error(source)) => Err(io_error(source)),
     }
 }
 
 /// Opens the store, or creates it at the first start.
 fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError> {
-    let failed = |message: String| StartError::Store {
+    let store_error = |message: String| StartError::Store {
         data: data.to_owned(),
         message,
     };
@@ -363,7 +375,7 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
     let network = prepared.genesis.network_id();
     let (incarnation, used) = node_dir::read_incarnation(data)?;
     let exists = data.join("CURRENT").try_exists();
-    let exists = exists.map_err(|error| failed(error.to_string()))?;
+    let exists = exists.map_err(|error| store_error(error.to_string()))?;
     if !exists && used {
         return Err(StartError::LostStore { data: data.to_owned() });
     }
@@ -371,22 +383,22 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
         rollback_check::check_before_opening(prepared, data)?;
     }
     let store = if used {
-        Store::open_with(data, &options).map_err(|error| failed(error.to_string()))?
+        Store::open_with(data, &options).map_err(|error| store_error(error.to_string()))?
     } else {
         match Store::create_with(data, network, &prepared.genesis.block(), incarnation, &options) {
             Err(quipu_ledger::store::OpenError::Exists { .. }) => Store::open_with(data, &options),
             other => other,
         }
-        .map_err(|error| failed(error.to_string()))?
+        .map_err(|error| store_error(error.to_string()))?
     };
     if store.network() != network {
-        return Err(failed(format!(
+        return Err(store_error(format!(
             "it belongs to network {}, but the genesis file is for network {network}",
             store.network()
         )));
     }
     if store.incarnation() != incarnation {
-        return Err(failed(format!(
+        return Err(store_error(format!(
             "it was created by incarnation {}, but this node is incarnation {incarnation}",
             store.incarnation()
         )));

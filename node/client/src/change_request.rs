@@ -122,8 +122,8 @@ impl<T: AdminRequest> RequestFile<T> {
     #[must_use]
     pub fn new(before: Block, signed: T) -> Option<Self> {
         let membership = before.membership()?.clone();
-        let named = signed.expected() == (before.header().height, before.hash());
-        named.then_some(Self {
+        let is_referenced = signed.expected() == (before.header().height, before.hash());
+        is_referenced.then_some(Self {
             before,
             membership,
             signed,
@@ -133,9 +133,9 @@ impl<T: AdminRequest> RequestFile<T> {
     /// Whether the file at `path` begins with the header of this request type. The rest of the file is not checked.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
-        let mut begins = vec![0; T::HEADER.len()];
-        let read = File::open(path).and_then(|mut file| file.read_exact(&mut begins));
-        read.is_ok() && begins == T::HEADER.as_bytes()
+        let mut header = vec![0; T::HEADER.len()];
+        let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));
+        read.is_ok() && header == T::HEADER.as_bytes()
     }
 
     /// Reads a file and checks that its request references its membership block. Signatures are not verified.
@@ -143,16 +143,16 @@ impl<T: AdminRequest> RequestFile<T> {
     /// # Errors
     /// If the file cannot be read or does not contain a request of this type.
     pub fn read(path: &Path) -> Result<Self, RequestFileError> {
-        let wrong = |what: String| RequestFileError::NoRequest {
+        let invalid = |what: String| RequestFileError::NoRequest {
             path: path.to_owned(),
             what,
         };
-        let failed = io_error(path, "read");
-        if fs::metadata(path).map_err(&failed)?.len() > MAX_FILE_BYTES {
-            return Err(wrong("the file is too large for a request".to_owned()));
+        let read_error = io_error(path, "read");
+        if fs::metadata(path).map_err(&read_error)?.len() > MAX_FILE_BYTES {
+            return Err(invalid("the file is too large for a request".to_owned()));
         }
-        let text = fs::read_to_string(path).map_err(&failed)?;
-        Self::parse(&text).map_err(|error| wrong(error.to_string()))
+        let text = fs::read_to_string(path).map_err(&read_error)?;
+        Self::parse(&text).map_err(|error| invalid(error.to_string()))
     }
 
     /// Parses the content of a file.
@@ -189,26 +189,26 @@ impl<T: AdminRequest> RequestFile<T> {
         &self.membership
     }
 
-    /// Creates a new file. The lines of `words` are written as comments after the header.
+    /// Creates a new file. The lines of `comments` are written as comments after the header.
     ///
     /// # Errors
     /// If the file already exists or cannot be written.
-    pub fn create(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::create(path, &self.to_text(words)).map_err(|error| write_error(path, "write", error))
+    pub fn create(&self, path: &Path, comments: &[String]) -> Result<(), RequestFileError> {
+        file::create(path, &self.to_text(comments)).map_err(|error| write_error(path, "write", error))
     }
 
     /// Like [`Self::create`], but replaces an existing file.
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn replace(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::replace(path, &self.to_text(words)).map_err(|error| write_error(path, "replace", error))
+    pub fn replace(&self, path: &Path, comments: &[String]) -> Result<(), RequestFileError> {
+        file::replace(path, &self.to_text(comments)).map_err(|error| write_error(path, "replace", error))
     }
 
-    fn to_text(&self, words: &[String]) -> String {
-        let words: String = words.iter().map(|line| format!("# {line}\n")).collect();
+    fn to_text(&self, comments: &[String]) -> String {
+        let comments: String = comments.iter().map(|line| format!("# {line}\n")).collect();
         format!(
-            "{}\n{words}block {}\nrequest {}\n",
+            "{}\n{comments}block {}\nrequest {}\n",
             T::HEADER,
             hex::encode(self.before.encode()),
             hex::encode(codec::encode(&self.signed))

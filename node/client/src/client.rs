@@ -192,9 +192,9 @@ struct RoutedRequest<'a> {
 }
 
 impl<'a> RoutedRequest<'a> {
-    const fn new(call: &'a AnyRequestBody, only: Option<Slot>) -> Self {
+    const fn new(body: &'a AnyRequestBody, only: Option<Slot>) -> Self {
         Self {
-            call,
+            call: body,
             only,
             transaction: None,
             returns_busy: false,
@@ -213,7 +213,8 @@ impl Client {
         Self::with_contacts(endpoints, &[], identity, settings)
     }
 
-    /// Like [`Self::new`], but a contact with the key of an endpoint gives that endpoint another address to try first.
+    /// Like [`Self::new`], with address overrides: if one of `contacts` has the key of an endpoint, its address is
+    /// tried before the endpoint's own.
     ///
     /// # Errors
     /// Like [`Self::new`].
@@ -260,7 +261,7 @@ impl Client {
         })))
     }
 
-    /// Sends a request to one node after another until one gives a final response or `deadline` has passed. It starts
+    /// Sends a request to one node after another until one gives a final response or `timeout` has passed. It starts
     /// with the leader, if known, or with the last node that worked.
     ///
     /// [`ResponseBody::Unavailable`] makes the client try the next node, and is returned only when the client gives up.
@@ -269,31 +270,31 @@ impl Client {
     ///
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
-    pub async fn call(&self, call: RequestBody, deadline: Duration) -> Result<ResponseBody, ClientError> {
-        let answer = self
-            .run_request(RoutedRequest::new(&AnyRequestBody::Base(call), None), deadline)
+    pub async fn call(&self, body: RequestBody, timeout: Duration) -> Result<ResponseBody, ClientError> {
+        let response = self
+            .run_request(RoutedRequest::new(&AnyRequestBody::Base(body), None), timeout)
             .await?;
-        if let ResponseBody::Status(status) = &answer {
+        if let ResponseBody::Status(status) = &response {
             let router = self.router();
             if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
                 router.preferred.store(leader, Ordering::Relaxed);
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends a request to the node in `slot` and returns its first response, even if that is `Unavailable`. Connection
-    /// failures are retried until `deadline`.
+    /// failures are retried until `timeout` has passed.
     ///
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
     pub async fn call_node(
         &self,
         slot: Slot,
-        call: RequestBody,
-        deadline: Duration,
+        body: RequestBody,
+        timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        self.run_request(RoutedRequest::new(&AnyRequestBody::Base(call), Some(slot)), deadline)
+        self.run_request(RoutedRequest::new(&AnyRequestBody::Base(body), Some(slot)), timeout)
             .await
     }
 
@@ -304,13 +305,13 @@ impl Client {
     ///
     /// Returns `None` if no node gives a valid response before the deadline, or if the client was not created by
     /// [`Self::for_network`].
-    pub async fn chain_time(&self, deadline: Duration) -> Option<TimeMs> {
+    pub async fn chain_time(&self, timeout: Duration) -> Option<TimeMs> {
         let network = self.0.network.as_ref()?.lock().await.clone();
         if network.has_certificates() {
-            let answer = self.call(network.proof_request(), deadline).await.ok()?;
-            return network.verify(&answer).ok().map(|certified| certified.time);
+            let response = self.call(network.proof_request(), timeout).await.ok()?;
+            return network.verify(&response).ok().map(|certified| certified.time);
         }
-        match self.call(RequestBody::Block { height: None }, deadline).await.ok()? {
+        match self.call(RequestBody::Block { height: None }, timeout).await.ok()? {
             ResponseBody::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),
             _ => None,
         }
@@ -328,7 +329,7 @@ impl Client {
             .collect()
     }
 
-    /// The position, among the client's endpoints, of the node that the next call is sent to first.
+    /// The position, among the client's endpoints, of the node that the next request is sent to first.
     #[doc(hidden)] // For tests with real nodes, which are in `quipu-node`.
     #[must_use]
     pub fn preferred_index(&self) -> usize {
@@ -343,7 +344,7 @@ impl Client {
         node.map_or(0, RemoteNode::received_bytes)
     }
 
-    /// Submits a transaction and waits up to `deadline` for its outcome.
+    /// Submits a transaction and waits up to `timeout` for its outcome.
     ///
     /// The client may send the transaction several times and to several nodes. It is executed at most once, because the
     /// ledger deduplicates by id. The response is one of:
@@ -359,9 +360,9 @@ impl Client {
     pub async fn submit(
         &self,
         transaction: &SignedTransaction,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
-        self.send_transaction(transaction, deadline, false).await
+        self.send_transaction(transaction, timeout, false).await
     }
 
     /// Like [`Self::submit`], but returns a busy node's response at once, for callers that handle backpressure
@@ -372,12 +373,8 @@ impl Client {
     ///
     /// # Errors
     /// Like [`Self::submit`].
-    pub async fn offer(
-        &self,
-        transaction: &SignedTransaction,
-        deadline: Duration,
-    ) -> Result<ResponseBody, ClientError> {
-        self.send_transaction(transaction, deadline, true).await
+    pub async fn offer(&self, transaction: &SignedTransaction, timeout: Duration) -> Result<ResponseBody, ClientError> {
+        self.send_transaction(transaction, timeout, true).await
     }
 
     /// Returns the milliseconds to wait if the client is throttling, in which case [`Self::offer`] would return *busy*
@@ -394,26 +391,26 @@ impl Client {
     async fn send_transaction(
         &self,
         transaction: &SignedTransaction,
-        deadline: Duration,
-        takes_busy: bool,
+        timeout: Duration,
+        returns_busy: bool,
     ) -> Result<ResponseBody, ClientError> {
-        if takes_busy && let Some(retry_after_ms) = self.busy() {
+        if returns_busy && let Some(retry_after_ms) = self.busy() {
             return Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        let call = AnyRequestBody::Base(RequestBody::Submit {
+        let body = AnyRequestBody::Base(RequestBody::Submit {
             transaction: transaction.bytes().to_vec(),
         });
         let request = RoutedRequest {
             transaction: Some(transaction.id()),
-            returns_busy: takes_busy,
-            ..RoutedRequest::new(&call, None)
+            returns_busy,
+            ..RoutedRequest::new(&body, None)
         };
-        let answer = self.run_request(request, deadline).await;
+        let response = self.run_request(request, timeout).await;
         let router = self.router();
         if router.strayed.swap(false, Ordering::Relaxed) {
             tokio::spawn(return_to_leader_later(Arc::downgrade(&router)));
         }
-        answer
+        response
     }
 
     /// Closes all connections, and waits briefly until the nodes have been notified.
@@ -431,9 +428,9 @@ impl Client {
 
     /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
     /// nodes.
-    async fn run_request(&self, request: RoutedRequest<'_>, deadline: Duration) -> Result<ResponseBody, ClientError> {
-        let until = instant_after(deadline);
-        let (mut taken, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
+    async fn run_request(&self, request: RoutedRequest<'_>, timeout: Duration) -> Result<ResponseBody, ClientError> {
+        let deadline = instant_after(timeout);
+        let (mut maybe_accepted, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
         loop {
             let router = self.router();
             let only = request.only.map(|slot| {
@@ -445,31 +442,31 @@ impl Client {
             let attempts = RetryState::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
             let mut attempts = attempts
                 .with_return_busy(request.returns_busy)
-                .with_maybe_accepted(taken);
+                .with_maybe_accepted(maybe_accepted);
             loop {
                 let result = match only {
                     Some(node) => {
                         router
-                            .call_single_node(node, request.call, &mut attempts, until, follow_from)
+                            .call_single_node(node, request.call, &mut attempts, deadline, follow_from)
                             .await
                     }
                     None => {
                         router
-                            .call_with_failover(request.call, &mut attempts, until, follow_from)
+                            .call_with_failover(request.call, &mut attempts, deadline, follow_from)
                             .await
                     }
                 };
                 match result {
-                    Ok(answer) => return Ok(answer),
+                    Ok(response) => return Ok(response),
                     Err(RoutingError::GaveUp) => return self.give_up(attempts, router.key),
                     Err(RoutingError::KeysChanged) => {}
                 }
-                if Box::pin(timeout_at(until, self.follow_key_rotation(&router))).await == Ok(true) {
+                if Box::pin(timeout_at(deadline, self.follow_key_rotation(&router))).await == Ok(true) {
                     break;
                 }
                 follow_from = Some(instant_after(KEY_ROTATION_RETRY_INTERVAL));
             }
-            taken = attempts.is_maybe_accepted();
+            maybe_accepted = attempts.is_maybe_accepted();
         }
     }
 
@@ -491,7 +488,7 @@ impl Client {
         let router = |nodes| RequestRouter::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
             let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
-            let stranger = RemoteNode::new(
+            let unverified = RemoteNode::new(
                 Endpoint {
                     slot,
                     name,
@@ -500,14 +497,16 @@ impl Client {
                 },
                 Vec::new(),
             );
-            let Ok(stranger) = router(vec![stranger]) else { continue };
-            let learned = network.update_membership(&stranger).await;
-            let learned = learned
+            let Ok(unverified) = router(vec![unverified]) else {
+                continue;
+            };
+            let updated = network.update_membership(&unverified).await;
+            let updated = updated
                 .map_err(|error| error.to_string())
                 .and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
-            *self.0.key_rotation_error.lock() = learned.as_ref().err().cloned();
-            if let Ok(learned) = learned {
-                *self.0.router.write() = Arc::new(learned);
+            *self.0.key_rotation_error.lock() = updated.as_ref().err().cloned();
+            if let Ok(updated) = updated {
+                *self.0.router.write() = Arc::new(updated);
                 return true;
             }
         }

@@ -20,9 +20,9 @@ pub fn file_hash(content: impl Read) -> io::Result<String> {
     loop {
         match content.fill_buf() {
             Ok([]) => return Ok(format!("sha256:{}", hex::encode(digest.finish()))),
-            Ok(piece) => {
-                digest.update(piece);
-                let length = piece.len();
+            Ok(chunk) => {
+                digest.update(chunk);
+                let length = chunk.len();
                 content.consume(length);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

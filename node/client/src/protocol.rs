@@ -344,8 +344,8 @@ pub struct Entry {
 }
 
 impl From<state::StateEntry> for Entry {
-    fn from(found: state::StateEntry) -> Self {
-        let state::StateEntry { key, value, version } = found;
+    fn from(entry: state::StateEntry) -> Self {
+        let state::StateEntry { key, value, version } = entry;
         Self { key, value, version }
     }
 }
@@ -370,7 +370,8 @@ pub struct NodeStatus {
     pub slot: Slot,
     /// The node's name.
     pub name: String,
-    /// The node's role: `leader`, `follower`, `candidate`, `learner`, `waiting` or `recovering`.
+    /// The node's role: `leader`, `follower`, `candidate`, `learner`, `waiting`, `recovering`, or `joining` during
+    /// state sync.
     pub role: String,
     /// The node's current Raft term.
     pub term: Term,

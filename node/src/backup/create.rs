@@ -56,42 +56,46 @@ impl BackupDir {
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         let dir = dir.map_err(io_error(&self.dir))?;
         // Nodes may share the directory, so the temporary name identifies the node that must clean it up.
-        let draft = dir.join(format!(".unfinished-{}", store.incarnation()));
-        remove(&draft)?;
+        let temp_dir = dir.join(format!(".unfinished-{}", store.incarnation()));
+        remove(&temp_dir)?;
         // The configured size of the write buffers can be far more than they ever hold.
         let buffered = store.stats()?.buffers.saturating_add(GROWTH_MARGIN);
-        let room =
+        let space =
             disk_monitor::space_for_copy(store, &dir, self.write_buffer_bytes.min(buffered)).map_err(io_error(&dir))?;
-        if room.free < room.needed.saturating_add(self.min_free) {
+        if space.free < space.needed.saturating_add(self.min_free) {
             let floor = self.min_free;
-            return Err(CreateBackupError::NoSpace { dir, room, floor });
+            return Err(CreateBackupError::NoSpace {
+                dir,
+                room: space,
+                floor,
+            });
         }
-        let made = write_backup(&draft, store, node, progress).and_then(|manifest| {
+        let result = write_backup(&temp_dir, store, node, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
-            let named = dir.join(name);
+            let final_dir = dir.join(name);
             let publish = || {
-                fs::rename(&draft, &named)?;
+                fs::rename(&temp_dir, &final_dir)?;
                 File::open(&dir)?.sync_all()
             };
-            publish().map_err(io_error(&named))?;
-            Ok((named, manifest))
+            publish().map_err(io_error(&final_dir))?;
+            Ok((final_dir, manifest))
         });
-        made.inspect_err(|_| {
+        result.inspect_err(|_| {
             // Free the space. If this fails too, the next backup removes the directory.
-            let _left_for_the_next = remove(&draft);
+            let _ignored = remove(&temp_dir);
         })
     }
 }
 
 fn write_backup(
-    draft: &Path,
+    temp_dir: &Path,
     store: &Store,
     node: &str,
     progress: BackupProgress<'_>,
 ) -> Result<BackupManifest, CreateBackupError> {
-    fs::create_dir(draft).map_err(io_error(draft))?;
-    store.checkpoint(&draft.join(STORE_DIR))?;
-    Ok(backup::seal(draft, node, progress)?)
+    fs::create_dir(temp_dir).map_err(io_error(temp_dir))?;
+    store.checkpoint(&temp_dir.join(STORE_DIR))?;
+    Ok(backup::seal(temp_dir, node, progress)?)
 }
 
 /// Removes a directory tree if it exists.

@@ -82,7 +82,7 @@ pub enum RestoreError {
     },
 }
 
-/// Creates a node from the backup in `backup`, in the directory `wish.dir`. If that exists, it may hold only
+/// Creates a node from the backup in `backup`, in the directory `options.dir`. If that exists, it may hold only
 /// `lost+found`, an empty `data` directory and a copy of the genesis file, and it keeps its owner and mode.
 ///
 /// # Errors
@@ -90,7 +90,7 @@ pub enum RestoreError {
 pub fn restore(
     backup: &Path,
     genesis: &Path,
-    wish: &InitOptions,
+    options: &InitOptions,
     progress: BackupProgress<'_>,
 ) -> Result<RestoredNode, RestoreError> {
     let manifest = BackupManifest::read(backup)?;
@@ -102,13 +102,13 @@ pub fn restore(
     if found != expected {
         return Err(RestoreError::WrongNetwork { found, expected });
     }
-    let dir = &wish.dir;
+    let dir = &options.dir;
     if dir.is_file() {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
     let staging = Staging::begin(dir).map_err(io_error(dir))?;
     let genesis_bytes = fs::read(genesis).map_err(io_error(genesis))?;
-    let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|there| there == genesis_bytes);
+    let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|existing| existing == genesis_bytes);
     let allowed: &[&str] = if has_genesis {
         &[DATA_DIR, GENESIS_FILE]
     } else {
@@ -118,7 +118,7 @@ pub fn restore(
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
     let public =
-        node_dir::stage(&staging, wish, &node_dir::default_config(wish.listen)).map_err(|error| match error {
+        node_dir::stage(&staging, options, &node_dir::default_config(options.listen)).map_err(|error| match error {
             InitError::Exists { dir } => RestoreError::Exists { dir },
             other => other.into(),
         })?;

@@ -51,8 +51,8 @@ impl RecoverArgs {
         }
         print_stdout(&describe_survivor(&survivor))?;
         let Some(file) = &self.request else { return Ok(()) };
-        let valid = Duration::from_secs(u64::from(self.hours).saturating_mul(3600));
-        let request = survivor.request(&self.keep, valid)?;
+        let validity = Duration::from_secs(u64::from(self.hours).saturating_mul(3600));
+        let request = survivor.request(&self.keep, validity)?;
         request.create(file, &[])?;
         let need = survivor.tip.membership().parameters.approvals;
         print_stdout(&format!(

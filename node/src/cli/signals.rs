@@ -4,7 +4,8 @@ use anyhow::Context as _;
 use quipu_node::start::reload::Reloader;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Ignores SIGHUP until a handler is installed, and SIGXFSZ, which a log file causes when it reaches `ulimit -f`.
+/// Ignores SIGHUP until a handler is installed. Also ignores SIGXFSZ, which is raised when a log file reaches the size
+/// limit (`ulimit -f`).
 ///
 /// A signal that is ignored stays ignored across `exec`, whereas a handler is reset to the default action.
 #[expect(unsafe_code, reason = "neither the standard library nor rustix can ignore a signal")]

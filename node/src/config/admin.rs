@@ -44,8 +44,8 @@ impl AdminConfig {
     }
 
     pub(crate) fn validate(&self) -> Result<(), InvalidSetting> {
-        let reached = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
-        match reached {
+        let exposed = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
+        match exposed {
             Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => {
                 Err(InvalidSetting::AdminTokensWithoutTls(listen))
             }

@@ -105,8 +105,8 @@ pub fn default_config(listen: SocketAddr) -> ConfigFile {
     let mut config = ConfigFile::new(listen);
     // TCP and UDP ports are separate. Reusing the UDP port number avoids clashes between nodes on one machine.
     config.http = Some(HttpSettings::local(port));
-    let above = port.checked_add(ADMIN_PORT_OFFSET);
-    config.operations.listen = above.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let admin_port = port.checked_add(ADMIN_PORT_OFFSET);
+    config.operations.listen = admin_port.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     config
 }
 
@@ -114,17 +114,17 @@ pub fn default_config(listen: SocketAddr) -> ConfigFile {
 ///
 /// # Errors
 /// Returns an [`InitError`]. An existing node is left unchanged.
-pub fn init(wish: &InitOptions) -> Result<NodeFile, InitError> {
-    init_with(wish, &default_config(wish.listen))
+pub fn init(options: &InitOptions) -> Result<NodeFile, InitError> {
+    init_with(options, &default_config(options.listen))
 }
 
 /// Like [`init`], but writes the given configuration.
 ///
 /// # Errors
 /// The same as for [`init`].
-pub fn init_with(wish: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
-    let dir = &wish.dir;
-    let failed = |source| InitError::File {
+pub fn init_with(options: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
+    let dir = &options.dir;
+    let io_error = |source| InitError::File {
         path: dir.clone(),
         source,
     };
@@ -132,27 +132,29 @@ pub fn init_with(wish: &InitOptions, config: &ConfigFile) -> Result<NodeFile, In
         return Err(InitError::Exists { dir: dir.clone() });
     }
     // This rolls back an interrupted attempt, so its key file does not fail the check below.
-    let staging = Staging::begin(dir).map_err(failed)?;
+    let staging = Staging::begin(dir).map_err(io_error)?;
     if dir.join(KEY_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }
-    let public = stage(&staging, wish, config)?;
-    staging.publish(CONFIG_FILE).map_err(failed)?;
+    let public = stage(&staging, options, config)?;
+    staging.publish(CONFIG_FILE).map_err(io_error)?;
     Ok(public)
 }
 
 /// Writes the files of a new node into `staging`.
-pub(crate) fn stage(staging: &Staging, wish: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
+pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
     let InitOptions {
         name,
         address,
         passphrase,
         ..
-    } = wish;
+    } = options;
     staging.subdirectory(DATA_DIR).map_err(|source| match source.kind() {
-        std::io::ErrorKind::AlreadyExists => InitError::Exists { dir: wish.dir.clone() },
+        std::io::ErrorKind::AlreadyExists => InitError::Exists {
+            dir: options.dir.clone(),
+        },
         _ => InitError::File {
-            path: wish.dir.join(DATA_DIR),
+            path: options.dir.join(DATA_DIR),
             source,
         },
     })?;
@@ -178,12 +180,12 @@ pub(crate) fn stage(staging: &Staging, wish: &InitOptions, config: &ConfigFile) 
 /// Returns an [`InitError`]. An existing next key is left unchanged.
 pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
     let unreadable = |error: ReadError| InitError::Public(error.to_string());
-    let now = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(unreadable)?;
+    let current = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(unreadable)?;
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
     let public = NodeFile {
         key: key.public(),
-        address: address.unwrap_or(now.address),
-        ..now
+        address: address.unwrap_or(current.address),
+        ..current
     };
     key_file::write(&dir.join(NEXT_KEY_FILE), &key, passphrase)?;
     public
@@ -244,16 +246,16 @@ pub fn read_incarnation(data: &Path) -> Result<(Incarnation, bool), InitError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(InitError::NoIncarnation { path }),
         Err(source) => return Err(InitError::File { path, source }),
     };
-    let not = |message: String| InitError::NotAnIncarnation {
+    let malformed = |message: String| InitError::NotAnIncarnation {
         path: path.clone(),
         message,
     };
-    let file: IncarnationFile = toml::from_str(&text).map_err(|error| not(error.to_string()))?;
+    let file: IncarnationFile = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
     if file.format != 1 {
-        return Err(not(format!("unsupported format version {}", file.format)));
+        return Err(malformed(format!("unsupported format version {}", file.format)));
     }
     let mut bytes = [0; 16];
-    hex::decode_to_slice(&file.incarnation, &mut bytes).map_err(|error| not(error.to_string()))?;
+    hex::decode_to_slice(&file.incarnation, &mut bytes).map_err(|error| malformed(error.to_string()))?;
     Ok((Incarnation(bytes), file.used))
 }
 
@@ -278,20 +280,20 @@ fn write_incarnation(data: &Path, incarnation: Incarnation, used: bool) -> Resul
 }
 
 fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
-    let failed = |source| InitError::File {
+    let io_error = |source| InitError::File {
         path: path.to_owned(),
         source,
     };
-    let mut file = File::create_new(path).map_err(failed)?;
+    let mut file = File::create_new(path).map_err(io_error)?;
     file.write_all(text.as_bytes())
         .and_then(|()| file.sync_all())
-        .map_err(failed)
+        .map_err(io_error)
 }
 
 fn sync_dir(dir: &Path) -> Result<(), InitError> {
-    let failed = |source| InitError::File {
+    let io_error = |source| InitError::File {
         path: dir.to_owned(),
         source,
     };
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error)
 }

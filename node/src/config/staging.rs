@@ -208,12 +208,12 @@ fn chown_tree(staged: &Path, owner: &fs::Metadata) -> io::Result<()> {
     let (Some(staging), Some(name)) = (staged.parent(), staged.file_name()) else {
         return Ok(());
     };
-    // The owner of the target can swap the staging directory for a link. Changing owners only below a descriptor of a
-    // directory that is closed to others keeps that from reaching other files.
+    // The owner of the target could replace the staging directory with a symlink. To keep `chown` from reaching other
+    // files, it is applied only relative to a descriptor of a directory that no other user can access.
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let anchor = File::from(rustix::fs::open(staging, flags, Mode::empty())?);
-    let found = anchor.metadata()?;
-    if found.uid() != 0 || found.mode() & 0o077 != 0 {
+    let metadata = anchor.metadata()?;
+    if metadata.uid() != 0 || metadata.mode() & 0o077 != 0 {
         // The file system decides owners and modes itself, as NFS does with root squashing.
         return Ok(());
     }
@@ -250,7 +250,7 @@ fn names(dir: &Path) -> io::Result<Vec<PathBuf>> {
 fn exists(path: &Path) -> io::Result<bool> {
     match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        found => found.map(|_| true),
+        result => result.map(|_| true),
     }
 }
 

@@ -58,10 +58,10 @@ pub(super) fn log_level_warning(filter: &str) -> Option<String> {
         "all",
     ];
     let is_module_letter = |letter: char| letter.is_ascii_alphanumeric() || "_:-".contains(letter);
-    let is_wrong = |word: &&str| !word.chars().all(is_module_letter) || NOT_LEVELS.contains(&&*word.to_lowercase());
+    let is_mistyped = |word: &&str| !word.chars().all(is_module_letter) || NOT_LEVELS.contains(&&*word.to_lowercase());
     // Span filters, in brackets, have a syntax of their own.
     let mut words = filter.split(',').map(str::trim).filter(|word| !word.contains('='));
-    let word = words.find(is_wrong).filter(|_| !filter.contains('['))?;
+    let word = words.find(is_mistyped).filter(|_| !filter.contains('['))?;
     Some(format!(
         "log: {word:?} is neither a level nor a module; the levels are off, error, warn, info, debug and trace"
     ))

@@ -61,11 +61,11 @@ impl Timing {
                 max,
             });
         }
-        let most = self.election_ms / HEARTBEATS_PER_ELECTION;
-        if !(TICK_MS..=most).contains(&self.heartbeat_ms) {
+        let max_heartbeat_ms = self.election_ms / HEARTBEATS_PER_ELECTION;
+        if !(TICK_MS..=max_heartbeat_ms).contains(&self.heartbeat_ms) {
             return Err(InvalidSetting::Heartbeat {
                 min: TICK_MS,
-                max: most,
+                max: max_heartbeat_ms,
             });
         }
         Ok(())

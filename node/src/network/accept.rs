@@ -25,13 +25,13 @@ use crate::protocol::peer::{BULK_ALPN, PEER_ALPN};
 pub(crate) const PROTOCOLS: [&[u8]; 4] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN_2, CLIENT_ALPN];
 
 /// Accepts connections until the network is closed.
-pub(crate) async fn run(shared: Arc<NetworkContext>) {
-    let max = shared.settings.max_handshakes;
+pub(crate) async fn run(context: Arc<NetworkContext>) {
+    let max = context.settings.max_handshakes;
     let handshakes = Arc::new(Semaphore::new(max));
     loop {
         let incoming = tokio::select! {
-            Some(incoming) = shared.endpoint.accept() => incoming,
-            _ = shared.closed() => return,
+            Some(incoming) = context.endpoint.accept() => incoming,
+            _ = context.closed() => return,
             else => return,
         };
         let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else {
@@ -43,17 +43,17 @@ pub(crate) async fn run(shared: Arc<NetworkContext>) {
             let _ = incoming.retry();
             continue;
         }
-        tokio::spawn(handle_incoming(Arc::clone(&shared), incoming, permit));
+        tokio::spawn(handle_incoming(Arc::clone(&context), incoming, permit));
     }
 }
 
 /// Completes the handshake, and dispatches the connection by its ALPN protocol.
-async fn handle_incoming(shared: Arc<NetworkContext>, incoming: Incoming, permit: OwnedSemaphorePermit) {
+async fn handle_incoming(context: Arc<NetworkContext>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let Ok(connecting) = incoming.accept() else {
         return;
     };
     let from = connecting.remote_address();
-    let connection = match timeout(shared.settings.handshake_timeout, connecting).await {
+    let connection = match timeout(context.settings.handshake_timeout, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
             tracing::debug!(%from, %error, "handshake failed");
@@ -65,25 +65,25 @@ async fn handle_incoming(shared: Arc<NetworkContext>, incoming: Incoming, permit
         }
     };
     drop(permit);
-    let (Some(key), Some(spoken)) = (proven_key(&connection), negotiated_protocol(&connection)) else {
+    let (Some(key), Some(alpn)) = (proven_key(&connection), negotiated_protocol(&connection)) else {
         close(&connection, CloseCode::Protocol);
         return;
     };
-    match spoken.as_slice() {
-        CLIENT_ALPN | CLIENT_ALPN_2 => serve_client(&shared, key, connection).await,
+    match alpn.as_slice() {
+        CLIENT_ALPN | CLIENT_ALPN_2 => serve_client(&context, key, connection).await,
         PEER_ALPN => {
-            if let Some(slot) = authorise_peer(&shared, key, &connection) {
+            if let Some(slot) = authorise_peer(&context, key, &connection) {
                 let dialler = RemotePeer {
                     slot,
                     key,
                     dialled: None,
                 };
-                session::run(&shared, dialler, connection).await;
+                session::run(&context, dialler, connection).await;
             }
         }
         BULK_ALPN => {
-            if let Some(slot) = authorise_peer(&shared, key, &connection) {
-                bulk::handshake_incoming(&shared, slot, &connection).await;
+            if let Some(slot) = authorise_peer(&context, key, &connection) {
+                bulk::handshake_incoming(&context, slot, &connection).await;
             }
         }
         _ => close(&connection, CloseCode::Protocol),
@@ -92,10 +92,10 @@ async fn handle_incoming(shared: Arc<NetworkContext>, incoming: Incoming, permit
 
 /// Returns the peer's slot and lets it open streams, if its key is known and it has a lower slot than this node.
 /// Otherwise closes the connection.
-fn authorise_peer(shared: &NetworkContext, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
-    let slot = shared.directory.borrow().slot_of(&key);
+fn authorise_peer(context: &NetworkContext, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
+    let slot = context.directory.borrow().slot_of(&key);
     match slot {
-        Some(slot) if slot < shared.settings.slot => {
+        Some(slot) if slot < context.settings.slot => {
             quic::allow_peer_streams(connection);
             Some(slot)
         }
@@ -111,20 +111,20 @@ fn authorise_peer(shared: &NetworkContext, key: PublicKey, connection: &quinn::C
 }
 
 /// Serves a client connection, if its key is authorised and the connection limits allow it.
-async fn serve_client(shared: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
-    let known = shared.directory.borrow().members.contains(&key);
-    if !known {
+async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection: quinn::Connection) {
+    let is_member = context.directory.borrow().members.contains(&key);
+    if !is_member {
         refuse_unknown_key(key, &connection);
         return;
     }
-    let Some(ticket) = shared.clients.try_acquire(key, shared.settings.max_clients) else {
+    let Some(permit) = context.clients.try_acquire(key, context.settings.max_clients) else {
         tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };
     quic::allow_client_stream(&connection);
-    client_connection::run(shared, key, connection).await;
-    drop(ticket);
+    client_connection::run(context, key, connection).await;
+    drop(permit);
 }
 
 fn refuse_unknown_key(key: PublicKey, connection: &quinn::Connection) {

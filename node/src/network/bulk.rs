@@ -35,23 +35,23 @@ pub(crate) struct BulkConnection {
 
 /// Maintains the bulk connection on the dialling side, until the session ends.
 pub(crate) async fn maintain(
-    shared: Arc<NetworkContext>,
+    context: Arc<NetworkContext>,
     session: Arc<PeerSession>,
     address: PeerAddress,
 ) -> CloseWith {
     loop {
-        if let Ok(connection) = connect(&shared, &address, BULK_ALPN).await {
+        if let Ok(connection) = connect(&context, &address, BULK_ALPN).await {
             match timeout(
-                shared.settings.handshake_timeout,
-                handshake_outgoing(&shared, &session, &connection),
+                context.settings.handshake_timeout,
+                handshake_outgoing(&context, &session, &connection),
             )
             .await
             {
-                Ok(Ok(lane)) => {
-                    session.bulk_connections.send(lane).await.ok()?;
+                Ok(Ok(bulk)) => {
+                    session.bulk_connections.send(bulk).await.ok()?;
                     connection.closed().await;
                 }
-                Ok(Err(end)) => close(&connection, end.unwrap_or(CloseCode::Protocol)),
+                Ok(Err(close_with)) => close(&connection, close_with.unwrap_or(CloseCode::Protocol)),
                 Err(_) => close(&connection, CloseCode::Protocol),
             }
         }
@@ -61,12 +61,12 @@ pub(crate) async fn maintain(
 
 /// The dialling side's handshake: sends the session tag, and checks that the peer echoes it.
 async fn handshake_outgoing(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     session: &PeerSession,
     connection: &quinn::Connection,
 ) -> Result<BulkConnection, CloseWith> {
-    let stream = send_tag(shared, session.slot, &session.tag, connection).await?;
-    let (reader, tag) = receive_tag(shared, session.slot, connection).await?;
+    let stream = send_tag(context, session.slot, &session.tag, connection).await?;
+    let (reader, tag) = receive_tag(context, session.slot, connection).await?;
     if tag != session.tag {
         return Err(Some(CloseCode::Protocol));
     }
@@ -78,48 +78,48 @@ async fn handshake_outgoing(
 }
 
 /// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
-pub(crate) async fn handshake_incoming(shared: &NetworkContext, slot: Slot, connection: &quinn::Connection) {
-    let joined = async {
-        let (reader, tag) = receive_tag(shared, slot, connection).await?;
-        let session = shared.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;
-        let stream = send_tag(shared, slot, &tag, connection).await?;
-        let lane = BulkConnection {
+pub(crate) async fn handshake_incoming(context: &NetworkContext, slot: Slot, connection: &quinn::Connection) {
+    let attach = async {
+        let (reader, tag) = receive_tag(context, slot, connection).await?;
+        let session = context.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;
+        let stream = send_tag(context, slot, &tag, connection).await?;
+        let bulk = BulkConnection {
             connection: connection.clone(),
             stream,
             reader,
         };
         session
             .bulk_connections
-            .send(lane)
+            .send(bulk)
             .await
             .map_err(|_| Some(CloseCode::Replaced))
     };
-    let code = match timeout(shared.settings.handshake_timeout, joined).await {
+    let code = match timeout(context.settings.handshake_timeout, attach).await {
         Ok(Ok(())) => return,
-        Ok(Err(end)) => end.unwrap_or(CloseCode::Protocol),
+        Ok(Err(close_with)) => close_with.unwrap_or(CloseCode::Protocol),
         Err(_) => CloseCode::Protocol,
     };
     close(connection, code);
 }
 
 async fn send_tag(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     to: Slot,
     tag: &SessionTag,
     connection: &quinn::Connection,
 ) -> Result<SendStream, CloseWith> {
-    let mut first = framed(&preamble(shared, to)).to_vec();
+    let mut first = framed(&preamble(context, to)).to_vec();
     first.extend_from_slice(&framed(tag));
     open_stream(connection, &first.into()).await.ok_or(None)
 }
 
 async fn receive_tag(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     from: Slot,
     connection: &quinn::Connection,
 ) -> Result<(FrameReader<RecvStream>, SessionTag), CloseWith> {
     let stream = connection.accept_uni().await.map_err(|_| None)?;
-    let mut reader = accept(shared, from, stream).await?;
+    let mut reader = accept(context, from, stream).await?;
     match reader.next_value::<SessionTag>().await {
         Ok(Some(tag)) => Ok((reader, tag)),
         Ok(None) => Err(Some(CloseCode::Protocol)),

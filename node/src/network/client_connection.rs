@@ -71,13 +71,13 @@ impl ConnectionBudget {
     }
 
     /// Reserves capacity for a request of `bytes` bytes. Returns `None` if the client must retry later.
-    fn try_reserve(&self, call: &AnyRequestBody, bytes: usize) -> Option<RequestPermit> {
+    fn try_reserve(&self, body: &AnyRequestBody, bytes: usize) -> Option<RequestPermit> {
         let bytes = u32::try_from(bytes).ok()?;
-        let waits = call.is_long_poll();
+        let is_long_poll = body.is_long_poll();
         Some(RequestPermit {
             _waiting: Arc::clone(&self.waiting).try_acquire_owned().ok()?,
             _request: Arc::clone(&self.requests).try_acquire_many_owned(bytes).ok()?,
-            _await: if waits {
+            _await: if is_long_poll {
                 Some(Arc::clone(&self.awaits).try_acquire_owned().ok()?)
             } else {
                 None
@@ -94,48 +94,48 @@ struct QueuedResponse {
 }
 
 /// Serves a client until it disconnects, its key is revoked or the network is closed.
-pub(crate) async fn run(shared: &Arc<NetworkContext>, caller: PublicKey, connection: quinn::Connection) {
+pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connection: quinn::Connection) {
     let stream = tokio::select! {
         stream = connection.accept_bi() => stream,
-        code = shared.closed() => {
+        code = context.closed() => {
             close(&connection, code);
             return;
         }
-        () = shared.wait_while(|directory| directory.members.contains(&caller)) => {
+        () = context.wait_while(|directory| directory.members.contains(&caller)) => {
             close(&connection, CloseCode::Stranger);
             return;
         }
     };
-    let Ok((sending, receiving)) = stream else {
+    let Ok((send_stream, recv_stream)) = stream else {
         return;
     };
-    let (outgoing, answers) = mpsc::unbounded_channel();
-    let mut writer = tokio::spawn(write(sending, answers));
-    let mut calls = JoinSet::new();
+    let (outgoing, responses) = mpsc::unbounded_channel();
+    let mut writer = tokio::spawn(write(send_stream, responses));
+    let mut tasks = JoinSet::new();
     let mut client = ClientConnection {
         caller,
-        handler: Arc::clone(&shared.calls),
+        handler: Arc::clone(&context.calls),
         budget: ConnectionBudget::new(),
         outgoing,
     };
-    let reader = FrameReader::new(receiving, MAX_REQUEST_BYTES);
-    let (end, drain) = tokio::select! {
-        end = client.read(reader, &mut calls) => (end, end.is_none()),
+    let reader = FrameReader::new(recv_stream, MAX_REQUEST_BYTES);
+    let (close_with, drain) = tokio::select! {
+        close_with = client.read(reader, &mut tasks) => (close_with, close_with.is_none()),
         _ = &mut writer => (None, false),
-        code = shared.closed() => (Some(code), code == CloseCode::Stopping),
-        () = shared.wait_while(|directory| directory.members.contains(&caller)) => (Some(CloseCode::Stranger), false),
+        code = context.closed() => (Some(code), code == CloseCode::Stopping),
+        () = context.wait_while(|directory| directory.members.contains(&caller)) => (Some(CloseCode::Stranger), false),
     };
     if drain && connection.close_reason().is_none() {
         let drained = async {
-            while calls.join_next().await.is_some() {}
+            while tasks.join_next().await.is_some() {}
             drop(client);
             let _ = (&mut writer).await;
         };
-        let _ = timeout(shared.settings.drain_timeout, drained).await;
+        let _ = timeout(context.settings.drain_timeout, drained).await;
     }
-    calls.shutdown().await;
+    tasks.shutdown().await;
     writer.abort();
-    match end {
+    match close_with {
         Some(code) => close(&connection, code),
         // The client finished its stream, so close without an error.
         None => connection.close(VarInt::from_u32(0), b""),
@@ -152,85 +152,99 @@ struct ClientConnection {
 
 impl ClientConnection {
     /// Dispatches requests until the stream ends. Returns a close code if the client violated the protocol.
-    async fn read(&mut self, mut reader: FrameReader<RecvStream>, calls: &mut JoinSet<()>) -> CloseWith {
+    async fn read(&mut self, mut reader: FrameReader<RecvStream>, tasks: &mut JoinSet<()>) -> CloseWith {
         loop {
-            while calls.try_join_next().is_some() {}
+            while tasks.try_join_next().is_some() {}
             let bytes = match reader.next().await {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => return None,
                 Err(error) => return close_code_for(&error),
             };
-            let (number, call) = match AnyRequestBody::decode_request(&bytes) {
+            let (number, body) = match AnyRequestBody::decode_request(&bytes) {
                 Ok(request) => request,
                 Err(error) => {
                     tracing::warn!(client = %self.caller, %error, "client sent a malformed request");
                     return Some(CloseCode::Protocol);
                 }
             };
-            match self.budget.try_reserve(&call, bytes.len()) {
-                Some(charge) => self.dispatch(number, call, charge, calls),
-                None => self.respond_busy(number, &call).await?,
+            match self.budget.try_reserve(&body, bytes.len()) {
+                Some(permit) => self.dispatch(number, body, permit, tasks),
+                None => self.respond_busy(number, &body).await?,
             }
         }
     }
 
-    fn dispatch(&self, number: u64, call: AnyRequestBody, charge: RequestPermit, calls: &mut JoinSet<()>) {
+    fn dispatch(&self, number: u64, body: AnyRequestBody, permit: RequestPermit, tasks: &mut JoinSet<()>) {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
-        if let AnyRequestBody::Base(RequestBody::Submit { transaction }) = call {
+        if let AnyRequestBody::Base(RequestBody::Submit { transaction }) = body {
             // The response is small, so the limit on pending requests is enough to bound its memory.
-            let reply = Responder::new(move |answer| {
-                let frame = encode(number, answer);
-                let (_place, _room) = (Some(charge), None);
-                let _gone = outgoing.send(QueuedResponse { frame, _place, _room });
+            let reply = Responder::new(move |response| {
+                let frame = encode(number, response);
+                let (_request_permit, _response_permit) = (Some(permit), None);
+                let _gone = outgoing.send(QueuedResponse {
+                    frame,
+                    _place: _request_permit,
+                    _room: _response_permit,
+                });
             });
             return self.handler.submit(caller, transaction, reply);
         }
         let handler = Arc::clone(&self.handler);
-        let answers = Arc::clone(&self.budget.answers);
-        calls.spawn(async move {
-            let Ok(mut room) = answers.acquire_many_owned(max_response_bytes(&call)).await else {
+        let response_budget = Arc::clone(&self.budget.answers);
+        tasks.spawn(async move {
+            let Ok(mut reservation) = response_budget.acquire_many_owned(max_response_bytes(&body)).await else {
                 return;
             };
-            let answer = match call {
-                AnyRequestBody::Base(call) => handler.call(caller, call).await,
-                AnyRequestBody::Extended(call) => handler.call_extended(caller, call).await,
+            let response = match body {
+                AnyRequestBody::Base(body) => handler.call(caller, body).await,
+                AnyRequestBody::Extended(body) => handler.call_extended(caller, body).await,
             };
-            let frame = encode(number, answer);
+            let frame = encode(number, response);
             // Release the unused part of the reservation now.
-            let spare = room.num_permits().saturating_sub(frame.len());
-            drop(room.split(spare));
-            let (_place, _room) = (Some(charge), Some(room));
-            let _gone = outgoing.send(QueuedResponse { frame, _place, _room });
+            let spare = reservation.num_permits().saturating_sub(frame.len());
+            drop(reservation.split(spare));
+            let (_request_permit, _response_permit) = (Some(permit), Some(reservation));
+            let _gone = outgoing.send(QueuedResponse {
+                frame,
+                _place: _request_permit,
+                _room: _response_permit,
+            });
         });
     }
 
     /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
-    async fn respond_busy(&self, number: u64, call: &AnyRequestBody) -> Option<()> {
-        let answer = match call {
+    async fn respond_busy(&self, number: u64, body: &AnyRequestBody) -> Option<()> {
+        let response = match body {
             AnyRequestBody::Base(RequestBody::Submit { .. }) => ResponseBody::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             }),
             _ => ResponseBody::Unavailable(Unavailable::Busy),
         };
-        let _room = Some(Arc::clone(&self.budget.refusals).acquire_owned().await.ok()?);
-        let frame = encode(number, answer);
-        let _place = None;
-        self.outgoing.send(QueuedResponse { frame, _place, _room }).ok()
+        let _response_permit = Some(Arc::clone(&self.budget.refusals).acquire_owned().await.ok()?);
+        let frame = encode(number, response);
+        let _request_permit = None;
+        self.outgoing
+            .send(QueuedResponse {
+                frame,
+                _place: _request_permit,
+                _room: _response_permit,
+            })
+            .ok()
     }
 }
 
-/// The bytes to reserve for the response to `call`.
-fn max_response_bytes(call: &AnyRequestBody) -> u32 {
-    let bytes = match call {
-        AnyRequestBody::Base(call) => max_base_response_bytes(call),
+/// The bytes to reserve for the response to `body`.
+fn max_response_bytes(body: &AnyRequestBody) -> u32 {
+    let bytes = match body {
+        AnyRequestBody::Base(body) => max_base_response_bytes(body),
         AnyRequestBody::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-const fn max_base_response_bytes(call: &RequestBody) -> usize {
-    match call {
+const fn max_base_response_bytes(body: &RequestBody) -> usize {
+    match body {
         RequestBody::Submit { .. }
         | RequestBody::Lookup { .. }
         | RequestBody::Status
@@ -240,7 +254,7 @@ const fn max_base_response_bytes(call: &RequestBody) -> usize {
         RequestBody::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
         RequestBody::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
         RequestBody::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
-        // These may wait a long time, so they reserve little. `MAX_AWAITS` bounds their number instead.
+        // Long polls can wait for seconds, so they reserve little. `MAX_LONG_POLLS` bounds their number instead.
         RequestBody::Await { .. } | RequestBody::AwaitCertified { .. } | RequestBody::Backup { .. } => {
             SMALL_RESPONSE_BYTES
         }
@@ -253,8 +267,11 @@ const fn max_base_response_bytes(call: &RequestBody) -> usize {
 }
 
 /// Encodes a response, or an error response if it would exceed the size limit.
-fn encode(number: u64, answer: ResponseBody) -> Bytes {
-    let bytes = codec::encode(&Response { number, answer });
+fn encode(number: u64, response: ResponseBody) -> Bytes {
+    let bytes = codec::encode(&Response {
+        number,
+        answer: response,
+    });
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();
     }
@@ -262,29 +279,33 @@ fn encode(number: u64, answer: ResponseBody) -> Bytes {
         "the response would have {} bytes, which exceeds the limit; request less at a time",
         bytes.len()
     );
-    let answer = ResponseBody::Unavailable(Unavailable::Invalid(detail));
-    codec::encode(&Response { number, answer }).into()
+    let response = ResponseBody::Unavailable(Unavailable::Invalid(detail));
+    codec::encode(&Response {
+        number,
+        answer: response,
+    })
+    .into()
 }
 
 /// Writes responses until the channel closes or the stream fails.
-async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<QueuedResponse>) {
+async fn write(mut stream: SendStream, mut responses: mpsc::UnboundedReceiver<QueuedResponse>) {
     let mut batch = FrameBatch::default();
-    let mut taken = Vec::new();
+    let mut received = Vec::new();
     loop {
         let count = tokio::select! {
-            count = answers.recv_many(&mut taken, RESPONSE_BATCH) => count,
+            count = responses.recv_many(&mut received, RESPONSE_BATCH) => count,
             _ = stream.stopped() => return,
         };
         if count == 0 {
             break;
         }
-        for outgoing in &taken {
-            batch.push(&outgoing.frame);
+        for response in &received {
+            batch.push(&response.frame);
         }
         if batch.write(&mut stream).await.is_err() {
             return;
         }
-        taken.clear();
+        received.clear();
     }
     // Wait until the client has acknowledged everything.
     if stream.finish().is_ok() {

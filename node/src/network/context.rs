@@ -56,10 +56,10 @@ impl NetworkContext {
         code.unwrap_or(CloseCode::Stopping)
     }
 
-    /// Waits until the directory no longer satisfies `holds`.
-    pub(crate) async fn wait_while(&self, holds: impl Fn(&ConnectionDirectory) -> bool + Send) {
+    /// Waits until the directory no longer satisfies `condition`.
+    pub(crate) async fn wait_while(&self, condition: impl Fn(&ConnectionDirectory) -> bool + Send) {
         let mut directory = self.directory.clone();
-        if directory.wait_for(|directory| !holds(directory)).await.is_err() {
+        if directory.wait_for(|directory| !condition(directory)).await.is_err() {
             // The sender is gone, so the directory will never change again.
             std::future::pending::<()>().await;
         }
@@ -69,8 +69,8 @@ impl NetworkContext {
 impl ConnectionDirectory {
     /// The address to dial for `slot`. Successive attempts rotate through the slot's entries.
     pub(crate) fn peer(&self, slot: Slot, attempt: usize) -> Option<&PeerAddress> {
-        let places = || self.peers.iter().filter(|peer| peer.slot == slot);
-        places().nth(attempt.checked_rem(places().count())?)
+        let entries = || self.peers.iter().filter(|peer| peer.slot == slot);
+        entries().nth(attempt.checked_rem(entries().count())?)
     }
 
     /// The slot of a peer's key.
@@ -99,12 +99,12 @@ impl ClientConnections {
     /// key has reached its own limit.
     pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientPermit> {
         let mut counts = self.0.lock();
-        let own = counts.by_key.get(&key).copied().unwrap_or_default();
-        if counts.all >= max || own >= MAX_CONNECTIONS_PER_CLIENT {
+        let key_count = counts.by_key.get(&key).copied().unwrap_or_default();
+        if counts.all >= max || key_count >= MAX_CONNECTIONS_PER_CLIENT {
             return None;
         }
         counts.all = counts.all.saturating_add(1);
-        counts.by_key.insert(key, own.saturating_add(1));
+        counts.by_key.insert(key, key_count.saturating_add(1));
         Some(ClientPermit {
             clients: Arc::clone(self),
             key,
@@ -123,16 +123,16 @@ impl Drop for ClientPermit {
     fn drop(&mut self) {
         let mut counts = self.clients.0.lock();
         counts.all = counts.all.saturating_sub(1);
-        let left = counts
+        let remaining = counts
             .by_key
             .get(&self.key)
             .copied()
             .unwrap_or_default()
             .saturating_sub(1);
-        if left == 0 {
+        if remaining == 0 {
             counts.by_key.remove(&self.key);
         } else {
-            counts.by_key.insert(self.key, left);
+            counts.by_key.insert(self.key, remaining);
         }
     }
 }

@@ -54,84 +54,84 @@ pub(crate) enum DialError {
 }
 
 /// Spawns a dial loop for every peer with a higher slot, including peers that are added later.
-pub(crate) async fn run(shared: Arc<NetworkContext>) {
-    let mut directory = shared.directory.clone();
-    let mut begun = BTreeSet::new();
+pub(crate) async fn run(context: Arc<NetworkContext>) {
+    let mut directory = context.directory.clone();
+    let mut spawned = BTreeSet::new();
     loop {
-        let now = Arc::clone(&directory.borrow_and_update());
-        for peer in &now.peers {
-            if peer.slot > shared.settings.slot && begun.insert(peer.slot) {
-                tokio::spawn(maintain_session(Arc::clone(&shared), peer.slot));
+        let current = Arc::clone(&directory.borrow_and_update());
+        for peer in &current.peers {
+            if peer.slot > context.settings.slot && spawned.insert(peer.slot) {
+                tokio::spawn(maintain_session(Arc::clone(&context), peer.slot));
             }
         }
         tokio::select! {
             changed = directory.changed() => if changed.is_err() {
                 return;
             },
-            _ = shared.closed() => return,
+            _ = context.closed() => return,
         }
     }
 }
 
 /// Maintains a session with one peer until the network is closed.
-async fn maintain_session(shared: Arc<NetworkContext>, slot: Slot) {
-    let mut pause = MIN_BACKOFF;
-    let mut said = BTreeSet::new();
+async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
+    let mut backoff = MIN_BACKOFF;
+    let mut logged = BTreeSet::new();
     for attempt in 0_usize.. {
         let peer = tokio::select! {
-            peer = wait_for_address(&shared, slot, attempt) => peer,
-            _ = shared.closed() => return,
+            peer = wait_for_address(&context, slot, attempt) => peer,
+            _ = context.closed() => return,
         };
         let dialled = tokio::select! {
-            dialled = connect(&shared, &peer, PEER_ALPN) => dialled,
-            _ = shared.closed() => return,
+            dialled = connect(&context, &peer, PEER_ALPN) => dialled,
+            _ = context.closed() => return,
         };
         let address = peer.address.clone();
-        pause = match dialled {
+        backoff = match dialled {
             Ok(connection) => {
-                let begun = Instant::now();
+                let start = Instant::now();
                 let peer = RemotePeer {
                     slot,
                     key: peer.key,
                     dialled: Some(peer),
                 };
-                let kept = connection.clone();
-                let was_up = session::run(&shared, peer, connection).await;
+                let handle = connection.clone();
+                let was_up = session::run(&context, peer, connection).await;
                 if was_up {
-                    said.clear();
+                    logged.clear();
                 } else {
-                    log_dial_error(slot, &address, &close_error(&kept), &mut said);
+                    log_dial_error(slot, &address, &close_error(&handle), &mut logged);
                 }
-                if was_up && begun.elapsed() > STABLE_SESSION_TIME {
+                if was_up && start.elapsed() > STABLE_SESSION_TIME {
                     MIN_BACKOFF
                 } else {
-                    next_backoff(pause)
+                    next_backoff(backoff)
                 }
             }
             Err(error) => {
                 let next = if matches!(error, DialError::NoResponse) {
                     MIN_BACKOFF
                 } else {
-                    next_backoff(pause)
+                    next_backoff(backoff)
                 };
-                log_dial_error(slot, &address, &error, &mut said);
+                log_dial_error(slot, &address, &error, &mut logged);
                 next
             }
         };
         tokio::select! {
-            () = sleep(jittered(pause)) => {}
-            _ = shared.closed() => return,
+            () = sleep(jittered(backoff)) => {}
+            _ = context.closed() => return,
         }
     }
 }
 
 /// Logs why a peer is unreachable, once for each address and reason.
-fn log_dial_error(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(String, String)>) {
-    if said.len() >= MAX_REASONS {
-        said.clear();
+fn log_dial_error(slot: Slot, address: &str, error: &DialError, logged: &mut BTreeSet<(String, String)>) {
+    if logged.len() >= MAX_REASONS {
+        logged.clear();
     }
     let reason = error.to_string();
-    if said.insert((address.to_owned(), reason.clone())) {
+    if logged.insert((address.to_owned(), reason.clone())) {
         tracing::warn!(peer = %slot, address, reason, "cannot reach peer; retrying");
     }
 }
@@ -154,63 +154,63 @@ fn dial_error(error: &quinn::ConnectionError) -> DialError {
 
 /// Waits until the peer is in the directory. If it has several keys or addresses, successive attempts rotate through
 /// them.
-async fn wait_for_address(shared: &NetworkContext, slot: Slot, attempt: usize) -> PeerAddress {
+async fn wait_for_address(context: &NetworkContext, slot: Slot, attempt: usize) -> PeerAddress {
     loop {
-        let found = shared.directory.borrow().peer(slot, attempt).cloned();
+        let found = context.directory.borrow().peer(slot, attempt).cloned();
         if let Some(peer) = found {
             return peer;
         }
-        shared.wait_while(|directory| directory.peer(slot, 0).is_none()).await;
+        context.wait_while(|directory| directory.peer(slot, 0).is_none()).await;
     }
 }
 
 /// Connects to the peer and authenticates it. The peer may still refuse this node's key afterwards.
 pub(crate) async fn connect(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     peer: &PeerAddress,
     alpn: &[u8],
 ) -> Result<quinn::Connection, DialError> {
     let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
-    let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout.mul_f64(0.5));
+    let limit = DIAL_TIMEOUT.max(context.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
-        let made = timeout(limit, handshake(shared, address, peer.key, alpn)).await;
-        made.unwrap_or(Err(DialError::NoResponse))
+        let result = timeout(limit, handshake(context, address, peer.key, alpn)).await;
+        result.unwrap_or(Err(DialError::NoResponse))
     };
     first_to_connect(addresses, dial).await.map_err(|errors| {
         // Prefer an explicit error from one address to a timeout from another.
-        let is_silent = |error: &DialError| matches!(error, DialError::NoResponse);
+        let is_timeout = |error: &DialError| matches!(error, DialError::NoResponse);
         errors
             .into_iter()
-            .min_by_key(is_silent)
+            .min_by_key(is_timeout)
             .unwrap_or(DialError::NoResponse)
     })
 }
 
 async fn handshake(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     address: SocketAddr,
     key: PublicKey,
     alpn: &[u8],
 ) -> Result<quinn::Connection, DialError> {
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
-    let (crypto, other_key) = shared.identity.client(key, alpn).map_err(|error| refused(&error))?;
+    let (crypto, unexpected_key) = context.identity.client(key, alpn).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic::dial_config(shared.timeouts())));
-    let listening = shared.endpoint.local_addr().map_err(|error| refused(&error))?;
-    let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
-    let socket = if is_dual_stack || listening.is_ipv4() == address.is_ipv4() {
-        shared.endpoint.clone()
+    config.transport_config(Arc::new(quic::dial_config(context.timeouts())));
+    let local_address = context.endpoint.local_addr().map_err(|error| refused(&error))?;
+    let is_dual_stack = local_address.is_ipv6() && local_address.ip().is_unspecified();
+    let socket = if is_dual_stack || local_address.is_ipv4() == address.is_ipv4() {
+        context.endpoint.clone()
     } else {
-        shared.outgoing.socket_for(address).map_err(|error| refused(&error))?
+        context.outgoing.socket_for(address).map_err(|error| refused(&error))?
     };
     let connecting = socket.connect_with(config, address, SERVER_NAME);
     let connected = connecting.map_err(|error| refused(&error))?.await;
-    connected.map_err(|error| match other_key.get() {
+    connected.map_err(|error| match unexpected_key.get() {
         Some(key) => DialError::OtherKey(address, *key),
         None => dial_error(&error),
     })
 }
 
-fn next_backoff(pause: Duration) -> Duration {
-    pause.saturating_mul(2).min(MAX_BACKOFF)
+fn next_backoff(backoff: Duration) -> Duration {
+    backoff.saturating_mul(2).min(MAX_BACKOFF)
 }

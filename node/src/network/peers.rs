@@ -82,19 +82,19 @@ impl PeerSession {
     }
 
     fn stats(&self) -> SessionStats {
-        let counted = self.connection.stats();
-        let waiting = [&self.control, &self.log, &self.bulk]
+        let quic = self.connection.stats();
+        let queued_bytes = [&self.control, &self.log, &self.bulk]
             .map(SendQueue::queued_bytes)
             .into_iter();
-        let waiting = waiting.fold(0_usize, usize::saturating_add);
+        let queued_bytes = queued_bytes.fold(0_usize, usize::saturating_add);
         SessionStats {
             slot: self.slot,
-            round_trip: counted.path.rtt,
-            sent_packets: counted.path.sent_packets,
-            lost_packets: counted.path.lost_packets,
-            sent_bytes: counted.udp_tx.bytes,
-            received_bytes: counted.udp_rx.bytes,
-            waiting_bytes: u64::try_from(waiting).unwrap_or(u64::MAX),
+            round_trip: quic.path.rtt,
+            sent_packets: quic.path.sent_packets,
+            lost_packets: quic.path.lost_packets,
+            sent_bytes: quic.udp_tx.bytes,
+            received_bytes: quic.udp_rx.bytes,
+            waiting_bytes: u64::try_from(queued_bytes).unwrap_or(u64::MAX),
         }
     }
 
@@ -128,7 +128,7 @@ impl Peers {
         })))
     }
 
-    /// Queues an encoded frame ([`super::encode_frame`]) on a session. Never blocks.
+    /// Queues an encoded frame ([`crate::protocol::peer::encode_frame`]) on a session. Never blocks.
     ///
     /// Returns false and drops the frame if the session has ended, the queue for `class` is full or the frame is too
     /// long. True does not guarantee delivery: the session may end, and frames of [`StreamClass::Bulk`] may also be
@@ -160,7 +160,7 @@ impl Peers {
         slot: Slot,
         tag: SessionTag,
         connection: quinn::Connection,
-        lanes: mpsc::Sender<BulkConnection>,
+        bulk_connections: mpsc::Sender<BulkConnection>,
     ) -> (SessionGuard, Option<Arc<PeerSession>>) {
         let mut sessions = self.0.lock();
         sessions.last = SessionId(sessions.last.0.saturating_add(1));
@@ -172,17 +172,17 @@ impl Peers {
             control: SendQueue::new(CONTROL_QUEUE),
             log: SendQueue::new(LOG_QUEUE),
             bulk: SendQueue::new(BULK_QUEUE),
-            bulk_connections: lanes,
+            bulk_connections,
             queued: AtomicU64::new(0),
             backlog: Mutex::default(),
             ended: watch::Sender::new(false),
         });
         let replaced = sessions.current.insert(slot, Arc::clone(&session));
-        let entered = SessionGuard {
+        let guard = SessionGuard {
             peers: self.clone(),
             session,
         };
-        (entered, replaced)
+        (guard, replaced)
     }
 
     /// The session to which a bulk connection belongs.
@@ -227,9 +227,9 @@ impl Peers {
     #[must_use]
     pub fn load(&self) -> Vec<SessionStats> {
         let sessions: Vec<_> = self.0.lock().current.values().cloned().collect();
-        let mut load: Vec<SessionStats> = sessions.iter().map(|session| session.stats()).collect();
-        load.sort_unstable_by_key(|session| session.slot);
-        load
+        let mut all_stats: Vec<SessionStats> = sessions.iter().map(|session| session.stats()).collect();
+        all_stats.sort_unstable_by_key(|session| session.slot);
+        all_stats
     }
 }
 

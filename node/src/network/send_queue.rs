@@ -40,14 +40,14 @@ impl SendQueue {
 
     /// Appends a frame. Returns false if it does not fit.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
-        let mut waiting = self.waiting.lock();
-        let bytes = waiting.bytes.saturating_add(cost(&frame));
+        let mut queued = self.waiting.lock();
+        let bytes = queued.bytes.saturating_add(cost(&frame));
         if bytes > self.cap {
             return false;
         }
-        waiting.bytes = bytes;
-        waiting.frames.push_back(frame);
-        drop(waiting);
+        queued.bytes = bytes;
+        queued.frames.push_back(frame);
+        drop(queued);
         self.filled.notify_one();
         true
     }
@@ -60,27 +60,27 @@ impl SendQueue {
     /// Waits until the queue is not empty, and removes a batch of the oldest frames.
     pub(crate) async fn take(&self) -> Vec<Bytes> {
         loop {
-            let taken = self.take_now();
-            if !taken.is_empty() {
-                return taken;
+            let batch = self.take_now();
+            if !batch.is_empty() {
+                return batch;
             }
             self.filled.notified().await;
         }
     }
 
     fn take_now(&self) -> Vec<Bytes> {
-        let mut waiting = self.waiting.lock();
-        let mut taken = Vec::new();
+        let mut queued = self.waiting.lock();
+        let mut batch = Vec::new();
         let mut bytes = 0_usize;
         while bytes < TAKE_BYTES {
-            let Some(frame) = waiting.frames.pop_front() else {
+            let Some(frame) = queued.frames.pop_front() else {
                 break;
             };
             bytes = bytes.saturating_add(cost(&frame));
-            taken.push(frame);
+            batch.push(frame);
         }
-        waiting.bytes = waiting.bytes.saturating_sub(bytes);
-        taken
+        queued.bytes = queued.bytes.saturating_sub(bytes);
+        batch
     }
 }
 

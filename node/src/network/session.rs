@@ -52,12 +52,16 @@ struct SessionStreams {
 }
 
 /// Runs a session on an authenticated connection until it ends. Returns whether the session came up.
-pub(crate) async fn run(shared: &Arc<NetworkContext>, peer: RemotePeer, connection: quinn::Connection) -> bool {
-    let opened = timeout(shared.settings.handshake_timeout, open(shared, peer.slot, &connection)).await;
+pub(crate) async fn run(context: &Arc<NetworkContext>, peer: RemotePeer, connection: quinn::Connection) -> bool {
+    let opened = timeout(
+        context.settings.handshake_timeout,
+        open(context, peer.slot, &connection),
+    )
+    .await;
     let streams = match opened {
         Ok(Ok(streams)) => streams,
-        Ok(Err(end)) => {
-            if let Some(code) = end {
+        Ok(Err(close_with)) => {
+            if let Some(code) = close_with {
                 close(&connection, code);
             }
             return false;
@@ -72,51 +76,51 @@ pub(crate) async fn run(shared: &Arc<NetworkContext>, peer: RemotePeer, connecti
         close(&connection, CloseCode::Protocol);
         return false;
     }
-    let (lanes, lane) = mpsc::channel(1);
-    let (entered, replaced) = shared.peers.register(peer.slot, tag, connection.clone(), lanes);
+    let (bulk_sender, bulk_connections) = mpsc::channel(1);
+    let (guard, replaced) = context.peers.register(peer.slot, tag, connection.clone(), bulk_sender);
     if let Some(replaced) = replaced {
         close(&replaced.connection, CloseCode::Replaced);
         replaced.ended().await;
     }
-    report_and_drive(shared, &peer, &entered, streams, lane).await;
+    report_and_drive(context, &peer, &guard, streams, bulk_connections).await;
     true
 }
 
 /// Reports `Up`, runs the session, and reports `Down`.
 async fn report_and_drive(
-    shared: &Arc<NetworkContext>,
+    context: &Arc<NetworkContext>,
     peer: &RemotePeer,
-    entered: &SessionGuard,
+    guard: &SessionGuard,
     streams: SessionStreams,
-    lanes: mpsc::Receiver<BulkConnection>,
+    bulk_connections: mpsc::Receiver<BulkConnection>,
 ) {
-    let (slot, session) = (peer.slot, &entered.session);
+    let (slot, session) = (peer.slot, &guard.session);
     let id = session.id;
     let up = PeerEvent::Up { slot, session: id };
     tokio::select! {
-        sent = shared.events.send(up) => if sent.is_err() {
+        sent = context.events.send(up) => if sent.is_err() {
             close(&session.connection, CloseCode::Stopping);
             return;
         },
-        code = shared.closed() => {
+        code = context.closed() => {
             close(&session.connection, code);
             return;
         }
     }
     tracing::info!(peer = %slot, session = id.0, from = %session.connection.remote_address(), "peer is up");
-    let end = drive(shared, peer, session, streams, lanes).await;
-    if let Some(code) = end {
+    let close_with = drive(context, peer, session, streams, bulk_connections).await;
+    if let Some(code) = close_with {
         close(&session.connection, code);
     }
     let reason = session.connection.close_reason();
     let reason = reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string());
-    tracing::info!(peer = %slot, session = id.0, reason, code = ?end, "peer is down");
-    entered.unregister();
-    let down = shared.events.send(PeerEvent::Down { slot, session: id });
+    tracing::info!(peer = %slot, session = id.0, reason, code = ?close_with, "peer is down");
+    guard.unregister();
+    let down = context.events.send(PeerEvent::Down { slot, session: id });
     tokio::pin!(down);
     tokio::select! {
         _ = &mut down => {}
-        _ = shared.closed() => {
+        _ = context.closed() => {
             // The receiver of the events may itself be waiting for the network to close, so do not wait forever.
             let _ = timeout(DOWN_EVENT_TIMEOUT, down).await;
         }
@@ -125,26 +129,26 @@ async fn report_and_drive(
 
 /// Opens this side's streams and reads the other side's first preamble.
 async fn open(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     slot: Slot,
     connection: &quinn::Connection,
 ) -> Result<SessionStreams, CloseWith> {
-    let preamble = framed(&preamble(shared, slot));
+    let preamble = framed(&preamble(context, slot));
     let control = open_stream(connection, &preamble).await.ok_or(None)?;
     // This fails only if the stream is closed, which the next write detects.
     let _ = control.set_priority(1);
     let log = open_stream(connection, &preamble).await.ok_or(None)?;
     let first = connection.accept_uni().await.map_err(|_| None)?;
-    let first = accept(shared, slot, first).await?;
+    let first = accept(context, slot, first).await?;
     Ok(SessionStreams { control, log, first })
 }
 
 /// The preamble that this node sends at the start of every stream to the peer `to`.
-pub(crate) fn preamble(shared: &NetworkContext, to: Slot) -> Preamble {
+pub(crate) fn preamble(context: &NetworkContext, to: Slot) -> Preamble {
     Preamble {
         version: PEER_VERSION,
-        network: shared.settings.network,
-        from: shared.settings.slot,
+        network: context.settings.network,
+        from: context.settings.slot,
         to,
     }
 }
@@ -158,15 +162,15 @@ pub(crate) async fn open_stream(connection: &quinn::Connection, first: &Bytes) -
 
 /// Reads the preamble of an incoming stream, and checks its version, network and slots.
 pub(crate) async fn accept(
-    shared: &NetworkContext,
+    context: &NetworkContext,
     from: Slot,
     stream: RecvStream,
 ) -> Result<FrameReader<RecvStream>, CloseWith> {
     let mut reader = FrameReader::new(stream, MAX_PREAMBLE_BYTES);
     let expected = Preamble {
         from,
-        to: shared.settings.slot,
-        ..preamble(shared, from)
+        to: context.settings.slot,
+        ..preamble(context, from)
     };
     match reader.next_value::<Preamble>().await {
         Ok(Some(given)) if given == expected => Ok(reader),
@@ -186,40 +190,40 @@ pub(crate) fn close_code_for(error: &FrameError) -> CloseWith {
 
 /// Sends and receives frames until the session ends. All of the session's tasks have stopped when this returns.
 async fn drive(
-    shared: &Arc<NetworkContext>,
+    context: &Arc<NetworkContext>,
     peer: &RemotePeer,
     session: &Arc<PeerSession>,
     streams: SessionStreams,
-    mut lanes: mpsc::Receiver<BulkConnection>,
+    mut bulk_connections: mpsc::Receiver<BulkConnection>,
 ) -> CloseWith {
-    let mut main = JoinSet::new();
+    let mut main_tasks = JoinSet::new();
     let SessionStreams { control, log, first } = streams;
-    let writing = Arc::clone(session);
-    main.spawn(async move { write(control, &writing.control).await });
-    let writing = Arc::clone(session);
-    main.spawn(async move { write(log, &writing.log).await });
-    main.spawn(read(Arc::clone(shared), Arc::clone(session), first));
-    main.spawn(read_log_stream(Arc::clone(shared), Arc::clone(session)));
+    let writer_session = Arc::clone(session);
+    main_tasks.spawn(async move { write(control, &writer_session.control).await });
+    let writer_session = Arc::clone(session);
+    main_tasks.spawn(async move { write(log, &writer_session.log).await });
+    main_tasks.spawn(read(Arc::clone(context), Arc::clone(session), first));
+    main_tasks.spawn(read_log_stream(Arc::clone(context), Arc::clone(session)));
     if let Some(address) = peer.dialled.clone() {
-        main.spawn(bulk::maintain(Arc::clone(shared), Arc::clone(session), address));
+        main_tasks.spawn(bulk::maintain(Arc::clone(context), Arc::clone(session), address));
     }
-    let mut second = ActiveBulk::default();
-    let end = loop {
+    let mut active_bulk = ActiveBulk::default();
+    let close_with = loop {
         tokio::select! {
-            Some(ended) = main.join_next() => break ended.unwrap_or(None),
-            Some(lane) = lanes.recv() => second.replace(shared, session, lane).await,
-            Some(ended) = second.tasks.join_next(), if !second.tasks.is_empty() => {
-                second.stop(ended.unwrap_or(None).unwrap_or(CloseCode::Replaced)).await;
+            Some(result) = main_tasks.join_next() => break result.unwrap_or(None),
+            Some(connection) = bulk_connections.recv() => active_bulk.replace(context, session, connection).await,
+            Some(result) = active_bulk.tasks.join_next(), if !active_bulk.tasks.is_empty() => {
+                active_bulk.stop(result.unwrap_or(None).unwrap_or(CloseCode::Replaced)).await;
             }
-            () = shared.wait_while(|directory| directory.slot_of(&peer.key) == Some(peer.slot)) => {
+            () = context.wait_while(|directory| directory.slot_of(&peer.key) == Some(peer.slot)) => {
                 break Some(CloseCode::Stranger);
             }
-            code = shared.closed() => break Some(code),
+            code = context.closed() => break Some(code),
         }
     };
-    main.shutdown().await;
-    second.stop(end.unwrap_or(CloseCode::Replaced)).await;
-    end
+    main_tasks.shutdown().await;
+    active_bulk.stop(close_with.unwrap_or(CloseCode::Replaced)).await;
+    close_with
 }
 
 /// The bulk connection in use, if there is one.
@@ -230,18 +234,19 @@ struct ActiveBulk {
 }
 
 impl ActiveBulk {
-    async fn replace(&mut self, shared: &Arc<NetworkContext>, session: &Arc<PeerSession>, lane: BulkConnection) {
+    async fn replace(&mut self, context: &Arc<NetworkContext>, session: &Arc<PeerSession>, new_bulk: BulkConnection) {
         self.stop(CloseCode::Replaced).await;
         let BulkConnection {
             connection,
             stream,
             reader,
-        } = lane;
+        } = new_bulk;
         session.use_bulk(connection.clone());
         self.connection = Some(connection);
-        let writing = Arc::clone(session);
-        self.tasks.spawn(async move { write(stream, &writing.bulk).await });
-        self.tasks.spawn(read(Arc::clone(shared), Arc::clone(session), reader));
+        let writer_session = Arc::clone(session);
+        self.tasks
+            .spawn(async move { write(stream, &writer_session.bulk).await });
+        self.tasks.spawn(read(Arc::clone(context), Arc::clone(session), reader));
     }
 
     async fn stop(&mut self, code: CloseCode) {
@@ -270,17 +275,17 @@ async fn write(mut stream: SendStream, queue: &SendQueue) -> CloseWith {
 }
 
 /// Accepts and reads the peer's second stream, which carries the log.
-async fn read_log_stream(shared: Arc<NetworkContext>, session: Arc<PeerSession>) -> CloseWith {
+async fn read_log_stream(context: Arc<NetworkContext>, session: Arc<PeerSession>) -> CloseWith {
     let stream = session.connection.accept_uni().await.ok()?;
-    match accept(&shared, session.slot, stream).await {
-        Ok(reader) => read(shared, session, reader).await,
-        Err(end) => end,
+    match accept(&context, session.slot, stream).await {
+        Ok(reader) => read(context, session, reader).await,
+        Err(close_with) => close_with,
     }
 }
 
 /// Reports the frames of one stream until it ends.
 async fn read(
-    shared: Arc<NetworkContext>,
+    context: Arc<NetworkContext>,
     session: Arc<PeerSession>,
     mut reader: FrameReader<RecvStream>,
 ) -> CloseWith {
@@ -304,6 +309,6 @@ async fn read(
             frame: Box::new(frame),
             since: Instant::now(),
         };
-        shared.events.send(event).await.ok()?;
+        context.events.send(event).await.ok()?;
     }
 }

@@ -65,76 +65,90 @@ impl Components {
     /// Spawns all threads and listeners. The node is active from then on.
     pub(super) fn start(
         prepared: &PreparedNode,
-        place: &NodeIdentity,
+        identity: &NodeIdentity,
         store: Store,
         executor: Executor,
-        restart: StartupState,
-        kept: LoadedWatermark,
-        ticks: MonotonicClock,
+        startup: StartupState,
+        watermark: LoadedWatermark,
+        clock: MonotonicClock,
     ) -> Result<Self, StartError> {
         let NodeIdentity {
             node,
             keys,
-            peer_membership: told,
-        } = place;
+            peer_membership,
+        } = identity;
         let committed = MembershipAt {
-            height: restart.base.membership_height(),
-            membership: Arc::clone(restart.base.membership()),
+            height: startup.base.membership_height(),
+            membership: Arc::clone(startup.base.membership()),
         };
-        let roll = MembershipPublisher::new(own_keys(prepared, place), committed, told.clone())
+        let publisher = MembershipPublisher::new(own_keys(prepared, identity), committed, peer_membership.clone())
             .with_contacts(&prepared.config.contacts);
-        let (events, run_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
+        let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
-            events: run_queue,
+            events: event_queue,
             admitted: admitted_queue,
         };
         let shared = SharedHandles {
-            members: roll.members(),
+            members: publisher.members(),
             status: Arc::new(SharedStatus::new(
-                initial_status(prepared, &place.node, &restart, &kept),
-                restart.beginning.executed_time,
+                initial_status(prepared, &identity.node, &startup, &watermark),
+                startup.beginning.executed_time,
             )),
             signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
             corruption: CorruptionReporter::new(store.clone(), events.clone()),
             stages: Arc::new(PipelineLatencies::default()),
             store,
         };
-        let (door, door_load) = shared.spawn_admission(admitted, &events);
+        let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
         let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
-        let listens = ListenerIdentity {
+        let listener = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
-            directory: roll.directory(),
+            directory: publisher.directory(),
         };
-        let service = shared.client_service(prepared, keys.in_use(), &door, &events);
-        let network = listens.start(prepared, peer_events, Arc::clone(&service))?;
+        let service = shared.client_service(prepared, keys.in_use(), &ingress, &events);
+        let network = listener.start(prepared, peer_events, Arc::clone(&service))?;
         let http = serve_http(prepared, keys.in_use(), service)?;
         tracing::info!(node = node.name, slot = %node.slot, listen = %network.local_addr(),
             http = http.as_ref().map(|http| http.address().to_string()),
-            network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "node started");
+            network = %prepared.genesis.network_id(), tip = %startup.tip.id(), "node started");
 
-        let chain = DropOldestQueue::new(CACHED_BLOCKS);
-        let to_inspector = chain.clone();
-        let stored = restart.blocks.into_iter();
-        let inspector = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), restart.base, stored);
-        let (inspected, stages) = (events.clone(), Arc::clone(&shared.stages));
-        let stored_chain = shared.corruption.clone();
+        let tip_updates = DropOldestQueue::new(CACHED_BLOCKS);
+        let to_validator = tip_updates.clone();
+        let stored = startup.blocks.into_iter();
+        let validator = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), startup.base, stored);
+        let (validator_events, stages) = (events.clone(), Arc::clone(&shared.stages));
+        let corruption = shared.corruption.clone();
         spawn_essential("inspect", &events, move || {
-            peer_inbound::run(inspector, &stored_chain, peer_queue, &chain, &inspected, &door, &stages);
+            peer_inbound::run(
+                validator,
+                &corruption,
+                peer_queue,
+                &tip_updates,
+                &validator_events,
+                &ingress,
+                &stages,
+            );
         });
-        let running = shared.monitoring_handles(&network, &door_load, &events);
+        let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
-        let hands = shared.spawn_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
-        let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
-        let runner = spawn_loop(EventLoop::new(replica, ticks, hands), inbox);
+        let loop_handles = shared.spawn_workers(
+            executor,
+            watermark.file,
+            &events,
+            to_validator,
+            (network.peers(), publisher),
+        );
+        let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing);
+        let loop_exit = spawn_loop(EventLoop::new(replica, clock, loop_handles), inbox);
         Ok(Self {
             network,
             http,
-            handles: running,
+            handles: node_handles,
             events,
-            loop_exit: runner,
+            loop_exit,
         })
     }
 
@@ -150,24 +164,24 @@ impl Components {
             http,
             handles: _,
             events,
-            loop_exit: mut runner,
+            mut loop_exit,
         } = self;
-        let ended = tokio::select! {
-            ended = &mut runner => ended,
+        let exit = tokio::select! {
+            exit = &mut loop_exit => exit,
             () = stop => {
                 tracing::info!("shutting down; transferring leadership first if this node is the leader");
-                let told = events.send(LoopEvent::Stop(ExitReason::Stopped));
-                if told.is_err() {
+                let sent = events.send(LoopEvent::Stop(ExitReason::Stopped));
+                if sent.is_err() {
                     tracing::warn!("event loop has already exited");
                 }
-                (&mut runner).await
+                (&mut loop_exit).await
             }
         };
         if let Some(http) = http {
             http.close().await;
         }
         network.close(CloseCode::Stopping).await;
-        match ended {
+        match exit {
             Ok(result) => result.map_err(StartError::Halted),
             Err(_) => Err(StartError::Halted(
                 "event loop exited unexpectedly; see the log".to_owned(),
@@ -177,10 +191,10 @@ impl Components {
 }
 
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
-fn spawn_loop(runner: EventLoop, inbox: Inbox) -> oneshot::Receiver<Result<ExitReason, String>> {
-    let (ended, result) = oneshot::channel();
-    spawn("replica", move || drop(ended.send(runner.run(&inbox))));
-    result
+fn spawn_loop(event_loop: EventLoop, inbox: Inbox) -> oneshot::Receiver<Result<ExitReason, String>> {
+    let (sender, receiver) = oneshot::channel();
+    spawn("replica", move || drop(sender.send(event_loop.run(&inbox))));
+    receiver
 }
 
 /// The identity with which the QUIC listener runs, and the keys that may connect to it.
@@ -225,13 +239,13 @@ fn serve_http(
     let Some(settings) = &prepared.config.http else {
         return Ok(None);
     };
-    let about = HttpNodeInfo {
+    let info = HttpNodeInfo {
         network: prepared.genesis.network_id(),
         name: prepared.genesis.name().to_owned(),
         key: key.clone(),
     };
     let (credentials, proxy) = (prepared.credentials.http.clone(), prepared.extra.proxy.clone());
-    HttpServer::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
+    HttpServer::start_with(settings, &prepared.dir, info, service, credentials, proxy).map(Some)
 }
 
 /// The handles that several components share.
@@ -245,7 +259,7 @@ struct SharedHandles {
 }
 
 impl SharedHandles {
-    fn monitoring_handles(&self, network: &Network, door: &IngressGauge, events: &Sender<LoopEvent>) -> NodeHandles {
+    fn monitoring_handles(&self, network: &Network, ingress: &IngressGauge, events: &Sender<LoopEvent>) -> NodeHandles {
         NodeHandles {
             store: self.store.clone(),
             status: Arc::clone(&self.status),
@@ -254,7 +268,7 @@ impl SharedHandles {
             members: self.members.clone(),
             peers: network.peers(),
             clients: network.count_clients(),
-            door: door.clone(),
+            door: ingress.clone(),
             events: events.clone(),
         }
     }
@@ -264,7 +278,7 @@ impl SharedHandles {
         admitted: Sender<AdmittedBatch>,
         events: &Sender<LoopEvent>,
     ) -> (IngressSender, IngressGauge) {
-        let (door, queue) = IngressSender::new(self.members.clone());
+        let (ingress, queue) = IngressSender::new(self.members.clone());
         let admitter = Admitter {
             store: self.store.clone(),
             members: self.members.clone(),
@@ -274,8 +288,8 @@ impl SharedHandles {
             stages: Arc::clone(&self.stages),
         };
         spawn_essential("admit", events, move || admitter.run(&queue));
-        let load = door.load();
-        (door, load)
+        let gauge = ingress.load();
+        (ingress, gauge)
     }
 
     /// Creates the client service, which handles both QUIC and HTTP requests.
@@ -283,12 +297,12 @@ impl SharedHandles {
         &self,
         prepared: &PreparedNode,
         key: &SecretKey,
-        door: &IngressSender,
+        ingress: &IngressSender,
         events: &Sender<LoopEvent>,
     ) -> Arc<ClientService> {
         Arc::new(ClientService {
             store: self.store.clone(),
-            door: door.clone(),
+            door: ingress.clone(),
             events: events.clone(),
             members: self.members.clone(),
             status: Arc::clone(&self.status),
@@ -306,50 +320,50 @@ impl SharedHandles {
 
     /// Spawns the free-space monitor and, if enabled, the scrubber.
     fn spawn_disk_monitors(&self, prepared: &PreparedNode, events: &Sender<LoopEvent>) {
-        let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
-        let floor = prepared.config.min_free();
+        let (store, status, monitor_events) = (self.store.clone(), Arc::clone(&self.status), events.clone());
+        let min_free = prepared.config.min_free();
         spawn_essential("free-space", events, move || {
-            disk_monitor::run(&store, floor, &told, &status);
+            disk_monitor::run(&store, min_free, &monitor_events, &status);
         });
-        let pace = prepared.config.scrub();
-        if pace.bytes_per_second == 0 {
+        let rate = prepared.config.scrub();
+        if rate.bytes_per_second == 0 {
             return;
         }
-        let (store, damages) = (self.store.clone(), self.corruption.clone());
+        let (store, corruption) = (self.store.clone(), self.corruption.clone());
         let scratch = prepared.dir.join(SCRUB_DIR);
         spawn_essential("scrubber", events, move || {
-            scrubber::run(&store, pace, &damages, &scratch);
+            scrubber::run(&store, rate, &corruption, &scratch);
         });
     }
 
     /// Spawns the lag monitor, the backfiller and the pruner, each only if it is needed.
     fn spawn_history_threads(&self, prepared: &PreparedNode, slot: Slot, key: &SecretKey, events: &Sender<LoopEvent>) {
-        let wanted = prepared.config.history;
+        let history = prepared.config.history;
         if state_sync::is_possible(prepared) {
-            let watch = LagMonitor {
+            let monitor = LagMonitor {
                 store: self.store.clone(),
                 members: self.members.clone(),
                 slot,
                 key: key.clone(),
-                far: wanted.snapshot_blocks,
+                far: history.snapshot_blocks,
                 mark: prepared.dir.join(STATE_SYNC_DIR),
                 events: events.clone(),
             };
-            spawn("behind", move || watch.run());
+            spawn("behind", move || monitor.run());
         }
         if self.store.gap().is_some() {
-            let historian = Backfiller {
+            let backfiller = Backfiller {
                 store: self.store.clone(),
                 members: self.members.clone(),
                 slot,
                 key: key.clone(),
                 status: Arc::clone(&self.status),
             };
-            spawn("history", move || historian.run());
+            spawn("history", move || backfiller.run());
         }
-        if wanted.keep_blocks > 0 || wanted.keep_hours > 0 {
+        if history.keep_blocks > 0 || history.keep_hours > 0 {
             let store = self.store.clone();
-            spawn("pruner", move || pruner::run(&store, wanted));
+            spawn("pruner", move || pruner::run(&store, history));
         }
     }
 
@@ -361,50 +375,58 @@ impl SharedHandles {
         executor: Executor,
         watermark: WatermarkFile,
         events: &Sender<LoopEvent>,
-        inspector: DropOldestQueue<TipUpdate>,
-        (peers, roll): (Peers, MembershipPublisher),
+        tip_updates: DropOldestQueue<TipUpdate>,
+        (peers, publisher): (Peers, MembershipPublisher),
     ) -> Handles {
         let Self {
             store,
             members: _,
             status,
             signature_cache: _,
-            corruption: damages,
+            corruption,
             stages,
         } = self;
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
-        let (suspicions, suspicion_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
-        let (files, accused) = (EvidenceFiles::open(store.clone()), Arc::clone(&status));
-        spawn("evidence", move || files.run(&suspicion_queue, &accused));
+        let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
+        let (files, evidence_status) = (EvidenceFiles::open(store.clone()), Arc::clone(&status));
+        spawn("evidence", move || files.run(&evidence_queue, &evidence_status));
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
         let writer = LogWriter {
             store: store.clone(),
             watermark,
-            damages: damages.clone(),
+            damages: corruption.clone(),
             stages: Arc::clone(&stages),
         };
-        let wrote = events.clone();
-        spawn_essential("log-writer", events, move || writer.run(&log_queue, &wrote));
-        let (read, executed, shown) = (damages.clone(), events.clone(), Arc::clone(&status));
-        let times = Arc::clone(&stages);
+        let writer_events = events.clone();
+        spawn_essential("log-writer", events, move || writer.run(&log_queue, &writer_events));
+        let (executor_corruption, executor_events, executor_status) =
+            (corruption.clone(), events.clone(), Arc::clone(&status));
+        let executor_stages = Arc::clone(&stages);
         spawn_essential("executor", events, move || {
-            executor::run(executor, &read, &execution_queue, &executed, &shown, &times);
+            executor::run(
+                executor,
+                &executor_corruption,
+                &execution_queue,
+                &executor_events,
+                &executor_status,
+                &executor_stages,
+            );
         });
-        let (fetched, told, found) = (store.clone(), damages.clone(), events.clone());
+        let (fetcher_store, fetcher_corruption, fetcher_events) = (store.clone(), corruption.clone(), events.clone());
         spawn_essential("fetcher", events, move || {
-            executor::run_fetcher(&fetched, &told, &fetch_queue, &found);
+            executor::run_fetcher(&fetcher_store, &fetcher_corruption, &fetch_queue, &fetcher_events);
         });
         Handles {
             log,
             executor: executions,
             fetcher,
-            inspector,
+            inspector: tip_updates,
             peers,
-            roll,
+            roll: publisher,
             store,
-            damages,
-            suspicions,
+            damages: corruption,
+            suspicions: evidence,
             status,
             stages,
         }
@@ -426,12 +448,12 @@ impl Drop for ThreadExitGuard {
 
 /// Spawns a thread whose exit halts the node.
 fn spawn_essential(name: &'static str, events: &Sender<LoopEvent>, work: impl FnOnce() + Send + 'static) {
-    let end = ThreadExitGuard {
+    let guard = ThreadExitGuard {
         name,
         events: events.clone(),
     };
     spawn(name, move || {
-        let _told_at_the_end = end;
+        let _guard = guard;
         work();
     });
 }
@@ -445,8 +467,13 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn initial_status(prepared: &PreparedNode, node: &Node, restart: &StartupState, kept: &LoadedWatermark) -> NodeStatus {
-    let engine = restart.beginning.engine.status();
+fn initial_status(
+    prepared: &PreparedNode,
+    node: &Node,
+    startup: &StartupState,
+    watermark: &LoadedWatermark,
+) -> NodeStatus {
+    let engine = startup.beginning.engine.status();
     debug_assert_ne!(engine.role, Role::Leader, "a node never starts as leader");
     NodeStatus {
         network: prepared.genesis.network_id(),
@@ -457,12 +484,12 @@ fn initial_status(prepared: &PreparedNode, node: &Node, restart: &StartupState, 
         leader: engine.leader,
         tip: engine.tip,
         commit: engine.commit.height,
-        certified: restart
+        certified: startup
             .beginning
             .certificate
             .as_ref()
             .map_or(Height::ZERO, |newest| newest.height),
-        executed: restart
+        executed: startup
             .beginning
             .executed
             .values()
@@ -473,7 +500,7 @@ fn initial_status(prepared: &PreparedNode, node: &Node, restart: &StartupState, 
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk: DiskStatus {
             floor: prepared.config.min_free(),
-            lost: kept.lost,
+            lost: watermark.lost,
             ..DiskStatus::default()
         },
         clock: ClockStatus::default(),

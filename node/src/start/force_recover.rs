@@ -158,18 +158,19 @@ impl Survivor {
             expected: node.key,
             found: prepared.key.public(),
         })?;
-        let in_force = store.block(tip.membership_height());
-        let in_force = in_force.map_err(|error| store_error(&store, &error))?;
-        let (watermark, noted) = WatermarkFile::open(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
-        let noted = noted.unwrap_or_default();
-        let held = noted.accepted.height <= height && rollback_check::has_block(&store, noted.accepted);
+        let membership_block = store.block(tip.membership_height());
+        let membership_block = membership_block.map_err(|error| store_error(&store, &error))?;
+        let (watermark, recorded) =
+            WatermarkFile::open(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
+        let recorded = recorded.unwrap_or_default();
+        let is_stored = recorded.accepted.height <= height && rollback_check::has_block(&store, recorded.accepted);
         let survivor = Self {
             others: probe_peers(tip.membership(), &prepared.config.contacts, &node, &key).await,
             certificate: load::read_certificate(&store, &tip),
-            lost: (!held).then_some(noted.accepted),
-            watermark_starts: noted.start,
+            lost: (!is_stored).then_some(recorded.accepted),
+            watermark_starts: recorded.start,
             first_corrupt: chain.cut,
-            membership_block: in_force.ok_or(RecoverError::NoMember(height))?,
+            membership_block: membership_block.ok_or(RecoverError::NoMember(height))?,
             node,
             tip,
             key,
@@ -198,13 +199,13 @@ impl Survivor {
     /// Fails if this node and the nodes that responded form a quorum.
     fn check_quorum_lost(&self) -> Result<(), RecoverError> {
         let members = to_configuration(self.tip.membership());
-        let there = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
-        if !quorum::is_quorum(&members, there) {
+        let is_up = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
+        if !quorum::is_quorum(&members, is_up) {
             return Ok(());
         }
         let voters = members.voters.union(&members.outgoing);
         Err(RecoverError::Quorum {
-            answering: voters.clone().filter(|slot| there(**slot)).count(),
+            answering: voters.clone().filter(|slot| is_up(**slot)).count(),
             voters: voters.count(),
         })
     }
@@ -216,21 +217,21 @@ impl Survivor {
         certificate.map_or(Height::ZERO, |certificate| certificate.height)
     }
 
-    /// Builds the unsigned request: this node becomes the only voter, and the nodes named in `kept` become learners.
-    /// The request expires after `valid`.
+    /// Builds the unsigned request: this node becomes the only voter, and the nodes named in `keep` become learners.
+    /// The request expires after `validity`.
     ///
     /// # Errors
-    /// If a name in `kept` is unknown, or that node has committed blocks above this node's tip.
-    pub fn request(&self, kept: &[String], valid: Duration) -> Result<RequestFile<SignedRecovery>, RecoverError> {
+    /// If a name in `keep` is unknown, or that node has committed blocks above this node's tip.
+    pub fn request(&self, keep: &[String], validity: Duration) -> Result<RequestFile<SignedRecovery>, RecoverError> {
         let request = RecoveryRequest {
             network: self.tip.network(),
-            expires_at: clock::wall().plus(u64::try_from(valid.as_millis()).unwrap_or(u64::MAX)),
+            expires_at: clock::wall().plus(u64::try_from(validity.as_millis()).unwrap_or(u64::MAX)),
             tip: self.tip.id(),
             certified: self.certified(),
             expected_height: self.tip.membership_height(),
             expected_hash: self.tip.membership_hash(),
             survivor: self.node.slot,
-            learners: kept
+            learners: keep
                 .iter()
                 .map(|name| self.learner_slot(name))
                 .collect::<Result<_, _>>()?,
@@ -265,9 +266,9 @@ impl Survivor {
     /// # Errors
     /// If a verifier would reject the block, or the store or the watermark cannot be written.
     pub fn force_recover(mut self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> {
-        let broken = |error: String| store_error(&self.store, &error);
-        let vote = self.store.vote().map_err(|error| broken(error.to_string()))?;
-        let starts = self.store.starts().map_err(|error| broken(error.to_string()))?;
+        let to_error = |error: String| store_error(&self.store, &error);
+        let vote = self.store.vote().map_err(|error| to_error(error.to_string()))?;
+        let starts = self.store.starts().map_err(|error| to_error(error.to_string()))?;
         let starts = starts.max(self.watermark_starts);
         let record = self.tip.recover(request).ok_or(RecoverError::Unknown)?;
         let body = Body {
@@ -278,17 +279,17 @@ impl Survivor {
         let time = clock::wall().max(parent.time);
         // If recovery is repeated on an old copy, this node must not reuse a term in which it may have signed, because
         // that would be equivocation. Skipping one term per elapsed millisecond is enough: no election is that fast.
-        let leap = RECOVERY_TERM_JUMP.saturating_add(time.since(parent.time));
-        let term = vote.term.max(parent.term).plus(leap);
+        let term_jump = RECOVERY_TERM_JUMP.saturating_add(time.since(parent.time));
+        let term = vote.term.max(parent.term).plus(term_jump);
         let header = self.tip.next(term, time, self.node.slot, parent.executed, &body);
-        let block = rules::seal(header, body, &self.key).map_err(|error| broken(error.to_string()))?;
+        let block = rules::seal(header, body, &self.key).map_err(|error| to_error(error.to_string()))?;
         self.tip
             .check_with_ancestors(&block, &self.store)
             .map_err(RecoverError::Refused)?;
         let recovered = RecoverySummary::of(&block).ok_or(RecoverError::Unknown)?;
         let accepted = block.id();
-        let cut = self.first_corrupt.map(|from| LogChange::Truncate { from });
-        let changes = cut.into_iter().chain([
+        let truncation = self.first_corrupt.map(|from| LogChange::Truncate { from });
+        let changes = truncation.into_iter().chain([
             LogChange::Append(block),
             LogChange::Vote(VoteRecord { term, voted_for: None }),
             // The kept nodes remember the start counter, and would treat a lower one as a sign of lost writes.
@@ -299,16 +300,16 @@ impl Survivor {
             LogChange::Recover(None),
         ]);
         let written = self.store.write_log(&changes.collect::<Vec<_>>(), true);
-        written.map_err(|error| broken(error.to_string()))?;
-        let promise = Watermark {
+        written.map_err(|error| to_error(error.to_string()))?;
+        let watermark = Watermark {
             start: starts,
             vote: term,
             accepted,
             accepted_in: term,
         };
-        let noted = self.watermark.write(&promise).and_then(|()| self.watermark.sync());
-        noted.map_err(|error| {
-            broken(format!(
+        let synced = self.watermark.write(&watermark).and_then(|()| self.watermark.sync());
+        synced.map_err(|error| {
+            to_error(format!(
                 "the recovery was applied, but the watermark file could not be written: {error}"
             ))
         })?;
@@ -330,16 +331,16 @@ fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
 }
 
 /// Requests the status of all other nodes in `membership`, concurrently.
-async fn probe_peers(membership: &Membership, contacts: &[SeedNode], own: &Node, key: &SecretKey) -> Vec<ProbedPeer> {
-    let mut asked = JoinSet::new();
-    let mut slots = vec![own.slot];
+async fn probe_peers(membership: &Membership, contacts: &[SeedNode], local: &Node, key: &SecretKey) -> Vec<ProbedPeer> {
+    let mut probes = JoinSet::new();
+    let mut slots = vec![local.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
         if !slots.contains(&node.slot) {
             slots.push(node.slot);
-            asked.spawn(probe_peer(node.clone(), contacts.to_vec(), key.clone()));
+            probes.spawn(probe_peer(node.clone(), contacts.to_vec(), key.clone()));
         }
     }
-    let mut others = asked.join_all().await;
+    let mut others = probes.join_all().await;
     others.sort_by_key(|other| other.node.slot);
     others
 }
@@ -349,8 +350,8 @@ async fn probe_peer(node: Node, contacts: Vec<SeedNode>, key: SecretKey) -> Prob
     if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
         // A slow resolver must not make a running node look lost.
         client.resolve_names().await;
-        if let Ok(ResponseBody::Status(answer)) = client.call(RequestBody::Status, STATUS_TIMEOUT).await {
-            status = Some(answer).filter(|answer| answer.slot == node.slot);
+        if let Ok(ResponseBody::Status(reported)) = client.call(RequestBody::Status, STATUS_TIMEOUT).await {
+            status = Some(reported).filter(|reported| reported.slot == node.slot);
         }
         client.close().await;
     }

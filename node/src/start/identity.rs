@@ -45,18 +45,18 @@ enum LocalMembershipStatus {
 
 /// Finds the node's identity. If the node is not a member yet, waits until it has been added.
 pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeIdentity, StartError> {
-    let failed = |error: StoreError| StartError::Store {
+    let store_error = |error: StoreError| StartError::Store {
         data: store.dir().to_owned(),
         message: error.to_string(),
     };
-    let known = membership_at(store, store.tip().height).map_err(failed)?;
-    let own = match search_local_chain(prepared, store).map_err(failed)? {
+    let stored = membership_at(store, store.tip().height).map_err(store_error)?;
+    let listed = match search_local_chain(prepared, store).map_err(store_error)? {
         LocalMembershipStatus::Removed(height) => return Err(StartError::Removed { height }),
         LocalMembershipStatus::Listed(node) => Some(node),
         LocalMembershipStatus::NeverListed => None,
     };
     let next = prepared.next_key.as_ref();
-    if let Some(node) = own
+    if let Some(node) = listed
         .clone()
         .filter(|node| next.is_none_or(|next| next.public() == node.key))
     {
@@ -67,20 +67,24 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
     }
     // Try the next key first: once a rotation has completed, peers accept only that one.
     let keys = || next.into_iter().chain([&prepared.key]);
-    let in_force = store.block(known.height).map_err(failed)?;
-    let mut said = false;
+    let membership_block = store.block(stored.height).map_err(store_error)?;
+    let mut has_warned = false;
     loop {
         for key in keys() {
-            if let Some(told) = fetch_membership(prepared, in_force.as_ref(), key).await
-                && let Some(node) = own_node(prepared, &told.membership).cloned()
+            if let Some(reported) = fetch_membership(prepared, membership_block.as_ref(), key).await
+                && let Some(node) = own_node(prepared, &reported.membership).cloned()
             {
-                return with_local_keys(prepared, node, Some(told).filter(|told| told.height > known.height));
+                return with_local_keys(
+                    prepared,
+                    node,
+                    Some(reported).filter(|reported| reported.height > stored.height),
+                );
             }
         }
-        if let Some(node) = own {
+        if let Some(node) = listed {
             return with_local_keys(prepared, node, None);
         }
-        if !std::mem::replace(&mut said, true) {
+        if !std::mem::replace(&mut has_warned, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
                 "no reachable peer knows this node; waiting for it to be added. Run `quipu node add` with \
                  its public file");
@@ -93,7 +97,7 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
 fn with_local_keys(
     prepared: &PreparedNode,
     node: Node,
-    told: Option<MembershipAt>,
+    peer_membership: Option<MembershipAt>,
 ) -> Result<NodeIdentity, StartError> {
     let PreparedNode { key, next_key, .. } = prepared;
     let (in_use, next) = match next_key {
@@ -111,7 +115,7 @@ fn with_local_keys(
     Ok(NodeIdentity {
         node,
         keys,
-        peer_membership: told,
+        peer_membership,
     })
 }
 
@@ -128,18 +132,18 @@ fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMem
     let mut removed = None;
     let mut at = store.tip().height;
     loop {
-        let standing = membership_at(store, at)?;
-        if let Some(node) = own_node(prepared, &standing.membership) {
+        let current = membership_at(store, at)?;
+        if let Some(node) = own_node(prepared, &current.membership) {
             return Ok(removed.map_or_else(
                 || LocalMembershipStatus::Listed(node.clone()),
                 LocalMembershipStatus::Removed,
             ));
         }
         // An uncommitted removal may still be truncated, so the node remains a member until it commits.
-        if standing.height <= committed {
-            removed = Some(standing.height);
+        if current.height <= committed {
+            removed = Some(current.height);
         }
-        match standing.height.previous() {
+        match current.height.previous() {
             Some(below) => at = below,
             None => return Ok(LocalMembershipStatus::NeverListed),
         }
@@ -149,31 +153,34 @@ fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMem
 /// The membership in force at a height of the stored chain.
 pub(super) fn membership_at(store: &Store, at: Height) -> Result<MembershipAt, StoreError> {
     let height = store.header(at)?.map_or(Height::ZERO, |header| header.membership);
-    let damage = BlockCorruption::NoMembership;
+    let corruption = BlockCorruption::NoMembership;
     let block = store.block(height)?;
     let membership = block.as_ref().and_then(Block::membership);
-    let membership = membership.ok_or(StoreError::DamagedBlock { height, damage })?;
+    let membership = membership.ok_or(StoreError::DamagedBlock {
+        height,
+        damage: corruption,
+    })?;
     let membership = Arc::new(membership.clone());
     Ok(MembershipAt { height, membership })
 }
 
 /// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
-async fn fetch_membership(prepared: &PreparedNode, in_force: Option<&Block>, key: &SecretKey) -> Option<MembershipAt> {
-    let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(in_force?.clone());
+async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key: &SecretKey) -> Option<MembershipAt> {
+    let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(trusted?.clone());
     let network = network
         .with_contacts(&prepared.config.contacts)
         .without(prepared.incarnation);
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
-    let asked = async {
+    let fetch = async {
         let last = fetch_block(&client, None).await?;
         let height = last.header().membership;
-        let carrier = fetch_block(&client, Some(height)).await?;
-        let membership = Arc::new(carrier.membership()?.clone());
+        let membership_block = fetch_block(&client, Some(height)).await?;
+        let membership = Arc::new(membership_block.membership()?.clone());
         Some(MembershipAt { height, membership })
     };
-    let told = asked.await;
+    let reported = fetch.await;
     client.close().await;
-    told
+    reported
 }
 
 async fn fetch_block(client: &Client, height: Option<Height>) -> Option<Block> {

@@ -121,60 +121,60 @@ impl<E> From<E> for LoadError<E> {
 /// # Errors
 /// A description of the unreadable, corrupt or inconsistent data.
 pub fn read<S: StartupStorage>(
-    stored: &S,
+    storage: &S,
     executed: ExecutionCommitment,
-    start: &LoadOptions<'_>,
+    options: &LoadOptions<'_>,
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> Result<StartupState, String> {
-    read_state(stored, executed, start, now, entropy).map_err(|error| error.to_string())
+    read_state(storage, executed, options, now, entropy).map_err(|error| error.to_string())
 }
 
 fn read_state<S: StartupStorage>(
-    stored: &S,
+    storage: &S,
     executed: ExecutionCommitment,
-    start: &LoadOptions<'_>,
+    options: &LoadOptions<'_>,
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> LoadResult<StartupState, S> {
-    let StoredChain { base, blocks, cut } = read_chain(stored, executed.height)?;
-    let lacking = if has_accepted_loss(start, &base) {
+    let StoredChain { base, blocks, cut } = read_chain(storage, executed.height)?;
+    let lacking = if has_accepted_loss(options, &base) {
         None
     } else {
-        recovery_target(stored, cut)?
+        recovery_target(storage, cut)?
     };
     let tip = last_tip(&base, &blocks);
     let restored = RestoredState {
-        slot: start.node.slot,
-        incarnation: start.node.incarnation,
-        starts: stored.starts()?,
-        vote: stored.vote()?,
-        terms: stored.terms()?,
+        slot: options.node.slot,
+        incarnation: options.node.incarnation,
+        starts: storage.starts()?,
+        vote: storage.vote()?,
+        terms: storage.terms()?,
         base: base.id(),
         blocks: blocks.clone(),
         commit_hint: base.id().height,
         configuration: (base.membership_height(), to_configuration(base.membership())),
-        promises: stored.promises()?,
-        watermark: start.watermark,
+        promises: storage.promises()?,
+        watermark: options.watermark,
         recovering: lacking,
-        signed: stored.signed()?,
+        signed: storage.signed()?,
         // A removed node never gets here: the identity check fails first.
         retired: None,
     };
-    let engine = Raft::new(start.settings, restored, RaftRules, now, entropy);
-    let header = stored.header(executed.height)?.ok_or(LoadError::NoExecutedBlock)?;
-    let beginning = InitialState {
-        slot: start.node.slot,
-        keys: start.keys.clone(),
+    let engine = Raft::new(options.settings, restored, RaftRules, now, entropy);
+    let header = storage.header(executed.height)?.ok_or(LoadError::NoExecutedBlock)?;
+    let initial_state = InitialState {
+        slot: options.node.slot,
+        keys: options.keys.clone(),
         engine: Box::new(engine),
-        last_transactions: last_transactions(stored, &tip),
-        certificate: read_certificate(stored, &tip),
+        last_transactions: last_transactions(storage, &tip),
+        certificate: read_certificate(storage, &tip),
         base: Arc::clone(&base),
-        executed: read_commitments(stored, base.header().executed.height, executed)?,
+        executed: read_commitments(storage, base.header().executed.height, executed)?,
         executed_time: header.time,
     };
     Ok(StartupState {
-        beginning,
+        beginning: initial_state,
         base,
         blocks,
         tip,
@@ -194,13 +194,13 @@ pub(super) struct StoredChain {
 }
 
 /// Reads the committed tip and the blocks above it. `executed` is the last executed height.
-pub(super) fn read_chain<S: StartupStorage>(stored: &S, executed: Height) -> LoadResult<StoredChain, S> {
+pub(super) fn read_chain<S: StartupStorage>(storage: &S, executed: Height) -> LoadResult<StoredChain, S> {
     // An executed block is committed, even if the stored commit hint is older.
-    let committed = stored.commit_hint()?.max(executed).min(stored.tip().height);
+    let committed = storage.commit_hint()?.max(executed).min(storage.tip().height);
     // If a header between the executed and the committed height is corrupt, fall back to the executed height.
-    let base = chain_tip(stored, committed).or_else(|_| chain_tip(stored, executed))?;
+    let base = chain_tip(storage, committed).or_else(|_| chain_tip(storage, executed))?;
     let base = Arc::new(base);
-    let (blocks, cut) = blocks_above(stored, &base)?;
+    let (blocks, cut) = blocks_above(storage, &base)?;
     Ok(StoredChain { base, blocks, cut })
 }
 
@@ -212,48 +212,48 @@ pub(super) fn last_tip(base: &Arc<ChainTip>, blocks: &[ChainBlock]) -> Arc<Chain
 
 /// The target of amnesia recovery: the highest of an unfinished earlier target, the tip of a corrupt log, and a block
 /// that RocksDB dropped on opening. Such blocks may have been acknowledged, and the watermark may not cover them yet.
-fn recovery_target<S: StartupStorage>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
-    let known = stored.recovering()?;
-    let end = cut.map(|_| stored.tip());
-    let gone = if stored.cut_at_opening() {
+fn recovery_target<S: StartupStorage>(storage: &S, first_corrupt: Option<Height>) -> Result<Option<BlockId>, S::Error> {
+    let earlier_target = storage.recovering()?;
+    let corrupt_tip = first_corrupt.map(|_| storage.tip());
+    let dropped = if storage.cut_at_opening() {
         // The dropped record is unreadable. Assume a block above the tip, in the latest term that it could have had.
         Some(BlockId {
-            height: stored.tip().height.next(),
-            term: stored.vote()?.term,
+            height: storage.tip().height.next(),
+            term: storage.vote()?.term,
             ..BlockId::default()
         })
     } else {
         None
     };
-    let all = [known, end, gone].into_iter().flatten();
-    Ok(all.max_by_key(|id| (id.term, id.height)))
+    let candidates = [earlier_target, corrupt_tip, dropped].into_iter().flatten();
+    Ok(candidates.max_by_key(|id| (id.term, id.height)))
 }
 
 /// Whether this node is the only voter and the operator has removed the watermark file to accept lost writes.
-fn has_accepted_loss(start: &LoadOptions<'_>, base: &ChainTip) -> bool {
+fn has_accepted_loss(options: &LoadOptions<'_>, base: &ChainTip) -> bool {
     let mut voters = base.membership().voters();
-    start.watermark.is_none() && voters.all(|voter| voter.slot == start.node.slot)
+    options.watermark.is_none() && voters.all(|voter| voter.slot == options.node.slot)
 }
 
 /// The chain up to `height`, from the stored headers.
-fn chain_tip<S: StartupStorage>(stored: &S, height: Height) -> LoadResult<ChainTip, S> {
-    let header = stored.header(height)?.ok_or(LoadError::NoHeader)?;
+fn chain_tip<S: StartupStorage>(storage: &S, height: Height) -> LoadResult<ChainTip, S> {
+    let header = storage.header(height)?.ok_or(LoadError::NoHeader)?;
     let hash = header.hash();
-    let frontier = stored.frontier_to(height)?;
-    let in_force: Block = stored.block(header.membership)?.ok_or(LoadError::NoMembershipBlock)?;
-    ChainTip::restore(header, hash, frontier, &in_force).map_err(LoadError::InvalidTip)
+    let frontier = storage.frontier_to(height)?;
+    let membership_block: Block = storage.block(header.membership)?.ok_or(LoadError::NoMembershipBlock)?;
+    ChainTip::restore(header, hash, frontier, &membership_block).map_err(LoadError::InvalidTip)
 }
 
 /// The valid blocks above `base`, and the height of the first corrupt one.
 fn blocks_above<S: StartupStorage>(
-    stored: &S,
+    storage: &S,
     base: &Arc<ChainTip>,
 ) -> LoadResult<(Vec<ChainBlock>, Option<Height>), S> {
     let mut blocks = Vec::new();
     let mut tip = Arc::clone(base);
-    while tip.id().height < stored.tip().height {
+    while tip.id().height < storage.tip().height {
         let height = tip.id().height.next();
-        let block = match stored.block(height) {
+        let block = match storage.block(height) {
             Ok(Some(block)) => block,
             // Truncating here could discard a valid block because of a transient error.
             Err(error) if S::may_pass(&error) => {
@@ -275,27 +275,27 @@ fn blocks_above<S: StartupStorage>(
 
 /// The local execution commitments from `from` to the executed height. Uncommitted blocks may reference them.
 fn read_commitments<S: StartupStorage>(
-    stored: &S,
+    storage: &S,
     from: Height,
     executed: ExecutionCommitment,
 ) -> Result<BTreeMap<Height, ExecutionCommitment>, S::Error> {
-    let mut quadruples = BTreeMap::from([(executed.height, executed)]);
+    let mut commitments = BTreeMap::from([(executed.height, executed)]);
     let mut height = from.min(executed.height);
     while height < executed.height {
-        if let Some(quadruple) = stored.executed_at(height)? {
-            quadruples.insert(height, quadruple);
+        if let Some(commitment) = storage.executed_at(height)? {
+            commitments.insert(height, commitment);
         }
         height = height.next();
     }
-    Ok(quadruples)
+    Ok(commitments)
 }
 
 /// The height of the last block with transactions above the tip's execution commitment, or 0 if there is none. A block
 /// whose header is unreadable is assumed to have transactions.
-fn last_transactions<S: StartupStorage>(stored: &S, tip: &ChainTip) -> Height {
+fn last_transactions<S: StartupStorage>(storage: &S, tip: &ChainTip) -> Height {
     let mut height = tip.id().height;
     while height > tip.header().executed.height {
-        let header = stored.header(height).ok().flatten();
+        let header = storage.header(height).ok().flatten();
         if header.is_none_or(|header| header.kind == BlockKind::Transactions && header.item_count > 0) {
             return height;
         }
@@ -305,11 +305,11 @@ fn last_transactions<S: StartupStorage>(stored: &S, tip: &ChainTip) -> Height {
 }
 
 /// The newest certificate, if its block is in this chain. An unreadable one is ignored, as the next will replace it.
-pub(super) fn read_certificate<S: StartupStorage>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
-    let newest = stored.newest_certificate().ok().flatten()?;
-    let header = stored.header(newest.height).ok().flatten();
-    let here = newest.height <= tip.id().height && header.is_some_and(|header| header.hash() == newest.hash);
-    here.then_some(newest)
+pub(super) fn read_certificate<S: StartupStorage>(storage: &S, tip: &ChainTip) -> Option<Certificate> {
+    let newest = storage.newest_certificate().ok().flatten()?;
+    let header = storage.header(newest.height).ok().flatten();
+    let is_in_chain = newest.height <= tip.id().height && header.is_some_and(|header| header.hash() == newest.hash);
+    is_in_chain.then_some(newest)
 }
 
 impl StartupStorage for Store {
@@ -328,22 +328,25 @@ impl StartupStorage for Store {
     }
 
     fn vote(&self) -> Result<VoteRecord, StoreError> {
-        let kept = self.vote()?;
+        let record = self.vote()?;
         Ok(VoteRecord {
-            term: kept.term,
-            voted_for: kept.voted_for,
+            term: record.term,
+            voted_for: record.voted_for,
         })
     }
 
     fn promises(&self) -> Result<BTreeMap<Slot, Watermark>, StoreError> {
-        let promise = |kept: PeerWatermarkRecord| Watermark {
-            start: kept.start,
-            vote: kept.vote,
-            accepted: kept.accepted,
-            accepted_in: kept.accepted_in,
+        let to_watermark = |record: PeerWatermarkRecord| Watermark {
+            start: record.start,
+            vote: record.vote,
+            accepted: record.accepted,
+            accepted_in: record.accepted_in,
         };
-        let kept = self.peer_watermarks()?;
-        Ok(kept.into_iter().map(|(slot, kept)| (slot, promise(kept))).collect())
+        let records = self.peer_watermarks()?;
+        Ok(records
+            .into_iter()
+            .map(|(slot, record)| (slot, to_watermark(record)))
+            .collect())
     }
 
     fn starts(&self) -> Result<u64, StoreError> {

@@ -34,24 +34,24 @@ pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Resu
     }
     let (_, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
     let accepted = watermark.unwrap_or_default().accepted;
-    let look = prepared.dir.join(INSPECTION_DIR);
-    let failed = |source| StartError::File {
-        path: look.clone(),
+    let scratch = prepared.dir.join(INSPECTION_DIR);
+    let io_error = |source| StartError::File {
+        path: scratch.clone(),
         source,
     };
-    fs::create_dir_all(&look).map_err(failed)?;
-    let wrong = |message: String| StartError::Store {
+    fs::create_dir_all(&scratch).map_err(io_error)?;
+    let store_error = |message: String| StartError::Store {
         data: data.to_owned(),
         message,
     };
-    let store = Store::open_read_only(data, &look).map_err(|error| wrong(error.to_string()))?;
-    let last = last_readable_height(&store).map_err(|error| wrong(error.to_string()))?;
+    let store = Store::open_read_only(data, &scratch).map_err(|error| store_error(error.to_string()))?;
+    let last = last_readable_height(&store).map_err(|error| store_error(error.to_string()))?;
     // The watermark may be older than the tip, so the log must also be intact up to its end.
-    let whole = last == store.tip().height && !store.had_corrupt_tail();
-    let there = whole && accepted.height <= last && has_block(&store, accepted);
+    let is_intact = last == store.tip().height && !store.had_corrupt_tail();
+    let has_accepted = is_intact && accepted.height <= last && has_block(&store, accepted);
     drop(store);
-    fs::remove_dir_all(&look).map_err(failed)?;
-    if there {
+    fs::remove_dir_all(&scratch).map_err(io_error)?;
+    if has_accepted {
         return Ok(());
     }
     let missing = accepted.height.since(last).max(1);
@@ -119,34 +119,34 @@ impl LoadedWatermark {
         prepared: &PreparedNode,
         store: &Store,
         starts: u64,
-        restart: &StartupState,
+        startup: &StartupState,
     ) -> Result<(), StartError> {
-        let tip = restart.tip.id();
-        let failed = |error: StoreError| StartError::Store {
+        let tip = startup.tip.id();
+        let store_error = |error: StoreError| StartError::Store {
             data: store.dir().to_owned(),
             message: error.to_string(),
         };
-        let noted = self.watermark.unwrap_or_default();
-        let vote = store.vote().map_err(failed)?;
-        let held = noted.accepted.height <= tip.height && has_block(store, noted.accepted);
-        let older = noted.start > starts || noted.vote > vote.term;
-        self.lost = (!held).then_some(noted.accepted).or(restart.lacking);
-        if held && !older && restart.cut.is_none() && restart.lacking.is_none() {
+        let recorded = self.watermark.unwrap_or_default();
+        let vote = store.vote().map_err(store_error)?;
+        let is_stored = recorded.accepted.height <= tip.height && has_block(store, recorded.accepted);
+        let is_rolled_back = recorded.start > starts || recorded.vote > vote.term;
+        self.lost = (!is_stored).then_some(recorded.accepted).or(startup.lacking);
+        if is_stored && !is_rolled_back && startup.cut.is_none() && startup.lacking.is_none() {
             return Ok(());
         }
-        let lacking = restart.lacking.map_or(Height::ZERO, |id| id.height);
-        let missing = noted
+        let lacking = startup.lacking.map_or(Height::ZERO, |id| id.height);
+        let missing = recorded
             .accepted
             .height
-            .max(restart.cut.unwrap_or_default())
+            .max(startup.cut.unwrap_or_default())
             .max(lacking)
             .since(tip.height);
         // By removing the watermark file, the operator has chosen to continue without the lost blocks.
-        if is_sole_voter(prepared, restart.tip.membership()) && self.watermark.is_some() {
+        if is_sole_voter(prepared, startup.tip.membership()) && self.watermark.is_some() {
             return Err(lost_blocks(prepared, store.dir(), tip.height, missing));
         }
-        tracing::error!(%tip, promised = %noted.accepted, promised_term = %noted.vote, term = %vote.term, missing,
-            starts, promised_starts = noted.start,
+        tracing::error!(%tip, promised = %recorded.accepted, promised_term = %recorded.vote, term = %vote.term, missing,
+            starts, promised_starts = recorded.start,
             "the store has lost acknowledged writes; the node will recover them from peers, and will not \
              vote until it has caught up");
         Ok(())

@@ -59,21 +59,25 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// # Errors
 /// If the certified chain conflicts with a block that this node has committed, or the node's own store, socket or sync
 /// thread fails.
-pub(super) async fn run(prepared: &PreparedNode, place: &NodeIdentity, store: Store) -> Result<Store, StartError> {
+pub(super) async fn run(
+    prepared: &PreparedNode,
+    node_identity: &NodeIdentity,
+    store: Store,
+) -> Result<Store, StartError> {
     let dir = prepared.dir.join(STATE_SYNC_DIR);
     // A node that found its identity in its own chain has run before. It skips state sync, unless the lag monitor or an
     // earlier attempt has left the sync directory.
-    if !is_possible(prepared) || (place.peer_membership.is_none() && !dir.exists()) {
+    if !is_possible(prepared) || (node_identity.peer_membership.is_none() && !dir.exists()) {
         return Ok(store);
     }
-    let failed = |message: String| StartError::Store {
+    let store_error = |message: String| StartError::Store {
         data: store.dir().to_owned(),
         message,
     };
-    let own = identity::membership_at(&store, store.tip().height).map_err(|error| failed(error.to_string()))?;
-    let known = place.peer_membership.as_ref().unwrap_or(&own);
-    let status = Arc::new(syncing_service::joining_status(prepared, place, &store));
-    let answers = syncing_service::serve_status(prepared, place, &own, Arc::clone(&status))?;
+    let stored = identity::membership_at(&store, store.tip().height).map_err(|error| store_error(error.to_string()))?;
+    let latest = node_identity.peer_membership.as_ref().unwrap_or(&stored);
+    let status = Arc::new(syncing_service::joining_status(prepared, node_identity, &store));
+    let listener = syncing_service::serve_status(prepared, node_identity, &stored, Arc::clone(&status))?;
     let stop = StopOnDrop(Arc::default());
     let job = StateSyncJob {
         dir: dir.clone(),
@@ -81,33 +85,33 @@ pub(super) async fn run(prepared: &PreparedNode, place: &NodeIdentity, store: St
         settings: prepared.config.store(),
         threads: prepared.config.execution.threads,
         min_lag: prepared.config.history.snapshot_blocks,
-        has_certificates: known.membership.parameters.certificates,
+        has_certificates: latest.membership.parameters.certificates,
         status,
         stop: Arc::clone(&stop.0),
         min_free: prepared.config.min_free(),
     };
     let (membership, slot, key) = (
-        Arc::clone(&known.membership),
-        place.node.slot,
-        place.keys.in_use().clone(),
+        Arc::clone(&latest.membership),
+        node_identity.node.slot,
+        node_identity.keys.in_use().clone(),
     );
     let contacts = prepared.config.contacts.clone();
-    let (done, ended) = oneshot::channel();
-    let begun = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
-        let brought = match SyncPeers::with_contacts(&membership, &contacts, slot, &key) {
-            Ok(suppliers) => job.run(store, suppliers),
+    let (done, finished) = oneshot::channel();
+    let spawned = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
+        let result = match SyncPeers::with_contacts(&membership, &contacts, slot, &key) {
+            Ok(peers) => job.run(store, peers),
             Err(_) => Ok(Some(store)),
         };
-        let _nobody_waits = done.send(brought);
+        let _ignored = done.send(result);
     });
-    begun.map_err(|source| StartError::File {
+    spawned.map_err(|source| StartError::File {
         path: prepared.dir.clone(),
         source,
     })?;
-    let store = ended
+    let store = finished
         .await
         .map_err(|_| StartError::Halted("the state-sync thread exited unexpectedly; see the log".to_owned()));
-    answers.close(CloseCode::Stopping).await;
+    listener.close(CloseCode::Stopping).await;
     wait_for_port(prepared.config.listen).await;
     let data = prepared.dir.join(DATA_DIR);
     match store? {
@@ -129,8 +133,8 @@ pub(super) async fn run(prepared: &PreparedNode, place: &NodeIdentity, store: St
 /// Waits until `address` can be bound. The status-only listener releases it shortly after it is closed, and the node's
 /// real listener needs it next.
 async fn wait_for_port(address: SocketAddr) {
-    let begun = Instant::now();
-    while quic::bind(address).is_err() && begun.elapsed() < PORT_RELEASE_TIMEOUT {
+    let start = Instant::now();
+    while quic::bind(address).is_err() && start.elapsed() < PORT_RELEASE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -146,8 +150,10 @@ fn clear_download(dir: &Path) {
 /// symlink cannot.
 pub(super) fn is_possible(prepared: &PreparedNode) -> bool {
     let device = |path: &Path| {
-        let found = std::fs::symlink_metadata(path).ok();
-        found.filter(std::fs::Metadata::is_dir).map(|found| found.dev())
+        let metadata = std::fs::symlink_metadata(path).ok();
+        metadata
+            .filter(std::fs::Metadata::is_dir)
+            .map(|metadata| metadata.dev())
     };
     let data = device(&prepared.dir.join(DATA_DIR));
     prepared.config.history.snapshot_blocks > 0 && data.is_some() && data == device(&prepared.dir.join("."))
@@ -180,10 +186,11 @@ struct StateSyncJob {
 
 /// The timers of a download.
 struct SyncTimers {
-    /// When progress was last logged. The next two fields are when data last arrived, and when a peer last sent a
-    /// manifest or said that it is not ready.
+    /// When progress was last logged.
     logged_at: Instant,
+    /// When data last arrived.
     progressed_at: Instant,
+    /// When a peer last sent a manifest or responded that it is not ready.
     offered_at: Instant,
     /// How long the download may go without data.
     timeout: Duration,
@@ -212,58 +219,60 @@ enum FetchOutcome {
 }
 
 impl StateSyncJob {
-    /// Runs state sync if the node is far enough behind. Returns `own` unchanged, or `None` if a new store has replaced
-    /// it on disk.
-    fn run<O: SyncEnvironment>(self, own: Store, mut suppliers: SyncPeers<O>) -> Result<Option<Store>, StateSyncError> {
-        let executed = own.view()?.height();
-        let Some(newest) = self.wait_for_peer_height(&suppliers) else {
+    /// Runs state sync if the node is far enough behind. Returns `local_store` unchanged, or `None` if a new store has
+    /// replaced it on disk.
+    fn run<O: SyncEnvironment>(
+        self,
+        local_store: Store,
+        mut peers: SyncPeers<O>,
+    ) -> Result<Option<Store>, StateSyncError> {
+        let executed = local_store.view()?.height();
+        let Some(newest) = self.wait_for_peer_height(&peers) else {
             if !self.stop.load(Ordering::Relaxed) {
                 tracing::warn!("no peer reported its height; starting without state sync");
-                let _none_there = std::fs::remove_dir_all(&self.dir);
+                let _ignored = std::fs::remove_dir_all(&self.dir);
             }
-            return Ok(Some(own));
+            return Ok(Some(local_store));
         };
-        let far = newest.since(executed) >= self.min_lag;
-        if !far && (newest <= executed || !suppliers.is_pruned(executed.next())) {
-            let _none_there = std::fs::remove_dir_all(&self.dir);
-            return Ok(Some(own));
+        let is_far = newest.since(executed) >= self.min_lag;
+        if !is_far && (newest <= executed || !peers.is_pruned(executed.next())) {
+            let _ignored = std::fs::remove_dir_all(&self.dir);
+            return Ok(Some(local_store));
         }
         if !self.has_certificates {
             tracing::warn!(
                 "state sync needs certificates, which this network has disabled; catching up by replication"
             );
-            return Ok(Some(own));
+            return Ok(Some(local_store));
         }
         tracing::info!(%executed, %newest, "node is far behind; downloading a state snapshot");
         // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
         // busy machine.
         crate::priority::lower_thread_priority();
-        let arrival = SnapshotDownload::open(&self.dir, &own, &self.settings)?;
-        let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
-            return Ok(Some(own));
+        let download = SnapshotDownload::open(&self.dir, &local_store, &self.settings)?;
+        let Some(download) = self.fetch(download, &local_store, &mut peers)? else {
+            return Ok(Some(local_store));
         };
-        let tip = arrival.tip();
-        arrival.install(own, &self.data, &[INCARNATION_FILE])?;
+        let tip = download.tip();
+        download.install(local_store, &self.data, &[INCARNATION_FILE])?;
         tracing::info!(%tip, "state sync complete; the snapshot matches the certified state");
-        suppliers.close();
+        peers.close();
         Ok(None)
     }
 
     /// The highest executed height that a peer reports. Retries for up to `STATUS_TIMEOUT`, because silence does not
     /// mean that no peer is ahead.
-    fn wait_for_peer_height<O: SyncEnvironment>(&self, suppliers: &SyncPeers<O>) -> Option<Height> {
-        let outside = suppliers.environment();
-        let begun = outside.now();
+    fn wait_for_peer_height<O: SyncEnvironment>(&self, peers: &SyncPeers<O>) -> Option<Height> {
+        let environment = peers.environment();
+        let start = environment.now();
         loop {
             // Ignore peers at height 0: they are new too.
-            let newest = suppliers
-                .highest_reported_height()
-                .filter(|newest| *newest > Height::ZERO);
-            let waited = outside.now().saturating_duration_since(begun);
+            let newest = peers.highest_reported_height().filter(|newest| *newest > Height::ZERO);
+            let waited = environment.now().saturating_duration_since(start);
             if newest.is_some() || waited >= STATUS_TIMEOUT || self.stop.load(Ordering::Relaxed) {
                 return newest;
             }
-            outside.rest(POLL_INTERVAL);
+            environment.rest(POLL_INTERVAL);
         }
     }
 
@@ -271,68 +280,68 @@ impl StateSyncJob {
     /// cancelled.
     fn fetch<O: SyncEnvironment>(
         &self,
-        mut arrival: SnapshotDownload,
-        own: &Store,
-        suppliers: &mut SyncPeers<O>,
+        mut download: SnapshotDownload,
+        local_store: &Store,
+        peers: &mut SyncPeers<O>,
     ) -> Result<Option<SnapshotDownload>, StateSyncError> {
-        let mut pace = SyncTimers::new(suppliers.environment().now());
-        let mut giver = None;
+        let mut timers = SyncTimers::new(peers.environment().now());
+        let mut source = None;
         loop {
             if self.stop.load(Ordering::Relaxed) {
                 return Ok(None);
             }
-            let now = suppliers.environment().now();
-            let Some(next) = suppliers
+            let now = peers.environment().now();
+            let Some(peer_key) = peers
                 .current_key()
-                .filter(|_| now.saturating_duration_since(pace.progressed_at) < pace.timeout)
+                .filter(|_| now.saturating_duration_since(timers.progressed_at) < timers.timeout)
             else {
                 tracing::error!("no peer supplied the rest of the snapshot; catching up by replication instead");
                 return Ok(None);
             };
-            if giver.replace(next) != Some(next) {
+            if source.replace(peer_key) != Some(peer_key) {
                 // Discard unverified data from the previous peer, so that the new one is not blamed for it.
-                arrival.forget_pending();
+                download.forget_pending();
             }
-            let wanted = arrival.wanted()?;
-            self.report_progress(&arrival, &wanted, &mut pace.logged_at, now);
-            if self.abandon_unusable_snapshot(&mut arrival, &wanted, suppliers, &mut pace)? {
+            let needed = download.wanted()?;
+            self.report_progress(&download, &needed, &mut timers.logged_at, now);
+            if self.abandon_unusable_snapshot(&mut download, &needed, peers, &mut timers)? {
                 continue;
             }
-            if wanted == NextFetch::Nothing {
+            if needed == NextFetch::Nothing {
                 let workers = ExecutionPool::new(self.threads)?;
-                arrival = match arrival.assemble(own, &self.settings, workers)? {
-                    RestoreOutcome::Whole(arrival) => return Ok(Some(arrival)),
-                    RestoreOutcome::Deceived(arrival, signed, deceit) => {
-                        suppliers.ban_for_invalid_data(&deceit, signed.signer);
-                        if matches!(deceit, InvalidSyncData::State(_)) {
-                            self.save_evidence(&signed, suppliers);
+                download = match download.assemble(local_store, &self.settings, workers)? {
+                    RestoreOutcome::Whole(download) => return Ok(Some(download)),
+                    RestoreOutcome::Deceived(download, signed, invalid) => {
+                        peers.ban_for_invalid_data(&invalid, signed.signer);
+                        if matches!(invalid, InvalidSyncData::State(_)) {
+                            self.save_evidence(&signed, peers);
                         }
-                        arrival
+                        download
                     }
                 };
                 continue;
             }
-            let came = fetch_next(&mut arrival, wanted, next, suppliers);
-            let now = suppliers.environment().now();
-            match came {
-                Ok(FetchOutcome::Data) => (pace.progressed_at, pace.timeout) = (now, PROGRESS_TIMEOUT),
-                Ok(FetchOutcome::Manifest) => pace.offered_at = now,
+            let outcome = fetch_next(&mut download, needed, peer_key, peers);
+            let now = peers.environment().now();
+            match outcome {
+                Ok(FetchOutcome::Data) => (timers.progressed_at, timers.timeout) = (now, PROGRESS_TIMEOUT),
+                Ok(FetchOutcome::Manifest) => timers.offered_at = now,
                 Ok(FetchOutcome::NotReady) => {
-                    (pace.offered_at, pace.timeout) = (now, SNAPSHOT_CREATION_TIMEOUT);
-                    suppliers.environment().rest(POLL_INTERVAL);
+                    (timers.offered_at, timers.timeout) = (now, SNAPSHOT_CREATION_TIMEOUT);
+                    peers.environment().rest(POLL_INTERVAL);
                 }
-                Ok(FetchOutcome::Nothing) => suppliers.environment().rest(POLL_INTERVAL),
-                Err(StateSyncError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
+                Ok(FetchOutcome::Nothing) => peers.environment().rest(POLL_INTERVAL),
+                Err(StateSyncError::Deceit(invalid)) => peers.ban_for_invalid_data(&invalid, peer_key),
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Saves the signed manifest of an invalid snapshot as evidence, which anyone with the chain can verify.
-    fn save_evidence<O: SyncEnvironment>(&self, signed: &SignedManifest, suppliers: &SyncPeers<O>) {
-        let kept = self.data.parent().zip(suppliers.slot(&signed.signer));
-        let kept = kept.map_or(Ok(()), |(dir, slot)| evidence::save_invalid_snapshot(dir, slot, signed));
-        if let Err(error) = kept {
+    fn save_evidence<O: SyncEnvironment>(&self, signed: &SignedManifest, peers: &SyncPeers<O>) {
+        let saved = self.data.parent().zip(peers.slot(&signed.signer));
+        let saved = saved.map_or(Ok(()), |(dir, slot)| evidence::save_invalid_snapshot(dir, slot, signed));
+        if let Err(error) = saved {
             tracing::error!(%error, "cannot save evidence of the invalid snapshot");
         }
     }
@@ -341,27 +350,27 @@ impl StateSyncJob {
     /// manifest is unverified at this point, so it may describe anything. Returns whether it was dropped.
     fn abandon_unusable_snapshot<O: SyncEnvironment>(
         &self,
-        arrival: &mut SnapshotDownload,
-        wanted: &NextFetch,
-        suppliers: &mut SyncPeers<O>,
-        pace: &mut SyncTimers,
+        download: &mut SnapshotDownload,
+        needed: &NextFetch,
+        peers: &mut SyncPeers<O>,
+        timers: &mut SyncTimers,
     ) -> Result<bool, StateSyncError> {
-        let Some(signer) = arrival.manifest().map(|signed| signed.signer) else {
+        let Some(signer) = download.manifest().map(|signed| signed.signer) else {
             return Ok(false);
         };
-        let now = suppliers.environment().now();
-        let waited = now.saturating_duration_since(pace.progressed_at.max(pace.offered_at));
-        if matches!(wanted, NextFetch::Chunk(_)) && !self.ensure_disk_space(arrival, suppliers.environment())? {
-            suppliers.ban_for_unusable_snapshot(signer, "not enough free disk space for the snapshot");
-            arrival.forget_manifest()?;
-            arrival.forget_other_chunks()?;
-        } else if *wanted != NextFetch::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
-            suppliers.ban_for_unusable_snapshot(signer, "the download has stalled");
-            arrival.forget_manifest()?;
+        let now = peers.environment().now();
+        let waited = now.saturating_duration_since(timers.progressed_at.max(timers.offered_at));
+        if matches!(needed, NextFetch::Chunk(_)) && !self.ensure_disk_space(download, peers.environment())? {
+            peers.ban_for_unusable_snapshot(signer, "not enough free disk space for the snapshot");
+            download.forget_manifest()?;
+            download.forget_other_chunks()?;
+        } else if *needed != NextFetch::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
+            peers.ban_for_unusable_snapshot(signer, "the download has stalled");
+            download.forget_manifest()?;
         } else {
             return Ok(false);
         }
-        pace.progressed_at = now;
+        timers.progressed_at = now;
         Ok(true)
     }
 
@@ -369,74 +378,82 @@ impl StateSyncJob {
     /// chunks of earlier snapshots and checks again.
     fn ensure_disk_space(
         &self,
-        arrival: &SnapshotDownload,
-        outside: &impl SyncEnvironment,
+        download: &SnapshotDownload,
+        environment: &impl SyncEnvironment,
     ) -> Result<bool, StateSyncError> {
-        let (chunks, missing) = arrival.chunks();
+        let (chunks, missing) = download.chunks();
         let bytes = chunks.saturating_add(missing).saturating_mul(CHUNK_BYTES);
-        let room = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_add(self.min_free);
-        if outside.free_space(arrival)? >= room {
+        let needed = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_add(self.min_free);
+        if environment.free_space(download)? >= needed {
             return Ok(true);
         }
-        arrival.forget_other_chunks()?;
-        Ok(outside.free_space(arrival)? >= room)
+        download.forget_other_chunks()?;
+        Ok(environment.free_space(download)? >= needed)
     }
 
     /// Publishes the progress in the node's status, and logs it periodically.
-    fn report_progress(&self, arrival: &SnapshotDownload, wanted: &NextFetch, told: &mut Instant, now: Instant) {
-        let (chunks, missing) = arrival.chunks();
-        let image = arrival.manifest().map_or(Height::ZERO, |signed| signed.manifest.height);
+    fn report_progress(&self, download: &SnapshotDownload, needed: &NextFetch, logged_at: &mut Instant, now: Instant) {
+        let (chunks, missing) = download.chunks();
+        let snapshot_height = download
+            .manifest()
+            .map_or(Height::ZERO, |signed| signed.manifest.height);
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
-        let (step, done, total) = match wanted {
+        let (step, done, total) = match needed {
             NextFetch::Manifest => (SyncPhase::State, 0, 0),
             NextFetch::Chunk(_) => (SyncPhase::State, count(chunks.saturating_sub(missing)), count(chunks)),
-            NextFetch::Headers(first) => (SyncPhase::Headers, first.get(), image.get().max(first.get())),
-            NextFetch::Blocks(_, last) => (SyncPhase::Blocks, arrival.tip().height.since(*last), image.get()),
+            NextFetch::Headers(first) => (SyncPhase::Headers, first.get(), snapshot_height.get().max(first.get())),
+            NextFetch::Blocks(_, last) => (
+                SyncPhase::Blocks,
+                download.tip().height.since(*last),
+                snapshot_height.get(),
+            ),
             NextFetch::Nothing => (SyncPhase::Execution, 0, 0),
         };
         self.status
             .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
-        if now.saturating_duration_since(*told) >= PROGRESS_LOG_INTERVAL {
-            *told = now;
+        if now.saturating_duration_since(*logged_at) >= PROGRESS_LOG_INTERVAL {
+            *logged_at = now;
             tracing::info!(step = step.name(), done, total, "state sync in progress");
         }
     }
 }
 
-/// Sends the next request to the current peer, whose key is `giver`, and adds the response to the download.
+/// Sends the next request to the current peer, whose key is `source`, and adds the response to the download.
 fn fetch_next<O: SyncEnvironment>(
-    arrival: &mut SnapshotDownload,
-    wanted: NextFetch,
-    giver: PublicKey,
-    suppliers: &mut SyncPeers<O>,
+    download: &mut SnapshotDownload,
+    needed: NextFetch,
+    source: PublicKey,
+    peers: &mut SyncPeers<O>,
 ) -> Result<FetchOutcome, StateSyncError> {
-    let call = match wanted {
+    let request = match needed {
         NextFetch::Nothing => return Ok(FetchOutcome::Nothing),
         NextFetch::Manifest => SyncRequest::Image,
         NextFetch::Chunk(hash) => SyncRequest::Chunk { hash },
         NextFetch::Headers(first) => SyncRequest::Headers { first },
         NextFetch::Blocks(first, last) => SyncRequest::Blocks { first, last },
     };
-    match (suppliers.ask(call), wanted) {
+    match (peers.ask(request), needed) {
         (Some(SyncResponse::Image(signed)), NextFetch::Manifest) => {
-            arrival.add_manifest(*signed, &giver)?;
+            download.add_manifest(*signed, &source)?;
             return Ok(FetchOutcome::Manifest);
         }
-        (Some(SyncResponse::Chunk(Some(bytes))), NextFetch::Chunk(hash)) => arrival.add_chunk(hash, &bytes)?,
-        (Some(SyncResponse::Headers(Some(run))), NextFetch::Headers(_)) => arrival.add_headers(*run)?,
-        (Some(SyncResponse::Blocks(past)), NextFetch::Blocks(..)) if !past.is_empty() => arrival.add_blocks(past)?,
+        (Some(SyncResponse::Chunk(Some(bytes))), NextFetch::Chunk(hash)) => download.add_chunk(hash, &bytes)?,
+        (Some(SyncResponse::Headers(Some(batch))), NextFetch::Headers(_)) => download.add_headers(*batch)?,
+        (Some(SyncResponse::Blocks(blocks)), NextFetch::Blocks(..)) if !blocks.is_empty() => {
+            download.add_blocks(blocks)?;
+        }
         (Some(SyncResponse::Later), NextFetch::Manifest | NextFetch::Chunk(_)) => return Ok(FetchOutcome::NotReady),
         (Some(SyncResponse::Chunk(None)), NextFetch::Chunk(_)) => {
             // The peer has a newer snapshot, so fetch a new manifest; chunks that both share are kept. If the peer
             // lacks a chunk of its own manifest, switch peers, because it could repeat that forever.
-            if arrival.manifest().map(|signed| signed.signer) == Some(giver) {
-                suppliers.next_peer();
+            if download.manifest().map(|signed| signed.signer) == Some(source) {
+                peers.next_peer();
             }
-            arrival.forget_manifest()?;
+            download.forget_manifest()?;
             return Ok(FetchOutcome::Nothing);
         }
         (Some(_), _) => {
-            suppliers.next_peer();
+            peers.next_peer();
             return Ok(FetchOutcome::Nothing);
         }
         (None, _) => return Ok(FetchOutcome::Nothing),

@@ -28,21 +28,21 @@ impl RequestHandler for StatusOnlyHandler {
     }
 
     fn call(&self, _: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        let answer = match call {
+        let response = match call {
             RequestBody::Status => ResponseBody::Status(Box::new(self.0.get())),
             _ => ResponseBody::Unavailable(Unavailable::NoLeader),
         };
-        Box::pin(ready(answer))
+        Box::pin(ready(response))
     }
 }
 
 /// The initial status of a node in state sync, with the role `joining`.
-pub(super) fn joining_status(prepared: &PreparedNode, place: &NodeIdentity, store: &Store) -> SharedStatus {
+pub(super) fn joining_status(prepared: &PreparedNode, identity: &NodeIdentity, store: &Store) -> SharedStatus {
     let executed = store.view().ok().and_then(|view| view.executed()).unwrap_or_default();
     let node = NodeStatus {
         network: prepared.genesis.network_id(),
-        slot: place.node.slot,
-        name: place.node.name.clone(),
+        slot: identity.node.slot,
+        name: identity.node.name.clone(),
         role: "joining".to_owned(),
         term: store.tip().term,
         leader: None,
@@ -64,25 +64,25 @@ pub(super) fn joining_status(prepared: &PreparedNode, place: &NodeIdentity, stor
 /// them.
 pub(super) fn serve_status(
     prepared: &PreparedNode,
-    place: &NodeIdentity,
-    known: &MembershipAt,
+    identity: &NodeIdentity,
+    local_membership: &MembershipAt,
     status: Arc<SharedStatus>,
 ) -> Result<Network, NetworkError> {
     let NodeIdentity {
         node,
         keys,
-        peer_membership: told,
-    } = place;
-    let own = LocalNodeKeys {
+        peer_membership,
+    } = identity;
+    let local_keys = LocalNodeKeys {
         slot: node.slot,
         key: keys.in_use().public(),
         next_key: None,
         next_key_file: PathBuf::new(),
     };
-    let roll = MembershipPublisher::new(own, known.clone(), told.clone());
+    let publisher = MembershipPublisher::new(local_keys, local_membership.clone(), peer_membership.clone());
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
-    let (events, mut unheard) = mpsc::channel(PEER_QUEUE);
-    tokio::spawn(async move { while unheard.recv().await.is_some() {} });
-    let newcomer = Arc::new(StatusOnlyHandler(status));
-    Network::start(settings, keys.in_use(), roll.directory(), events, newcomer)
+    let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
+    tokio::spawn(async move { while discarded.recv().await.is_some() {} });
+    let handler = Arc::new(StatusOnlyHandler(status));
+    Network::start(settings, keys.in_use(), publisher.directory(), events, handler)
 }

@@ -46,9 +46,9 @@ impl Backfiller {
         while self.store.gap().is_some() {
             // The membership may have changed since the last round.
             let membership = self.members.now();
-            let suppliers = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
-            if let Ok(suppliers) = suppliers
-                && let Err(error) = self.fetch_round(suppliers, total.get())
+            let peers = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
+            if let Ok(peers) = peers
+                && let Err(error) = self.fetch_round(peers, total.get())
             {
                 tracing::error!(%error, "cannot store backfilled blocks; backfill resumes at the next start");
                 return;
@@ -60,33 +60,33 @@ impl Backfiller {
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
-    fn fetch_round(&self, mut suppliers: SyncPeers, total: u64) -> Result<(), StoreError> {
-        let mut past = Backfill::new(self.store.clone());
-        let (mut in_vain, mut giver) = (0, None);
-        while in_vain < suppliers.usable_count()
-            && let Some(next) = suppliers.current_key()
+    fn fetch_round(&self, mut peers: SyncPeers, total: u64) -> Result<(), StoreError> {
+        let mut backfill = Backfill::new(self.store.clone());
+        let (mut failures, mut source) = (0, None);
+        while failures < peers.usable_count()
+            && let Some(peer_key) = peers.current_key()
         {
-            if giver.replace(next) != Some(next) {
-                past.forget();
+            if source.replace(peer_key) != Some(peer_key) {
+                backfill.forget();
             }
-            let Some((first, last)) = past.wanted() else { break };
+            let Some((first, last)) = backfill.wanted() else { break };
             let (step, done) = (SyncPhase::History, total.saturating_sub(last.get()));
             self.status
                 .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
-            let begun = Instant::now();
-            let Some(blocks) = suppliers.blocks(first, last) else {
-                in_vain = in_vain.saturating_add(1);
+            let start = Instant::now();
+            let Some(blocks) = peers.blocks(first, last) else {
+                failures = failures.saturating_add(1);
                 continue;
             };
-            match past.add(blocks) {
-                Ok(()) => in_vain = 0,
-                Err(StateSyncError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
+            match backfill.add(blocks) {
+                Ok(()) => failures = 0,
+                Err(StateSyncError::Deceit(invalid)) => peers.ban_for_invalid_data(&invalid, peer_key),
                 Err(StateSyncError::Store(error)) => return Err(error),
                 Err(error) => tracing::error!(%error, "cannot add a batch of backfilled blocks"),
             }
-            thread::sleep(begun.elapsed());
+            thread::sleep(start.elapsed());
         }
-        suppliers.close();
+        peers.close();
         Ok(())
     }
 }

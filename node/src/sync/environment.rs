@@ -24,26 +24,26 @@ const MAX_PERIODS: u32 = 64;
 
 /// The I/O that state sync and backfill perform.
 pub trait SyncEnvironment {
-    /// Sends `call` to all `nodes` concurrently. Returns their responses in the same order, with `None` for a node that
-    /// fails or makes no progress for the duration `within`.
-    fn ask(&self, nodes: &[Slot], call: &RequestBody, within: Duration) -> Vec<Option<ResponseBody>>;
+    /// Sends `request` to all `nodes` concurrently. Returns their responses in the same order, with `None` for a node
+    /// that fails or makes no progress for `period`.
+    fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>>;
 
     /// The current monotonic time.
     fn now(&self) -> Instant {
         Instant::now()
     }
 
-    /// Sleeps for `pause`.
-    fn rest(&self, pause: Duration) {
-        thread::sleep(pause);
+    /// Sleeps for `duration`.
+    fn rest(&self, duration: Duration) {
+        thread::sleep(duration);
     }
 
     /// The free disk space available to the download, in bytes.
     ///
     /// # Errors
     /// If the file system cannot be queried.
-    fn free_space(&self, arrival: &SnapshotDownload) -> Result<u64, StoreError> {
-        arrival.free_space()
+    fn free_space(&self, download: &SnapshotDownload) -> Result<u64, StoreError> {
+        download.free_space()
     }
 
     /// Closes the connections.
@@ -74,20 +74,20 @@ impl NetworkEnvironment {
 }
 
 impl SyncEnvironment for NetworkEnvironment {
-    fn ask(&self, nodes: &[Slot], call: &RequestBody, within: Duration) -> Vec<Option<ResponseBody>> {
-        let asked = nodes.iter().map(|node| {
-            let (client, node, call) = (self.client.clone(), *node, call.clone());
-            self.runtime.spawn(call_while_arriving(client, node, call, within))
+    fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>> {
+        let tasks = nodes.iter().map(|node| {
+            let (client, node, request) = (self.client.clone(), *node, request.clone());
+            self.runtime.spawn(call_while_arriving(client, node, request, period))
         });
-        let asked: Vec<_> = asked.collect();
-        let answers = asked.into_iter().map(|answer| match self.runtime.block_on(answer) {
-            Ok(Some(Ok(answer))) => Some(answer),
+        let tasks: Vec<_> = tasks.collect();
+        let responses = tasks.into_iter().map(|task| match self.runtime.block_on(task) {
+            Ok(Some(Ok(response))) => Some(response),
             other => {
                 tracing::debug!(?other, "sync peer did not respond");
                 None
             }
         });
-        answers.collect()
+        responses.collect()
     }
 
     fn close(self) {
@@ -96,19 +96,19 @@ impl SyncEnvironment for NetworkEnvironment {
     }
 }
 
-/// Sends a request, and gives up if fewer than [`LEAST_PROGRESS_BYTES`] arrive in any period of length `within`. A
-/// fixed timeout would not do, because a chunk of several megabytes takes minutes on a slow link.
+/// Sends a request, and gives up if fewer than [`LEAST_PROGRESS_BYTES`] arrive in any `period`. A fixed
+/// timeout would not do, because a chunk of several megabytes takes minutes on a slow link.
 async fn call_while_arriving(
     client: Client,
     node: Slot,
-    call: RequestBody,
-    within: Duration,
+    request: RequestBody,
+    period: Duration,
 ) -> Option<Result<ResponseBody, ClientError>> {
-    let mut answer = std::pin::pin!(client.call_node(node, call, within.saturating_mul(MAX_PERIODS)));
+    let mut response = std::pin::pin!(client.call_node(node, request, period.saturating_mul(MAX_PERIODS)));
     loop {
         let before = client.received_bytes(node);
-        if let Ok(answer) = tokio::time::timeout(within, &mut answer).await {
-            return Some(answer);
+        if let Ok(response) = tokio::time::timeout(period, &mut response).await {
+            return Some(response);
         }
         if client.received_bytes(node).saturating_sub(before) < LEAST_PROGRESS_BYTES {
             return None;

@@ -48,50 +48,58 @@ impl LagMonitor {
     pub fn run(&self) {
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
         // pruned.
-        let tried = self.mark.exists();
-        let (mut pause, mut last) = (MIN_CHECK_INTERVAL, None);
+        let already_tried = self.mark.exists();
+        let (mut interval, mut last_tip) = (MIN_CHECK_INTERVAL, None);
         loop {
-            thread::sleep(pause);
+            thread::sleep(interval);
             let tip = self.store.tip().height;
             // The first check always queries the peers. Later ones do so only if the tip has not moved.
-            if last.is_some_and(|last| last != tip) {
-                (pause, last) = (MIN_CHECK_INTERVAL, Some(tip));
+            if last_tip.is_some_and(|last_tip| last_tip != tip) {
+                (interval, last_tip) = (MIN_CHECK_INTERVAL, Some(tip));
                 continue;
             }
-            last = Some(tip);
-            pause = pause.saturating_mul(2).min(MAX_CHECK_INTERVAL);
+            last_tip = Some(tip);
+            interval = interval.saturating_mul(2).min(MAX_CHECK_INTERVAL);
             let membership = self.members.now();
-            let Ok(mut suppliers) =
-                SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
+            let Ok(mut peers) = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
             else {
                 continue;
             };
-            let begins_again =
-                membership.parameters.certificates && needs_snapshot(&self.store, &mut suppliers, self.far, tried);
-            suppliers.close();
-            if begins_again && std::fs::create_dir_all(&self.mark).is_ok() {
+            let should_restart =
+                membership.parameters.certificates && needs_snapshot(&self.store, &mut peers, self.far, already_tried);
+            peers.close();
+            if should_restart && std::fs::create_dir_all(&self.mark).is_ok() {
                 tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
-                let _ended = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
+                let _ignored = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
                 return;
             }
         }
     }
 }
 
-/// Whether the certified chain is at least `far` blocks ahead (ignored if state sync was already `tried`), or is ahead
-/// and the leader has pruned the next block.
-fn needs_snapshot<O: SyncEnvironment>(store: &Store, suppliers: &mut SyncPeers<O>, far: u64, tried: bool) -> bool {
+/// Whether the certified chain is at least `min_lag` blocks ahead (ignored if `already_tried`), or is ahead and
+/// the leader has pruned the next block.
+fn needs_snapshot<O: SyncEnvironment>(
+    store: &Store,
+    peers: &mut SyncPeers<O>,
+    min_lag: u64,
+    already_tried: bool,
+) -> bool {
     let tip = store.tip().height;
-    let Some(newest) = suppliers.highest_reported_height().filter(|newest| *newest > tip) else {
+    let Some(newest) = peers.highest_reported_height().filter(|newest| *newest > tip) else {
         return false;
     };
-    let is_far = !tried && newest.since(tip) >= far;
-    let enough = tip.plus(if is_far { far.clamp(1, MAX_LAG_PROOF_BLOCKS) } else { 1 });
-    let shown = suppliers.verified_height(store, enough).unwrap_or_else(|error| {
+    let is_far = !already_tried && newest.since(tip) >= min_lag;
+    let target = tip.plus(if is_far {
+        min_lag.clamp(1, MAX_LAG_PROOF_BLOCKS)
+    } else {
+        1
+    });
+    let verified = peers.verified_height(store, target).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot verify whether peers are ahead");
         Height::ZERO
     });
-    (is_far && shown >= enough) || (shown > tip && suppliers.is_pruned(tip.next()))
+    (is_far && verified >= target) || (verified > tip && peers.is_pruned(tip.next()))
 }
 
 #[cfg(test)]

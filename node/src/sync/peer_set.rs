@@ -39,7 +39,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct SyncPeers<O = NetworkEnvironment> {
     environment: O,
     peers: Vec<Endpoint>,
-    /// The index in `peers` from which the current peer is the first that is not banned.
+    /// Where the search for the current peer starts in `peers`. The current peer is the first one from there, wrapping
+    /// around, that is not banned.
     cursor: usize,
     /// Since when the current peer has responded only with "not ready".
     not_ready_since: Option<Instant>,
@@ -50,22 +51,22 @@ pub struct SyncPeers<O = NetworkEnvironment> {
 }
 
 impl SyncPeers {
-    /// Creates the set of all nodes in `membership` except `own`. Connections are authenticated with `key`.
+    /// Creates the set of all nodes in `membership` except `local_slot`. Connections are authenticated with `key`.
     ///
     /// # Errors
     /// If there is no other node, or the runtime cannot be started.
-    pub fn new(membership: &Membership, own: Slot, key: &SecretKey) -> Result<Self, ClientError> {
-        Self::with_contacts(membership, &[], own, key)
+    pub fn new(membership: &Membership, local_slot: Slot, key: &SecretKey) -> Result<Self, ClientError> {
+        Self::with_contacts(membership, &[], local_slot, key)
     }
 
     /// Like [`Self::new`], but also dials the peers' addresses in `contacts`.
     pub(crate) fn with_contacts(
         membership: &Membership,
         contacts: &[SeedNode],
-        own: Slot,
+        local_slot: Slot,
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
-        let nodes = membership.nodes.iter().filter(|node| node.slot != own);
+        let nodes = membership.nodes.iter().filter(|node| node.slot != local_slot);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
         Ok(Self::with_environment(
             peers.clone(),
@@ -75,9 +76,9 @@ impl SyncPeers {
 }
 
 impl<O: SyncEnvironment> SyncPeers<O> {
-    pub(crate) const fn with_environment(peers: Vec<Endpoint>, outside: O) -> Self {
+    pub(crate) const fn with_environment(peers: Vec<Endpoint>, environment: O) -> Self {
         Self {
-            environment: outside,
+            environment,
             peers,
             cursor: 0,
             not_ready_since: None,
@@ -95,37 +96,37 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// The highest executed height that any peer reports, unverified. `None` if no peer responds.
     #[must_use]
     pub fn highest_reported_height(&self) -> Option<Height> {
-        let told = self.statuses().into_iter().map(|(_, status)| status.executed.height);
-        told.max()
+        let heights = self.statuses().into_iter().map(|(_, status)| status.executed.height);
+        heights.max()
     }
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {
         let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
-        let answers = self.environment.ask(&slots, &RequestBody::Status, STATUS_TIMEOUT);
-        let told = slots
+        let responses = self.environment.ask(&slots, &RequestBody::Status, STATUS_TIMEOUT);
+        let reported = slots
             .into_iter()
-            .zip(answers)
-            .filter_map(|(slot, answer)| match answer {
+            .zip(responses)
+            .filter_map(|(slot, response)| match response {
                 Some(ResponseBody::Status(status)) => Some((slot, status)),
                 _ => None,
             });
-        told.collect()
+        reported.collect()
     }
 
-    /// Downloads and verifies certified headers above the commit height of `store`, until they reach `enough` or no
+    /// Downloads and verifies certified headers above the commit height of `store`, until they reach `target` or no
     /// peer has more. Returns the height reached.
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn verified_height(&mut self, store: &Store, enough: Height) -> Result<Height, StateSyncError> {
-        let mut outlook = CertifiedTip::new(store)?;
-        let mut in_vain = 0;
-        while outlook.height() < enough && in_vain < self.usable_count() {
-            let first = outlook.height().next();
-            in_vain = in_vain.saturating_add(1);
+    pub fn verified_height(&mut self, store: &Store, target: Height) -> Result<Height, StateSyncError> {
+        let mut certified = CertifiedTip::new(store)?;
+        let mut failures = 0;
+        while certified.height() < target && failures < self.usable_count() {
+            let first = certified.height().next();
+            failures = failures.saturating_add(1);
             match self.ask(SyncRequest::Headers { first }) {
-                Some(SyncResponse::Headers(Some(run))) => match outlook.add(*run) {
-                    Ok(()) => in_vain = 0,
+                Some(SyncResponse::Headers(Some(batch))) => match certified.add(*batch) {
+                    Ok(()) => failures = 0,
                     // Do not ban the peer: a forced recovery may have left this node on an abandoned branch.
                     Err(StateSyncError::Deceit(deceit)) => {
                         tracing::debug!(%deceit, "peer's headers do not extend the local chain");
@@ -137,48 +138,48 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 None => {}
             }
         }
-        Ok(outlook.height())
+        Ok(certified.height())
     }
 
     /// Whether a node that claims to be the leader reports that it lacks the block at `height`. Only the leader
     /// replicates blocks, so it does not matter whether other peers have that block.
     #[must_use]
     pub fn is_pruned(&self, height: Height) -> bool {
-        let told = self.statuses().into_iter();
-        let leaders: Vec<Slot> = told
+        let reported = self.statuses().into_iter();
+        let leaders: Vec<Slot> = reported
             .filter(|(slot, status)| status.leader == Some(*slot))
             .map(|(slot, _)| slot)
             .collect();
         let (first, last) = (height, height);
-        let call = RequestBody::Supply(SyncRequest::Blocks { first, last });
-        let answers = self.environment.ask(&leaders, &call, SYNC_REQUEST_TIMEOUT);
-        let lacks = |answer| matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
-        answers.into_iter().flatten().any(lacks)
+        let request = RequestBody::Supply(SyncRequest::Blocks { first, last });
+        let responses = self.environment.ask(&leaders, &request, SYNC_REQUEST_TIMEOUT);
+        let lacks = |response| matches!(response, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
+        responses.into_iter().flatten().any(lacks)
     }
 
     /// Sends a request to the current peer. If the peer fails, is slow or stays unready, later requests go to the next
     /// one.
-    pub fn ask(&mut self, call: SyncRequest) -> Option<SyncResponse> {
+    pub fn ask(&mut self, request: SyncRequest) -> Option<SyncResponse> {
         let peer = self.current()?.clone();
-        let begun = self.environment.now();
-        let answer = self
+        let start = self.environment.now();
+        let response = self
             .environment
-            .ask(&[peer.slot], &RequestBody::Supply(call), SYNC_REQUEST_TIMEOUT)
+            .ask(&[peer.slot], &RequestBody::Supply(request), SYNC_REQUEST_TIMEOUT)
             .pop()
             .flatten();
         let now = self.environment.now();
-        match answer {
+        match response {
             Some(ResponseBody::Supply(SyncResponse::Later)) => {
-                let since = *self.not_ready_since.get_or_insert(begun);
+                let since = *self.not_ready_since.get_or_insert(start);
                 if now.saturating_duration_since(since) >= NOT_READY_TIMEOUT {
                     self.next_peer();
                 }
                 Some(SyncResponse::Later)
             }
-            Some(ResponseBody::Supply(supply)) => {
+            Some(ResponseBody::Supply(data)) => {
                 self.not_ready_since = None;
-                self.record_response(now.saturating_duration_since(begun), supply.length());
-                Some(supply)
+                self.record_response(now.saturating_duration_since(start), data.length());
+                Some(data)
             }
             other => {
                 tracing::debug!(peer = peer.name, ?other, "sync request failed; trying the next peer");
@@ -190,9 +191,9 @@ impl<O: SyncEnvironment> SyncPeers<O> {
 
     /// Records a response, and switches peers if the throughput is too low. A trickle could otherwise stall the sync
     /// forever.
-    fn record_response(&mut self, after: Duration, bytes: usize) {
-        let (waited, came) = self.waited;
-        self.waited = (waited.saturating_add(after), came.saturating_add(bytes));
+    fn record_response(&mut self, elapsed: Duration, bytes: usize) {
+        let (waited, received) = self.waited;
+        self.waited = (waited.saturating_add(elapsed), received.saturating_add(bytes));
         if self.waited.0 >= THROUGHPUT_WINDOW {
             if self.waited.1 < MIN_BYTES_PER_WINDOW {
                 self.next_peer();
@@ -222,8 +223,8 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// The current peer, or `None` if all peers are banned.
     fn current(&self) -> Option<&Endpoint> {
         let from_here = self.peers.iter().cycle().skip(self.cursor).take(self.peers.len());
-        let mut honest = from_here.filter(|peer| !self.banned.contains(&peer.key));
-        honest.next()
+        let mut usable = from_here.filter(|peer| !self.banned.contains(&peer.key));
+        usable.next()
     }
 
     /// Switches to the next peer.
@@ -238,15 +239,15 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// The number of peers that are not banned.
     #[must_use]
     pub fn usable_count(&self) -> usize {
-        let honest = self.peers.iter().filter(|peer| !self.banned.contains(&peer.key));
-        honest.count()
+        let usable = self.peers.iter().filter(|peer| !self.banned.contains(&peer.key));
+        usable.count()
     }
 
-    /// Bans the peer with the key `liar`, which has sent or signed invalid data.
-    pub fn ban_for_invalid_data(&mut self, deceit: &InvalidSyncData, liar: PublicKey) {
-        let node = self.name(&liar);
-        tracing::error!(node, key = %liar, %deceit, "peer sent invalid sync data; banned, trying the next peer");
-        self.banned.insert(liar);
+    /// Bans the peer with the key `offender`, which has sent or signed invalid data.
+    pub fn ban_for_invalid_data(&mut self, deceit: &InvalidSyncData, offender: PublicKey) {
+        let node = self.name(&offender);
+        tracing::error!(node, key = %offender, %deceit, "peer sent invalid sync data; banned, trying the next peer");
+        self.banned.insert(offender);
     }
 
     /// Bans `signer` because its snapshot is unusable, which need not be misbehaviour.
@@ -263,13 +264,13 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// The slot of the peer with this key.
     #[must_use]
     pub fn slot(&self, key: &PublicKey) -> Option<Slot> {
-        let named = self.peers.iter().find(|peer| peer.key == *key);
-        named.map(|peer| peer.slot)
+        let found = self.peers.iter().find(|peer| peer.key == *key);
+        found.map(|peer| peer.slot)
     }
 
     fn name(&self, key: &PublicKey) -> &str {
-        let named = self.peers.iter().find(|peer| peer.key == *key);
-        named.map_or("a former member", |peer| &peer.name)
+        let found = self.peers.iter().find(|peer| peer.key == *key);
+        found.map_or("a former member", |peer| &peer.name)
     }
 
     /// Closes the connections.

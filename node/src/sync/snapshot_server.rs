@@ -46,92 +46,88 @@ impl SnapshotServer {
     /// Creates a server for the state in `store`. It signs manifests with the node's `key`.
     #[must_use]
     pub fn new(store: Store, key: SecretKey) -> Self {
-        let asks = Mutex::new(None);
-        Self(Arc::new(Inner {
-            store,
-            key,
-            requests: asks,
-        }))
+        let requests = Mutex::new(None);
+        Self(Arc::new(Inner { store, key, requests }))
     }
 
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
     /// [`SyncResponse::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> ResponseBody {
-        let (answer, answered) = oneshot::channel();
-        if !self.enqueue(SnapshotRequest { chunk, answer }) {
+        let (reply, receiver) = oneshot::channel();
+        if !self.enqueue(SnapshotRequest { chunk, answer: reply }) {
             return ResponseBody::Unavailable(Unavailable::Busy);
         }
-        match tokio::time::timeout(LONG_POLL_TIMEOUT, answered).await {
-            Ok(Ok(answer)) => answer,
+        match tokio::time::timeout(LONG_POLL_TIMEOUT, receiver).await {
+            Ok(Ok(response)) => response,
             Ok(Err(_)) | Err(_) => ResponseBody::Supply(SyncResponse::Later),
         }
     }
 
     /// Queues a request for the snapshot thread, and spawns the thread if it is not running. Returns false if the queue
     /// is full or the thread cannot be spawned.
-    fn enqueue(&self, ask: SnapshotRequest) -> bool {
-        let mut asks = self.0.requests.lock();
-        let ask = match asks.as_ref() {
-            None => ask,
-            Some(thread) => match thread.try_send(ask) {
+    fn enqueue(&self, request: SnapshotRequest) -> bool {
+        let mut requests = self.0.requests.lock();
+        let request = match requests.as_ref() {
+            None => request,
+            Some(thread) => match thread.try_send(request) {
                 Ok(()) => return true,
                 Err(refused) if refused.is_full() => return false,
-                Err(ended) => ended.into_inner(),
+                Err(disconnected) => disconnected.into_inner(),
             },
         };
         let (sender, queue) = crossbeam_channel::bounded(MAX_QUEUED_REQUESTS);
         let inner = Arc::clone(&self.0);
-        let begun = thread::Builder::new()
+        let spawned = thread::Builder::new()
             .name("image".to_owned())
             .spawn(move || inner.serve(&queue));
-        if let Err(error) = begun {
+        if let Err(error) = spawned {
             tracing::error!(%error, "cannot start the snapshot thread");
             return false;
         }
-        let sent = sender.try_send(ask).is_ok();
-        *asks = Some(sender);
+        let sent = sender.try_send(request).is_ok();
+        *requests = Some(sender);
         sent
     }
 }
 
 impl Inner {
     /// Creates a snapshot and serves requests until it is idle.
-    fn serve(&self, asks: &Receiver<SnapshotRequest>) {
+    fn serve(&self, requests: &Receiver<SnapshotRequest>) {
         crate::priority::lower_thread_priority();
-        let image = match StateSnapshot::take(&self.store) {
-            Ok(Some(image)) => image,
-            Ok(None) => return fail_queued_requests(asks, "the state exceeds the maximum size of a snapshot"),
-            Err(error) => return fail_queued_requests(asks, &error.to_string()),
+        let snapshot = match StateSnapshot::take(&self.store) {
+            Ok(Some(snapshot)) => snapshot,
+            Ok(None) => return fail_queued_requests(requests, "the state exceeds the maximum size of a snapshot"),
+            Err(error) => return fail_queued_requests(requests, &error.to_string()),
         };
-        let signed = image.manifest().clone().sign(&self.key);
+        let signed = snapshot.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
-        while let Ok(SnapshotRequest { chunk, answer }) = asks.recv_timeout(IDLE_TIMEOUT) {
-            let found = build_response(&image, &signed, chunk).unwrap_or_else(|error| {
+        while let Ok(SnapshotRequest { chunk, answer: reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
+            let response = build_response(&snapshot, &signed, chunk).unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot read the state snapshot");
                 ResponseBody::Unavailable(Unavailable::Store(error.to_string()))
             });
-            let _gone = answer.send(found);
+            let _gone = reply.send(response);
         }
         tracing::info!(%height, "released the idle state snapshot");
     }
 }
 
 fn build_response(
-    image: &StateSnapshot<'_>,
+    snapshot: &StateSnapshot<'_>,
     signed: &SignedManifest,
     chunk: Option<Hash>,
 ) -> Result<ResponseBody, StoreError> {
-    let supply = match chunk {
+    let response = match chunk {
         None => SyncResponse::Image(Box::new(signed.clone())),
-        Some(hash) => SyncResponse::Chunk(image.chunk(hash)?.map(serde_bytes::ByteBuf::from)),
+        Some(hash) => SyncResponse::Chunk(snapshot.chunk(hash)?.map(serde_bytes::ByteBuf::from)),
     };
-    Ok(ResponseBody::Supply(supply))
+    Ok(ResponseBody::Supply(response))
 }
 
-fn fail_queued_requests(asks: &Receiver<SnapshotRequest>, reason: &str) {
+fn fail_queued_requests(requests: &Receiver<SnapshotRequest>, reason: &str) {
     tracing::error!(reason, "cannot create a state snapshot");
-    for SnapshotRequest { answer, .. } in asks.try_iter() {
-        let _gone = answer.send(ResponseBody::Unavailable(Unavailable::Store(reason.to_owned())));
+    for SnapshotRequest { answer: reply, .. } in requests.try_iter() {
+        let _gone = reply.send(ResponseBody::Unavailable(Unavailable::Store(reason.to_owned())));
     }
 }

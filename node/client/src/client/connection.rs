@@ -57,7 +57,7 @@ pub(crate) enum NodeConnectionError {
 /// What a request does if [`MAX_IN_FLIGHT`] requests are already in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OverloadPolicy {
-    /// Wait for a free slot.
+    /// Wait until another request has completed.
     Wait,
     /// Fail immediately.
     Reject,
@@ -94,14 +94,15 @@ struct InFlightRequests {
 impl NodeConnection {
     /// Wraps a connection on which the node has accepted the client's stream.
     ///
-    /// The connection is closed if the node acknowledges nothing for about `silence` while requests are pending.
+    /// The connection is closed if the node acknowledges nothing for about `silence_timeout` while requests are
+    /// pending.
     pub(crate) fn new(
         connection: quinn::Connection,
-        sending: SendStream,
-        receiving: RecvStream,
-        silence: Duration,
+        send_stream: SendStream,
+        recv_stream: RecvStream,
+        silence_timeout: Duration,
     ) -> Self {
-        let waiting = Arc::new(InFlightRequests {
+        let in_flight = Arc::new(InFlightRequests {
             ticks: AtomicU32::new(0),
             last_progress_tick: AtomicU32::new(0),
             calls: Mutex::new(Some(HashMap::new())),
@@ -109,22 +110,22 @@ impl NodeConnection {
             probes: AtomicU32::new(0),
         });
         let (outgoing, frames) = mpsc::channel(SEND_QUEUE_FRAMES);
-        let writer = tokio::spawn(write_requests(sending, frames));
-        let reader = tokio::spawn(read_responses(receiving, connection.clone(), Arc::clone(&waiting)));
-        let watcher = LivenessMonitor {
+        let writer = tokio::spawn(write_requests(send_stream, frames));
+        let reader = tokio::spawn(read_responses(recv_stream, connection.clone(), Arc::clone(&in_flight)));
+        let monitor = LivenessMonitor {
             connection: connection.clone(),
-            waiting: Arc::clone(&waiting),
+            waiting: Arc::clone(&in_flight),
             outgoing: outgoing.clone(),
-            silence,
+            silence: silence_timeout,
         };
-        let watcher = tokio::spawn(watcher.run());
+        let monitor = tokio::spawn(monitor.run());
         Self {
             connection,
             outgoing,
-            waiting,
+            waiting: in_flight,
             permits: Semaphore::new(MAX_IN_FLIGHT),
             next: AtomicU64::new(0),
-            tasks: [writer, reader, watcher],
+            tasks: [writer, reader, monitor],
         }
     }
 
@@ -138,57 +139,57 @@ impl NodeConnection {
         self.waiting.protocol_error.lock().clone()
     }
 
-    /// Sends the encoded request `call` and waits for its response. Sets `sent` once the node may have received it.
+    /// Sends the encoded request `body` and waits for its response. Sets `sent` once the node may have received it.
     ///
-    /// If `quiet` is given, the request fails after the node has responded to nothing for that long. A node that
+    /// If `timeout` is given, the request fails after the node has responded to nothing for that long. A node that
     /// responds to other requests is alive and still working on this one, so the wait continues. The timeout counts
     /// ticks rather than elapsed time, because responses may be sitting unread while this process is stalled.
     pub(crate) async fn call(
         &self,
-        call: &[u8],
-        turn: OverloadPolicy,
-        quiet: Option<Duration>,
+        body: &[u8],
+        policy: OverloadPolicy,
+        timeout: Option<Duration>,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, NodeConnectionError> {
-        let _place = match turn {
+        let _permit = match policy {
             OverloadPolicy::Wait => Some(self.permits.acquire().await.map_err(|_| NodeConnectionError::Closed)?),
             OverloadPolicy::Reject => Some(self.permits.try_acquire().map_err(|_| NodeConnectionError::Full)?),
             OverloadPolicy::Bypass => None,
         };
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, mut answer) = oneshot::channel();
+        let (sender, mut response) = oneshot::channel();
         self.waiting
             .calls
             .lock()
             .as_mut()
             .ok_or(NodeConnectionError::Closed)?
             .insert(number, sender);
-        let _forget = InFlightGuard {
+        let _guard = InFlightGuard {
             waiting: &self.waiting,
             number,
         };
         // The canonical encoding of a request is its number followed by its body.
         let mut frame = codec::encode(&number);
-        frame.extend_from_slice(call);
+        frame.extend_from_slice(body);
         sent.store(true, Ordering::Relaxed);
         self.outgoing
             .send(frame.into())
             .await
             .map_err(|_| NodeConnectionError::Closed)?;
-        let Some(mut quiet) = quiet else {
-            return answer.await.map_err(|_| NodeConnectionError::Closed);
+        let Some(mut timeout) = timeout else {
+            return response.await.map_err(|_| NodeConnectionError::Closed);
         };
-        let asked = self.waiting.ticks.load(Ordering::Relaxed);
-        let (mut since, least) = (Duration::ZERO, quiet);
+        let sent_tick = self.waiting.ticks.load(Ordering::Relaxed);
+        let (mut stalled_for, base_timeout) = (Duration::ZERO, timeout);
         loop {
             tokio::select! {
-                answer = &mut answer => return answer.map_err(|_| NodeConnectionError::Closed),
-                () = sleep(quiet.saturating_sub(since).max(TICK)) => {}
+                response = &mut response => return response.map_err(|_| NodeConnectionError::Closed),
+                () = sleep(timeout.saturating_sub(stalled_for).max(TICK)) => {}
             }
-            since = self.waiting.time_without_progress(asked);
-            quiet = least.saturating_add(self.transit_time(call.len()));
-            if since >= quiet {
-                return Err(NodeConnectionError::TimedOut(quiet));
+            stalled_for = self.waiting.time_without_progress(sent_tick);
+            timeout = base_timeout.saturating_add(self.transit_time(body.len()));
+            if stalled_for >= timeout {
+                return Err(NodeConnectionError::TimedOut(timeout));
             }
         }
     }
@@ -237,9 +238,9 @@ impl InFlightRequests {
             .store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// How long no response data has arrived, counted from tick `asked` at the earliest.
-    fn time_without_progress(&self, asked: u32) -> Duration {
-        let since = asked.max(self.last_progress_tick.load(Ordering::Relaxed));
+    /// How long no response data has arrived, counted from tick `sent_tick` at the earliest.
+    fn time_without_progress(&self, sent_tick: u32) -> Duration {
+        let since = sent_tick.max(self.last_progress_tick.load(Ordering::Relaxed));
         TICK.saturating_mul(self.ticks.load(Ordering::Relaxed).saturating_sub(since))
     }
 }
@@ -261,16 +262,16 @@ impl Drop for InFlightGuard<'_> {
 /// Writes queued requests to the stream in batches.
 async fn write_requests(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
     let mut batch = FrameBatch::default();
-    let mut taken = Vec::new();
+    let mut received = Vec::new();
     loop {
         let count = tokio::select! {
-            count = frames.recv_many(&mut taken, SEND_QUEUE_FRAMES) => count,
+            count = frames.recv_many(&mut received, SEND_QUEUE_FRAMES) => count,
             _ = stream.stopped() => return,
         };
-        for frame in &taken {
+        for frame in &received {
             batch.push(frame);
         }
-        taken.clear();
+        received.clear();
         if count == 0 || batch.write(&mut stream).await.is_err() {
             return;
         }
@@ -292,42 +293,44 @@ struct LivenessMonitor {
 
 impl LivenessMonitor {
     async fn run(self) {
-        let (mut heard, mut asked_then) = (0, 0);
+        let (mut datagrams_seen, mut frames_at_last_packet) = (0, 0);
         // Ticks since the last packet arrived, and those among them since the client sent something.
-        let (mut quiet, mut unanswered) = (0_u32, 0_u32);
+        let (mut quiet_ticks, mut unacked_ticks) = (0_u32, 0_u32);
         // Minimum number of ticks to wait. It rises after a late acknowledgement and then decays, because an overloaded
         // node acknowledges late.
-        let mut waited = 0_u32;
+        let mut grace_ticks = 0_u32;
         loop {
-            let since = Instant::now();
+            let tick_start = Instant::now();
             sleep(TICK).await;
-            if since.elapsed() >= LATE_TICK {
+            if tick_start.elapsed() >= LATE_TICK {
                 continue;
             }
             self.waiting.ticks.fetch_add(1, Ordering::Relaxed);
             let stats = self.connection.stats();
             // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
-            let asked = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
-            let waits = self
+            let frames_sent = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
+            let has_pending = self
                 .waiting
                 .calls
                 .lock()
                 .as_ref()
                 .is_some_and(|calls| !calls.is_empty());
-            if stats.udp_rx.datagrams != heard {
-                waited = unanswered.saturating_mul(SAFETY_FACTOR).max(waited.saturating_sub(1));
-                (heard, asked_then) = (stats.udp_rx.datagrams, asked);
-                (quiet, unanswered) = (0, 0);
+            if stats.udp_rx.datagrams != datagrams_seen {
+                grace_ticks = unacked_ticks
+                    .saturating_mul(SAFETY_FACTOR)
+                    .max(grace_ticks.saturating_sub(1));
+                (datagrams_seen, frames_at_last_packet) = (stats.udp_rx.datagrams, frames_sent);
+                (quiet_ticks, unacked_ticks) = (0, 0);
                 continue;
             }
-            quiet = quiet.saturating_add(1);
-            if asked != asked_then {
-                unanswered = unanswered.saturating_add(1);
-            } else if waits && quiet >= TICKS_BEFORE_PROBE {
+            quiet_ticks = quiet_ticks.saturating_add(1);
+            if frames_sent != frames_at_last_packet {
+                unacked_ticks = unacked_ticks.saturating_add(1);
+            } else if has_pending && quiet_ticks >= TICKS_BEFORE_PROBE {
                 self.send_probe();
             }
-            let patience = self.silence.max(stats.path.rtt.saturating_mul(4));
-            if waits && TICK.saturating_mul(unanswered) >= patience.max(TICK.saturating_mul(waited)) {
+            let timeout = self.silence.max(stats.path.rtt.saturating_mul(4));
+            if has_pending && TICK.saturating_mul(unacked_ticks) >= timeout.max(TICK.saturating_mul(grace_ticks)) {
                 drop(self.waiting.calls.lock().take());
                 self.connection.close(quinn::VarInt::from_u32(0), b"");
                 return;
@@ -349,22 +352,22 @@ impl LivenessMonitor {
 }
 
 /// Delivers responses to their callers until the stream ends, then fails all pending requests.
-async fn read_responses(stream: RecvStream, connection: quinn::Connection, waiting: Arc<InFlightRequests>) {
+async fn read_responses(stream: RecvStream, connection: quinn::Connection, in_flight: Arc<InFlightRequests>) {
     let mut reader = FrameReader::new(stream, MAX_RESPONSE_BYTES);
-    let ended = loop {
-        match reader.next_with_progress(|| waiting.on_progress()).await {
+    let failure = loop {
+        match reader.next_with_progress(|| in_flight.on_progress()).await {
             Ok(Some(frame)) => match codec::decode(&frame, MAX_RESPONSE_BYTES) {
-                Ok(response) => waiting.on_response(response),
+                Ok(response) => in_flight.on_response(response),
                 Err(error) => break Some(error.into()),
             },
             Ok(None) => break None,
             Err(error) => break Some(error),
         }
     };
-    if let Some(error) = ended.filter(FrameError::is_protocol_violation) {
-        *waiting.protocol_error.lock() = Some(error.to_string());
+    if let Some(error) = failure.filter(FrameError::is_protocol_violation) {
+        *in_flight.protocol_error.lock() = Some(error.to_string());
         close(&connection, CloseCode::Protocol);
     }
     // Dropping the senders tells every caller that the connection is closed.
-    drop(waiting.calls.lock().take());
+    drop(in_flight.calls.lock().take());
 }

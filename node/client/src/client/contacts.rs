@@ -10,8 +10,8 @@ pub(super) fn apply_contacts(
     contacts: &[SeedNode],
 ) -> impl Iterator<Item = RemoteNode> + use<> {
     let contacts: Vec<Endpoint> = contacts.iter().map(SeedNode::endpoint).collect();
-    let place = |node: &Endpoint| contacts.iter().position(|contact| contact.key == node.key);
-    endpoints.sort_by_key(|node| place(node).unwrap_or(usize::MAX));
+    let contact_index = |node: &Endpoint| contacts.iter().position(|contact| contact.key == node.key);
+    endpoints.sort_by_key(|node| contact_index(node).unwrap_or(usize::MAX));
     endpoints.into_iter().map(move |node| {
         let overrides = contacts.iter().filter(|contact| contact.key == node.key);
         let overrides = overrides.map(|contact| contact.address.clone()).collect();

@@ -40,33 +40,36 @@ impl Dialler {
     /// accept the client. A slower DNS lookup continues in the background, and a later attempt uses its result.
     pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<NodeConnection, AttemptError> {
         let limit = self.settings.connect_timeout;
-        let too_slow = || AttemptError::Unreachable(format!("no connection within {limit:?}"));
+        let timed_out = || AttemptError::Unreachable(format!("no connection within {limit:?}"));
         let addresses = resolve(names, limit).await.map_err(unreachable)?;
         let handshake = |address| async move {
-            let made = timeout(limit, self.handshake(address, key)).await;
-            made.unwrap_or_else(|_| Err(too_slow()))
+            let result = timeout(limit, self.handshake(address, key)).await;
+            result.unwrap_or_else(|_| Err(timed_out()))
         };
         let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
             // Prefer an error that came from a node: it explains more than an unreachable address.
-            let is_silent = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
-            failures.into_iter().min_by_key(is_silent).unwrap_or_else(too_slow)
+            let is_unreachable = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
+            failures
+                .into_iter()
+                .min_by_key(is_unreachable)
+                .unwrap_or_else(timed_out)
         })?;
         // A node that does not know the client's key completes the handshake and then closes the connection.
-        let consent = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
-        let (sending, receiving) = consent
-            .map_err(|_| too_slow())?
+        let opened = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
+        let (send_stream, recv_stream) = opened
+            .map_err(|_| timed_out())?
             .map_err(|error| to_attempt_error(&error))?;
         Ok(NodeConnection::new(
             connection,
-            sending,
-            receiving,
+            send_stream,
+            recv_stream,
             self.settings.silence_timeout,
         ))
     }
 
     async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
         let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
-        let (crypto, other_key) = tls.map_err(unreachable)?;
+        let (crypto, unexpected_key) = tls.map_err(unreachable)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(quic::client_config(ConnectionTimeouts {
             idle: self.settings.idle_timeout,
@@ -75,7 +78,7 @@ impl Dialler {
         let socket = self.sockets.socket_for(address);
         let socket = socket.map_err(|error| unreachable(format!("no socket for {address}: {error}")))?;
         let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(unreachable)?;
-        connecting.await.map_err(|error| match other_key.get() {
+        connecting.await.map_err(|error| match unexpected_key.get() {
             Some(key) => AttemptError::KeyMismatch(address, *key),
             None => to_attempt_error(&error),
         })

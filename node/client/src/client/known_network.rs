@@ -142,16 +142,16 @@ impl KnownNetwork {
     /// Excludes the node whose data directory has this incarnation.
     #[doc(hidden)] // For nodes, which must not ask themselves.
     #[must_use]
-    pub fn without(mut self, own: Incarnation) -> Self {
-        self.selection = NodeSelection::Without(own);
+    pub fn without(mut self, incarnation: Incarnation) -> Self {
+        self.selection = NodeSelection::Without(incarnation);
         self
     }
 
     /// Starts from `block`, if that is a later membership block of this network.
     #[must_use]
     pub fn with_trusted_membership(mut self, block: Block) -> Self {
-        let (header, known) = (block.header(), self.membership.header());
-        if header.network == known.network && header.height > known.height && block.membership().is_some() {
+        let (header, current) = (block.header(), self.membership.header());
+        if header.network == current.network && header.height > current.height && block.membership().is_some() {
             self.membership = block;
         }
         self
@@ -162,14 +162,17 @@ impl KnownNetwork {
         let is_selected = |node: &&membership::Node| match &self.selection {
             NodeSelection::All => true,
             NodeSelection::Only(name) => node.name == *name,
-            NodeSelection::Without(own) => node.incarnation != *own,
+            NodeSelection::Without(excluded) => node.incarnation != *excluded,
         };
-        let listed = self.membership.membership().map_or(&[][..], |known| &known.nodes);
+        let listed = self
+            .membership
+            .membership()
+            .map_or(&[][..], |membership| &membership.nodes);
         let listed = self.reported.as_deref().unwrap_or(listed);
-        let takes_seeds = self.reported.is_none() && !matches!(self.selection, NodeSelection::Only(_));
+        let uses_seeds = self.reported.is_none() && !matches!(self.selection, NodeSelection::Only(_));
         let is_seed = |contact: &&SeedNode| {
             let key = contact.endpoint().key;
-            takes_seeds && listed.iter().all(|node| node.key != key)
+            uses_seeds && listed.iter().all(|node| node.key != key)
         };
         let seeds = self.contacts.iter().filter(is_seed);
         let seeds = seeds.map(|contact| RemoteNode::new(contact.endpoint(), Vec::new()));
@@ -187,13 +190,13 @@ impl KnownNetwork {
     }
 
     fn trusted_checkpoint(&self) -> Option<(Height, Hash)> {
-        let known = self.membership.id();
-        (known.height > Height::ZERO).then_some((known.height, known.hash))
+        let id = self.membership.id();
+        (id.height > Height::ZERO).then_some((id.height, id.hash))
     }
 
     /// Verifies the response to [`Self::proof_request`].
-    pub(super) fn verify(&self, answer: &ResponseBody) -> Result<VerifiedCertification, KeyProofError> {
-        let ResponseBody::Proof { receipt } = answer else {
+    pub(super) fn verify(&self, response: &ResponseBody) -> Result<VerifiedCertification, KeyProofError> {
+        let ResponseBody::Proof { receipt } = response else {
             return Err(KeyProofError::NoProof);
         };
         let proof: Certification =
@@ -204,30 +207,30 @@ impl KnownNetwork {
         }
         proof
             .verify(&self.genesis, self.trusted_checkpoint())
-            .map_err(|fault| self.invalid_proof(ProofFault::Verify(fault)))
+            .map_err(|error| self.invalid_proof(ProofFault::Verify(error)))
     }
 
     /// Whether the network produces commit certificates.
     pub(super) fn has_certificates(&self) -> bool {
         self.membership
             .membership()
-            .is_some_and(|known| known.parameters.certificates)
+            .is_some_and(|membership| membership.parameters.certificates)
     }
 
-    /// Asks `stranger`, a node with an unexpected key, to prove a later membership, and adopts that membership.
+    /// Asks `unverified`, a node with an unexpected key, to prove a later membership, and adopts that membership.
     ///
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
-    pub(super) async fn update_membership(&mut self, stranger: &RequestRouter) -> Result<(), KeyProofError> {
+    pub(super) async fn update_membership(&mut self, unverified: &RequestRouter) -> Result<(), KeyProofError> {
         let in_force = self
-            .verify(&request_from(stranger, self.proof_request(), PROOF_TIMEOUT).await?)?
+            .verify(&request_from(unverified, self.proof_request(), PROOF_TIMEOUT).await?)?
             .in_force;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
             return had_report.then_some(()).ok_or(KeyProofError::NoKeyChange);
         }
         let height = Some(in_force.height);
-        let block = match request_from(stranger, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
+        let block = match request_from(unverified, RequestBody::Block { height }, BLOCK_TIMEOUT).await? {
             ResponseBody::Block { block: Some(block), .. } => Block::decode(&block).ok(),
             _ => None,
         };
@@ -241,19 +244,19 @@ impl KnownNetwork {
         Ok(())
     }
 
-    fn invalid_proof(&self, fault: ProofFault) -> KeyProofError {
+    fn invalid_proof(&self, error: ProofFault) -> KeyProofError {
         let cache = self.cache.clone().filter(|file| file.exists());
-        KeyProofError::Invalid { fault, cache }
+        KeyProofError::Invalid { fault: error, cache }
     }
 }
 
 async fn request_from(
-    stranger: &RequestRouter,
-    call: RequestBody,
-    wait: Duration,
+    unverified: &RequestRouter,
+    body: RequestBody,
+    timeout: Duration,
 ) -> Result<ResponseBody, KeyProofError> {
-    let answer = stranger.call_first(&AnyRequestBody::Base(call), wait).await;
-    answer.map_err(KeyProofError::Request)
+    let response = unverified.call_first(&AnyRequestBody::Base(body), timeout).await;
+    response.map_err(KeyProofError::Request)
 }
 
 fn read_block(file: &Path) -> Option<Block> {

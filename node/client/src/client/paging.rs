@@ -46,8 +46,8 @@ impl<C> Default for ReadOptions<C> {
 impl<C> ReadOptions<C> {
     /// How many items to request when `received` have arrived.
     fn page_size(&self, received: usize) -> u32 {
-        let wanted = u32::try_from(self.limit.saturating_sub(received)).unwrap_or(u32::MAX);
-        wanted.clamp(1, MAX_PAGE_ENTRIES)
+        let remaining = u32::try_from(self.limit.saturating_sub(received)).unwrap_or(u32::MAX);
+        remaining.clamp(1, MAX_PAGE_ENTRIES)
     }
 }
 
@@ -129,10 +129,12 @@ impl Client {
         let mut at = options.at;
         loop {
             let limit = options.page_size(items.len());
-            let call = |consistency| scan_request(range, after.as_deref(), at, limit, consistency);
+            let build_request = |consistency| scan_request(range, after.as_deref(), at, limit, consistency);
             let resumed_at = at.filter(|_| after.is_some());
-            let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
-            let (entries, next, height) = match (answer, at) {
+            let response = self
+                .read_page(build_request, options.consistency, resumed_at, timeout)
+                .await?;
+            let (entries, next, height) = match (response, at) {
                 (ResponseBody::Entries { entries, next, height }, _) => (entries, next.map(ByteBuf::into_vec), height),
                 (ResponseBody::NotFound { height: executed }, Some(wanted)) => {
                     return Err(ReadError::NotExecuted { wanted, executed });
@@ -175,7 +177,7 @@ impl Client {
         let (mut items, mut after, mut pinned) = (Vec::new(), options.after, options.at);
         loop {
             let limit = options.page_size(items.len());
-            let call = |consistency| {
+            let build_request = |consistency| {
                 AnyRequestBody::Base(RequestBody::History {
                     namespace: namespace.clone(),
                     key: key.to_vec(),
@@ -185,8 +187,10 @@ impl Client {
                 })
             };
             let resumed_at = pinned.filter(|_| after.is_some());
-            let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
-            let (mut versions, next, executed) = match answer {
+            let response = self
+                .read_page(build_request, options.consistency, resumed_at, timeout)
+                .await?;
+            let (mut versions, next, executed) = match response {
                 ResponseBody::Versions { versions, next, height } => (versions, next, height),
                 ResponseBody::Unavailable(cause) => return Err(cause.into()),
                 _ => return Err(ReadError::Mismatch),
@@ -214,22 +218,25 @@ impl Client {
     /// linearizable read, for which that node catches up or another one responds.
     async fn read_page(
         &self,
-        call: impl Fn(Consistency) -> AnyRequestBody,
+        build_request: impl Fn(Consistency) -> AnyRequestBody,
         consistency: Consistency,
         resumed_at: Option<Height>,
         timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
         match self
-            .run_request(RoutedRequest::new(&call(consistency), None), timeout)
+            .run_request(RoutedRequest::new(&build_request(consistency), None), timeout)
             .await?
         {
             ResponseBody::NotFound { height } | ResponseBody::Versions { height, .. }
                 if consistency == Consistency::Local && Some(height) < resumed_at =>
             {
-                self.run_request(RoutedRequest::new(&call(Consistency::Linearizable), None), timeout)
-                    .await
+                self.run_request(
+                    RoutedRequest::new(&build_request(Consistency::Linearizable), None),
+                    timeout,
+                )
+                .await
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 }

@@ -56,17 +56,18 @@ pub(crate) struct EncodedRequest {
 }
 
 impl EncodedRequest {
-    /// If `takes_busy` is set, the request gets a *busy* response instead of waiting for a free slot.
-    pub(crate) fn new(call: &AnyRequestBody, takes_busy: bool) -> Self {
+    /// If `returns_busy` is set and too many requests are in flight, the request gets a *busy* response instead of
+    /// waiting.
+    pub(crate) fn new(body: &AnyRequestBody, returns_busy: bool) -> Self {
         Self {
-            bytes: call.encode(),
-            is_long_poll: call.is_long_poll(),
-            is_submission: matches!(call, AnyRequestBody::Base(RequestBody::Submit { .. })),
-            is_extended: matches!(call, AnyRequestBody::Extended(_)),
-            overload_policy: match call {
+            bytes: body.encode(),
+            is_long_poll: body.is_long_poll(),
+            is_submission: matches!(body, AnyRequestBody::Base(RequestBody::Submit { .. })),
+            is_extended: matches!(body, AnyRequestBody::Extended(_)),
+            overload_policy: match body {
                 // Leader discovery must not queue behind the requests that it would redirect.
                 AnyRequestBody::Base(RequestBody::Status) => OverloadPolicy::Bypass,
-                _ if takes_busy => OverloadPolicy::Reject,
+                _ if returns_busy => OverloadPolicy::Reject,
                 _ => OverloadPolicy::Wait,
             },
             timeout_multiplier: 1,
@@ -116,78 +117,87 @@ impl RemoteNode {
     pub(crate) async fn call(
         &self,
         dialler: &Dialler,
-        call: &EncodedRequest,
+        request: &EncodedRequest,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, AttemptError> {
-        if !call.is_submission {
-            return self.send(dialler, call, sent).await;
+        if !request.is_submission {
+            return self.send(dialler, request, sent).await;
         }
         if let Err(busy) = self.throttle.try_acquire(Instant::now().into_std()) {
             return Ok(busy);
         }
-        let answer = self.send(dialler, call, sent).await?;
-        self.throttle.on_response(&answer, Instant::now().into_std());
-        Ok(answer)
+        let response = self.send(dialler, request, sent).await?;
+        self.throttle.on_response(&response, Instant::now().into_std());
+        Ok(response)
     }
 
     async fn send(
         &self,
         dialler: &Dialler,
-        call: &EncodedRequest,
+        request: &EncodedRequest,
         sent: &AtomicBool,
     ) -> Result<ResponseBody, AttemptError> {
-        let link = match self.open_connection() {
-            Some(link) => link,
+        let connection = match self.open_connection() {
+            Some(connection) => connection,
             // Boxed, so that the large connect future does not enlarge the future of every request.
             None => Box::pin(self.link(dialler)).await?,
         };
-        if call.is_extended && negotiated_protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
+        if request.is_extended && negotiated_protocol(&connection.connection).as_deref() != Some(CLIENT_ALPN_2) {
             let detail = "it runs an older release, and this request needs quipu-client/2";
             return Err(AttemptError::Protocol(detail.to_owned()));
         }
-        let quiet =
-            (!call.is_long_poll).then(|| dialler.settings.request_timeout.saturating_mul(call.timeout_multiplier));
-        match link.call(&call.bytes, call.overload_policy, quiet, sent).await {
-            Ok(answer) => Ok(answer),
+        let timeout = (!request.is_long_poll).then(|| {
+            dialler
+                .settings
+                .request_timeout
+                .saturating_mul(request.timeout_multiplier)
+        });
+        match connection
+            .call(&request.bytes, request.overload_policy, timeout, sent)
+            .await
+        {
+            Ok(response) => Ok(response),
             Err(NodeConnectionError::Full) => Ok(ResponseBody::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             })),
-            Err(NodeConnectionError::TimedOut(quiet)) => Err(AttemptError::TimedOut(quiet)),
-            Err(NodeConnectionError::Closed) => Err(match (link.protocol_error(), link.connection.close_reason()) {
-                (Some(detail), _) => AttemptError::Protocol(detail),
-                (None, Some(reason)) => to_attempt_error(&reason),
-                (None, None) => AttemptError::Unreachable("the connection was closed".to_owned()),
-            }),
+            Err(NodeConnectionError::TimedOut(timeout)) => Err(AttemptError::TimedOut(timeout)),
+            Err(NodeConnectionError::Closed) => Err(
+                match (connection.protocol_error(), connection.connection.close_reason()) {
+                    (Some(detail), _) => AttemptError::Protocol(detail),
+                    (None, Some(reason)) => to_attempt_error(&reason),
+                    (None, None) => AttemptError::Unreachable("the connection was closed".to_owned()),
+                },
+            ),
         }
     }
 
     /// Returns the open connection, or makes a new one.
     async fn link(&self, dialler: &Dialler) -> Result<Arc<NodeConnection>, AttemptError> {
-        if let Some(link) = self.open_connection() {
-            return Ok(link);
+        if let Some(connection) = self.open_connection() {
+            return Ok(connection);
         }
-        let asked = Instant::now();
-        let mut last = self.connecting.lock().await;
-        if let Some(link) = self.open_connection() {
-            return Ok(link);
+        let requested_at = Instant::now();
+        let mut last_failure = self.connecting.lock().await;
+        if let Some(connection) = self.open_connection() {
+            return Ok(connection);
         }
-        if let Some((when, failure)) = &*last
-            && *when >= asked
+        if let Some((failed_at, failure)) = &*last_failure
+            && *failed_at >= requested_at
         {
             return Err(failure.clone());
         }
         match dialler.connect(&self.names, self.endpoint.key).await {
-            Ok(link) => {
-                let link = Arc::new(link);
-                *self.link.write() = Some(Arc::clone(&link));
-                *last = None;
-                Ok(link)
+            Ok(connection) => {
+                let connection = Arc::new(connection);
+                *self.link.write() = Some(Arc::clone(&connection));
+                *last_failure = None;
+                Ok(connection)
             }
             Err(failure) => {
                 if let AttemptError::KeyMismatch(address, key) = failure {
                     *self.other_key.lock() = Some((address, key));
                 }
-                *last = Some((Instant::now(), failure.clone()));
+                *last_failure = Some((Instant::now(), failure.clone()));
                 Err(failure)
             }
         }
@@ -195,8 +205,8 @@ impl RemoteNode {
 
     /// The milliseconds to wait, if the node is connected and the throttle would reject a submission now.
     pub(crate) fn throttle_delay_ms(&self) -> Option<u64> {
-        let refuses = self.throttle.delay_ms(Instant::now().into_std());
-        refuses.filter(|_| self.is_connected())
+        let delay = self.throttle.delay_ms(Instant::now().into_std());
+        delay.filter(|_| self.is_connected())
     }
 
     /// Bytes received on the open connection, or 0 if there is none.

@@ -70,8 +70,8 @@ impl<'a> RetryState<'a> {
     /// Sets whether a *busy* response is returned to the caller. That applies only while no node may have accepted the
     /// transaction.
     #[must_use]
-    pub(crate) const fn with_return_busy(mut self, takes_busy: bool) -> Self {
-        self.returns_busy = takes_busy;
+    pub(crate) const fn with_return_busy(mut self, returns_busy: bool) -> Self {
+        self.returns_busy = returns_busy;
         self
     }
 
@@ -80,10 +80,10 @@ impl<'a> RetryState<'a> {
         self.returns_busy
     }
 
-    /// Carries over from earlier attempts whether a node may have accepted the transaction (`taken`).
+    /// Carries over from earlier attempts whether a node may have accepted the transaction.
     #[must_use]
-    pub(crate) const fn with_maybe_accepted(mut self, taken: bool) -> Self {
-        self.maybe_accepted = taken;
+    pub(crate) const fn with_maybe_accepted(mut self, maybe_accepted: bool) -> Self {
+        self.maybe_accepted = maybe_accepted;
         self
     }
 
@@ -99,7 +99,7 @@ impl<'a> RetryState<'a> {
         if self
             .nodes
             .get(node)
-            .is_some_and(|(_, note)| *note == NodeAttemptState::Untried)
+            .is_some_and(|(_, state)| *state == NodeAttemptState::Untried)
         {
             let what = if sent { "no response" } else { "no connection" };
             let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
@@ -110,8 +110,8 @@ impl<'a> RetryState<'a> {
     /// Appends `reason`, which says why the client could not follow a key rotation, to the error of each node that
     /// presented an unexpected key.
     pub(crate) fn explain_key_mismatches(&mut self, reason: &str) {
-        for (_, note) in &mut self.nodes {
-            if let NodeAttemptState::KeyMismatch(detail) = note {
+        for (_, state) in &mut self.nodes {
+            if let NodeAttemptState::KeyMismatch(detail) = state {
                 *detail = format!("{detail}, and {reason}");
             }
         }
@@ -125,11 +125,11 @@ impl<'a> RetryState<'a> {
         result: Result<ResponseBody, AttemptError>,
     ) -> RetryAction {
         let failure = match result {
-            Ok(answer) => return self.on_response(node, answer),
+            Ok(response) => return self.on_response(node, response),
             Err(failure) => failure,
         };
         self.maybe_accepted |= sent;
-        let note = match failure {
+        let state = match failure {
             AttemptError::Closed(CloseCode::Stranger) => NodeAttemptState::UnknownClientKey,
             AttemptError::Protocol(detail) => NodeAttemptState::Protocol(detail),
             AttemptError::Closed(_) => NodeAttemptState::Unavailable(failure.to_string()),
@@ -138,31 +138,31 @@ impl<'a> RetryState<'a> {
                 NodeAttemptState::Unreachable(failure.to_string())
             }
         };
-        self.set_node_state(node, note);
+        self.set_node_state(node, state);
         RetryAction::TryNextNode
     }
 
-    fn on_response(&mut self, node: usize, answer: ResponseBody) -> RetryAction {
-        match &answer {
+    fn on_response(&mut self, node: usize, response: ResponseBody) -> RetryAction {
+        match &response {
             ResponseBody::Rejected(Rejection::Busy { .. }) | ResponseBody::Unavailable(Unavailable::Busy)
                 if self.returns_busy && !self.maybe_accepted =>
             {
-                RetryAction::Return(answer)
+                RetryAction::Return(response)
             }
             ResponseBody::Unavailable(reason) => {
                 // A node sends these two before it starts on the request. After any other, the effect is unknown.
                 self.maybe_accepted |= !matches!(reason, Unavailable::Busy | Unavailable::DiskFull { .. });
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
-                    return RetryAction::Return(answer);
+                    return RetryAction::Return(response);
                 }
                 self.set_node_state(node, NodeAttemptState::Unavailable(reason.to_string()));
-                self.last = Some(answer);
+                self.last = Some(response);
                 RetryAction::TryNextNode
             }
             ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
                 let wait = *retry_after_ms;
                 self.set_node_state(node, NodeAttemptState::Unavailable("busy".to_owned()));
-                self.last = Some(answer);
+                self.last = Some(response);
                 RetryAction::RetryAfter(wait)
             }
             ResponseBody::Rejected(rejection) if self.maybe_accepted && !is_stateless_rejection(rejection) => {
@@ -175,30 +175,30 @@ impl<'a> RetryState<'a> {
                     node,
                     NodeAttemptState::Unavailable("accepted, not executed yet".to_owned()),
                 );
-                self.last = Some(answer);
+                self.last = Some(response);
                 RetryAction::TryNextNode
             }
-            _ => RetryAction::Return(answer),
+            _ => RetryAction::Return(response),
         }
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
     /// the same, are unreachable or have an unexpected key. Called after each round over all nodes.
     pub(crate) fn should_give_up(&self) -> bool {
-        let final_word = |note: &NodeAttemptState| {
+        let has_refused = |state: &NodeAttemptState| {
             matches!(
-                note,
+                state,
                 NodeAttemptState::UnknownClientKey | NodeAttemptState::Protocol(_) | NodeAttemptState::Rejected(_)
             )
         };
-        let no_hope = |note: &NodeAttemptState| {
-            final_word(note)
+        let has_failed = |state: &NodeAttemptState| {
+            has_refused(state)
                 || matches!(
-                    note,
+                    state,
                     NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_)
                 )
         };
-        self.nodes.iter().all(|(_, note)| no_hope(note)) && self.nodes.iter().any(|(_, note)| final_word(note))
+        self.nodes.iter().all(|(_, state)| has_failed(state)) && self.nodes.iter().any(|(_, state)| has_refused(state))
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.
@@ -218,7 +218,7 @@ impl<'a> RetryState<'a> {
         let refused = self
             .nodes
             .iter()
-            .find(|(_, note)| *note == NodeAttemptState::UnknownClientKey);
+            .find(|(_, state)| *state == NodeAttemptState::UnknownClientKey);
         if let Some((node, _)) = refused {
             return Err(ClientError::Refused {
                 node: node.name.clone(),
@@ -229,8 +229,8 @@ impl<'a> RetryState<'a> {
         if let Some(last) = self.last {
             return Ok(last);
         }
-        for (node, note) in &self.nodes {
-            if let NodeAttemptState::Protocol(detail) = note {
+        for (node, state) in &self.nodes {
+            if let NodeAttemptState::Protocol(detail) = state {
                 return Err(ClientError::Protocol {
                     node: node.name.clone(),
                     detail: detail.clone(),
@@ -243,15 +243,15 @@ impl<'a> RetryState<'a> {
     }
 
     fn rejection(&self) -> Option<Box<Rejection>> {
-        self.nodes.iter().find_map(|(_, note)| match note {
+        self.nodes.iter().find_map(|(_, state)| match state {
             NodeAttemptState::Rejected(rejection) => Some(rejection.clone()),
             _ => None,
         })
     }
 
     fn describe_attempts(&self) -> Vec<String> {
-        let said = |(node, note): &(&Endpoint, NodeAttemptState)| {
-            let what = match note {
+        let describe = |(node, state): &(&Endpoint, NodeAttemptState)| {
+            let what = match state {
                 NodeAttemptState::Untried => "not tried before the deadline".to_owned(),
                 NodeAttemptState::Unreachable(detail)
                 | NodeAttemptState::KeyMismatch(detail)
@@ -262,12 +262,12 @@ impl<'a> RetryState<'a> {
             };
             format!("{} ({}): {what}", node.name, node.address)
         };
-        self.nodes.iter().map(said).collect()
+        self.nodes.iter().map(describe).collect()
     }
 
-    fn set_node_state(&mut self, node: usize, note: NodeAttemptState) {
-        if let Some((_, last)) = self.nodes.get_mut(node) {
-            *last = note;
+    fn set_node_state(&mut self, node: usize, state: NodeAttemptState) {
+        if let Some((_, current)) = self.nodes.get_mut(node) {
+            *current = state;
         }
     }
 }

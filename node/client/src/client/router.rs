@@ -75,23 +75,23 @@ impl RequestRouter {
     /// Sends the request to the first node, and returns its first response.
     pub(super) async fn call_first(
         &self,
-        call: &AnyRequestBody,
-        deadline: Duration,
+        body: &AnyRequestBody,
+        timeout: Duration,
     ) -> Result<ResponseBody, ClientError> {
         let node = self.nodes.first();
         let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
         let mut attempts = RetryState::new(std::iter::once(&node.endpoint), None);
-        let answer = self
-            .call_single_node(node, call, &mut attempts, instant_after(deadline), None)
+        let response = self
+            .call_single_node(node, body, &mut attempts, instant_after(timeout), None)
             .await;
-        answer.or_else(|_| attempts.give_up(self.key))
+        response.or_else(|_| attempts.give_up(self.key))
     }
 
     /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
     /// `from` has been reached.
     fn should_follow_key_rotation(&self, from: Option<Instant>) -> bool {
-        let has = |node: &RemoteNode| node.other_key.lock().is_some();
-        from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
+        let has_unexpected_key = |node: &RemoteNode| node.other_key.lock().is_some();
+        from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has_unexpected_key)
     }
 
     /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
@@ -106,42 +106,42 @@ impl RequestRouter {
     /// says nothing about which node is best now.
     pub(super) async fn call_with_failover(
         &self,
-        call: &AnyRequestBody,
+        request: &AnyRequestBody,
         attempts: &mut RetryState<'_>,
-        until: Instant,
+        deadline: Instant,
         follow_from: Option<Instant>,
     ) -> Result<ResponseBody, RoutingError> {
-        let mut call = EncodedRequest::new(call, attempts.returns_busy());
-        let mut was_quiet = false;
-        let mut pause = INITIAL_BACKOFF;
+        let mut request = EncodedRequest::new(request, attempts.returns_busy());
+        let mut timed_out = false;
+        let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
-            let nearest = Box::pin(self.connect_fastest(index, until)).await;
-            if nearest != index {
-                self.fail_over(index, nearest);
+            let fastest = Box::pin(self.connect_fastest(index, deadline)).await;
+            if fastest != index {
+                self.fail_over(index, fastest);
             }
-            index = nearest;
+            index = fastest;
             if self.should_follow_key_rotation(follow_from) {
                 return Err(RoutingError::KeysChanged);
             }
         }
-        let mut asked = 0_usize;
+        let mut nodes_tried = 0_usize;
         loop {
             let node = self.nodes.get(index).or_else(|| self.nodes.first());
             let node = node.ok_or(RoutingError::GaveUp)?;
-            let (sent, result) = self.attempt(node, &call, until).await;
+            let (sent, result) = self.attempt(node, &request, deadline).await;
             let Some(result) = result else {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(RoutingError::GaveUp);
             };
-            was_quiet |= matches!(result, Err(AttemptError::TimedOut(_)));
+            timed_out |= matches!(result, Err(AttemptError::TimedOut(_)));
             match attempts.on_attempt_result(index, sent, result) {
-                RetryAction::Return(answer) => return Ok(answer),
+                RetryAction::Return(response) => return Ok(response),
                 RetryAction::TryNextNode if self.should_follow_key_rotation(follow_from) => {
                     return Err(RoutingError::KeysChanged);
                 }
                 RetryAction::RetryAfter(wait) => {
-                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?;
+                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), deadline).await?;
                 }
                 RetryAction::TryNextNode => {
                     let other = index
@@ -150,16 +150,16 @@ impl RequestRouter {
                         .unwrap_or_default();
                     self.fail_over(index, other);
                     index = other;
-                    asked = asked.saturating_add(1);
-                    if asked.is_multiple_of(self.nodes.len()) {
+                    nodes_tried = nodes_tried.saturating_add(1);
+                    if nodes_tried.is_multiple_of(self.nodes.len()) {
                         if attempts.should_give_up() {
                             return Err(RoutingError::GaveUp);
                         }
-                        if std::mem::take(&mut was_quiet) {
-                            call.double_timeout();
+                        if std::mem::take(&mut timed_out) {
+                            request.double_timeout();
                         }
-                        back_off(pause, until).await?;
-                        pause = pause.saturating_mul(2).min(MAX_BACKOFF);
+                        back_off(backoff, deadline).await?;
+                        backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
                     }
                 }
             }
@@ -170,7 +170,7 @@ impl RequestRouter {
     /// succeed.
     ///
     /// A node that is down then costs [`DIAL_STAGGER`] instead of a whole connect timeout.
-    async fn connect_fastest(&self, preferred: usize, until: Instant) -> usize {
+    async fn connect_fastest(&self, preferred: usize, deadline: Instant) -> usize {
         let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(DIAL_CANDIDATES);
         let mut delay = Duration::ZERO;
         let mut dials: Vec<_> = candidates
@@ -179,43 +179,43 @@ impl RequestRouter {
                 delay = delay.saturating_add(DIAL_STAGGER);
                 Box::pin(async move {
                     sleep(wait).await;
-                    let made = node?.connect(&self.dialler).await;
-                    made.then_some(index)
+                    let connected = node?.connect(&self.dialler).await;
+                    connected.then_some(index)
                 })
             })
             .collect();
         let fastest = poll_fn(|context| {
-            let mut found = None;
+            let mut winner = None;
             dials.retain_mut(|dial| match dial.as_mut().poll(context) {
                 Poll::Pending => true,
-                Poll::Ready(made) => {
-                    found = found.or(made);
+                Poll::Ready(connected) => {
+                    winner = winner.or(connected);
                     false
                 }
             });
-            match found {
+            match winner {
                 None if !dials.is_empty() => Poll::Pending,
-                found => Poll::Ready(found),
+                winner => Poll::Ready(winner),
             }
         });
-        timeout_at(until, fastest).await.ok().flatten().unwrap_or(preferred)
+        timeout_at(deadline, fastest).await.ok().flatten().unwrap_or(preferred)
     }
 
     /// Retries one node until it responds.
     pub(super) async fn call_single_node(
         &self,
         node: &RemoteNode,
-        call: &AnyRequestBody,
+        request: &AnyRequestBody,
         attempts: &mut RetryState<'_>,
-        until: Instant,
+        deadline: Instant,
         follow_from: Option<Instant>,
     ) -> Result<ResponseBody, RoutingError> {
-        let mut call = EncodedRequest::new(call, false);
-        let mut pause = INITIAL_BACKOFF;
+        let mut request = EncodedRequest::new(request, false);
+        let mut backoff = INITIAL_BACKOFF;
         loop {
-            let (sent, result) = self.attempt(node, &call, until).await;
+            let (sent, result) = self.attempt(node, &request, deadline).await;
             let failure = match result {
-                Some(Ok(answer)) => return Ok(answer),
+                Some(Ok(response)) => return Ok(response),
                 Some(Err(failure)) => failure,
                 None => {
                     attempts.on_deadline(0, sent, pending_error(&node.endpoint.address));
@@ -226,15 +226,15 @@ impl RequestRouter {
                 AttemptError::KeyMismatch(..) if self.should_follow_key_rotation(follow_from) => {
                     return Err(RoutingError::KeysChanged);
                 }
-                AttemptError::TimedOut(_) => call.double_timeout(),
+                AttemptError::TimedOut(_) => request.double_timeout(),
                 _ => {}
             }
             attempts.on_attempt_result(0, sent, Err(failure));
             if attempts.should_give_up() {
                 return Err(RoutingError::GaveUp);
             }
-            back_off(pause, until).await?;
-            pause = pause.saturating_mul(2).min(MAX_BACKOFF);
+            back_off(backoff, deadline).await?;
+            backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
         }
     }
 
@@ -242,20 +242,21 @@ impl RequestRouter {
     async fn attempt(
         &self,
         node: &RemoteNode,
-        call: &EncodedRequest,
-        until: Instant,
+        request: &EncodedRequest,
+        deadline: Instant,
     ) -> (bool, Option<Result<ResponseBody, AttemptError>>) {
         let sent = AtomicBool::new(false);
-        let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
+        let result = timeout_at(deadline, node.call(&self.dialler, request, &sent))
+            .await
+            .ok();
         (sent.load(Ordering::Relaxed), result)
     }
 
-    /// Makes `other` the preferred node if `index` still is. Of many concurrent failovers, only the first has an
-    /// effect.
-    fn fail_over(&self, index: usize, other: usize) {
+    /// Makes `to` the preferred node if `from` still is. Of many concurrent failovers, only the first has an effect.
+    fn fail_over(&self, from: usize, to: usize) {
         let moved = self
             .preferred
-            .compare_exchange(index, other, Ordering::Relaxed, Ordering::Relaxed);
+            .compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_ok() {
             self.strayed.store(true, Ordering::Relaxed);
         }
@@ -269,7 +270,7 @@ impl RequestRouter {
     /// `None` if it must be retried.
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = RetryState::new(self.nodes.iter().map(|node| &node.endpoint), None);
-        let answer = self
+        let response = self
             .call_with_failover(
                 &AnyRequestBody::Base(RequestBody::Status),
                 &mut attempts,
@@ -278,7 +279,7 @@ impl RequestRouter {
             )
             .await
             .ok()?;
-        let ResponseBody::Status(status) = answer else {
+        let ResponseBody::Status(status) = response else {
             return None;
         };
         // The leader may not be among this client's nodes.
@@ -303,17 +304,17 @@ pub(super) async fn return_to_leader_later(router: Weak<RequestRouter>) {
     }
 }
 
-/// The instant at which `deadline` from now expires.
-pub(super) fn instant_after(deadline: Duration) -> Instant {
+/// The instant at which `timeout` from now expires.
+pub(super) fn instant_after(timeout: Duration) -> Instant {
     let now = Instant::now();
-    now.checked_add(deadline)
+    now.checked_add(timeout)
         .or_else(|| now.checked_add(FAR_FUTURE))
         .unwrap_or(now)
 }
 
-/// Sleeps for `pause` with jitter. Fails if the deadline comes first.
-async fn back_off(pause: Duration, until: Instant) -> Result<(), RoutingError> {
-    timeout_at(until, sleep(jittered(pause)))
+/// Sleeps for `backoff` with jitter. Fails if the deadline comes first.
+async fn back_off(backoff: Duration, deadline: Instant) -> Result<(), RoutingError> {
+    timeout_at(deadline, sleep(jittered(backoff)))
         .await
         .map_err(|_| RoutingError::GaveUp)
 }

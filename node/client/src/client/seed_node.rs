@@ -32,13 +32,13 @@ impl TryFrom<String> for SeedNode {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "'{text}' is not a valid contact: expected KEY@host:port, with the key as shown by `quipu node list`"
             )
         };
-        let (key, address) = text.split_once('@').ok_or_else(wrong)?;
-        let key = key.parse().map_err(|_| wrong())?;
+        let (key, address) = text.split_once('@').ok_or_else(invalid)?;
+        let key = key.parse().map_err(|_| invalid())?;
         let address = address.to_owned();
         Ok(Self { key, address })
     }

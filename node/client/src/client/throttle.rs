@@ -56,8 +56,8 @@ impl Throttle {
         }
         if busy.has_cooled_down(now) {
             *state = None;
-        } else if let Some(less) = busy.credits.checked_sub(1) {
-            busy.credits = less;
+        } else if let Some(remaining) = busy.credits.checked_sub(1) {
+            busy.credits = remaining;
         } else {
             busy.probed = now;
         }
@@ -72,15 +72,15 @@ impl Throttle {
     }
 
     /// Records the node's response to a submission.
-    pub(super) fn on_response(&self, answer: &ResponseBody, now: Instant) {
+    pub(super) fn on_response(&self, response: &ResponseBody, now: Instant) {
         let mut state = self.0.lock();
-        match (answer, &mut *state) {
+        match (response, &mut *state) {
             (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), Some(busy)) => {
                 busy.last_busy = now;
                 busy.retry_after_ms = *retry_after_ms;
             }
-            (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), calm) => {
-                *calm = Some(ThrottleState {
+            (ResponseBody::Rejected(Rejection::Busy { retry_after_ms }), unthrottled) => {
+                *unthrottled = Some(ThrottleState {
                     last_busy: now,
                     retry_after_ms: *retry_after_ms,
                     credits: INITIAL_CREDITS,
@@ -100,19 +100,19 @@ impl ThrottleState {
     }
 
     fn should_reject(&self, now: Instant) -> bool {
-        let probes = now.saturating_duration_since(self.probed) >= PROBE_INTERVAL;
-        self.credits == 0 && !probes && !self.has_cooled_down(now)
+        let is_probe_due = now.saturating_duration_since(self.probed) >= PROBE_INTERVAL;
+        self.credits == 0 && !is_probe_due && !self.has_cooled_down(now)
     }
 
     /// Adds a credit for a completed submission, and periodically an extra one.
     fn on_completion(&mut self) {
         self.finished = self.finished.saturating_add(1);
-        let mut room = 1_u32;
+        let mut earned = 1_u32;
         if self.finished >= EXTRA_CREDIT_EVERY {
             self.finished = 0;
-            room = 2;
+            earned = 2;
         }
-        self.credits = self.credits.saturating_add(room).min(MAX_CREDITS);
+        self.credits = self.credits.saturating_add(earned).min(MAX_CREDITS);
     }
 }
 

@@ -41,9 +41,9 @@ pub enum ExtendedRequestBody {
 /// A request body of either protocol version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AnyRequestBody {
-    /// A call of `quipu-client/1`.
+    /// A request of `quipu-client/1`.
     Base(RequestBody),
-    /// A call that needs `quipu-client/2`.
+    /// A request that needs `quipu-client/2`.
     Extended(ExtendedRequestBody),
 }
 
@@ -51,8 +51,8 @@ impl AnyRequestBody {
     /// The bytes that follow the number in a request.
     pub fn encode(&self) -> Vec<u8> {
         match self {
-            Self::Base(call) => codec::encode(call),
-            Self::Extended(call) => codec::encode(&(EXTENSION_TAG, call)),
+            Self::Base(body) => codec::encode(body),
+            Self::Extended(body) => codec::encode(&(EXTENSION_TAG, body)),
         }
     }
 
@@ -69,7 +69,7 @@ impl AnyRequestBody {
 
     /// Whether the request is a long poll.
     pub const fn is_long_poll(&self) -> bool {
-        matches!(self, Self::Base(call) if call.waits())
+        matches!(self, Self::Base(body) if body.waits())
     }
 }
 

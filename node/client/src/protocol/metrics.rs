@@ -57,18 +57,18 @@ impl LatencyHistogramSample {
     /// histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> u64 {
-        let all: u64 = self.buckets.0.iter().fold(0, |sum, count| sum.saturating_add(*count));
+        let total: u64 = self.buckets.0.iter().fold(0, |sum, count| sum.saturating_add(*count));
         #[expect(
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "the rank of a quantile need not be exact"
         )]
-        let wanted = ((all as f64 * share).ceil() as u64).clamp(1, all.max(1));
+        let rank = ((total as f64 * share).ceil() as u64).clamp(1, total.max(1));
         let mut seen = 0_u64;
         for (index, count) in self.buckets.0.iter().enumerate() {
             seen = seen.saturating_add(*count);
-            if seen >= wanted {
+            if seen >= rank {
                 return bucket_upper_bound(index);
             }
         }

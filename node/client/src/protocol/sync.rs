@@ -53,8 +53,8 @@ impl SyncResponse {
         match self {
             Self::Image(signed) => signed.manifest.chunks.len().saturating_mul(HASH_LENGTH),
             Self::Chunk(chunk) => chunk.as_ref().map_or(0, |bytes| bytes.len()),
-            Self::Headers(run) => run.as_ref().map_or(0, |run| run.length()),
-            Self::Blocks(blocks) => blocks.iter().map(|past| past.block.len()).sum(),
+            Self::Headers(batch) => batch.as_ref().map_or(0, |batch| batch.length()),
+            Self::Blocks(blocks) => blocks.iter().map(|entry| entry.block.len()).sum(),
             Self::Later => 0,
         }
     }

@@ -68,9 +68,9 @@ where
     }
 }
 
-/// A random duration between half of `pause` and all of it, so that nodes do not retry in lockstep.
-pub fn jittered(pause: Duration) -> Duration {
-    let chance = quipu_crypto::random::bytes::<1>().unwrap_or([u8::MAX]);
-    let share = f64::from(u8::from_be_bytes(chance)) / f64::from(u8::MAX);
-    pause.mul_f64(share.midpoint(1.0))
+/// A random duration between half of `delay` and all of it, so that nodes do not retry in lockstep.
+pub fn jittered(delay: Duration) -> Duration {
+    let random_byte = quipu_crypto::random::bytes::<1>().unwrap_or([u8::MAX]);
+    let fraction = f64::from(u8::from_be_bytes(random_byte)) / f64::from(u8::MAX);
+    delay.mul_f64(fraction.midpoint(1.0))
 }

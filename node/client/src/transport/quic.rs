@@ -57,15 +57,15 @@ pub struct ConnectionTimeouts {
     pub keep_alive: Option<Duration>,
 }
 
-fn base(times: ConnectionTimeouts) -> TransportConfig {
+fn base(timeouts: ConnectionTimeouts) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MAX_PACKET_BYTES);
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW);
     let mut config = TransportConfig::default();
     config
-        .max_idle_timeout(IdleTimeout::try_from(times.idle).ok())
-        .keep_alive_interval(times.keep_alive)
+        .max_idle_timeout(IdleTimeout::try_from(timeouts.idle).ok())
+        .keep_alive_interval(timeouts.keep_alive)
         .initial_rtt(INITIAL_RTT)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .send_window(SEND_WINDOW)
@@ -78,15 +78,15 @@ fn base(times: ConnectionTimeouts) -> TransportConfig {
 }
 
 /// The parameters of accepted connections: no streams and a small window, until the key is authorised.
-pub fn accept_config(times: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(times);
+pub fn accept_config(timeouts: ConnectionTimeouts) -> TransportConfig {
+    let mut config = base(timeouts);
     config.receive_window(VarInt::from_u32(UNAUTHORISED_WINDOW));
     config
 }
 
 /// The parameters of connections that this node dials to a peer.
-pub fn dial_config(times: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(times);
+pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
+    let mut config = base(timeouts);
     config
         .receive_window(VarInt::from_u32(PEER_WINDOW))
         .max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
@@ -94,8 +94,8 @@ pub fn dial_config(times: ConnectionTimeouts) -> TransportConfig {
 }
 
 /// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
-pub fn client_config(times: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(times);
+pub fn client_config(timeouts: ConnectionTimeouts) -> TransportConfig {
+    let mut config = base(timeouts);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
     config
 }

@@ -46,22 +46,22 @@ pub enum DnsError {
 }
 
 /// Resolves all `host:port` names, and returns their addresses in order. If no name has a cached address, waits up to
-/// `patience`; otherwise waits only briefly for fresh answers.
-pub async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
+/// `max_wait`; otherwise waits only briefly for fresh answers.
+pub async fn resolve(names: &[String], max_wait: Duration) -> Result<Vec<SocketAddr>, DnsError> {
     let literal = |name: &String| name.parse::<SocketAddr>().ok();
-    let known: Vec<watch::Receiver<DnsEntry>> = names.iter().map(|name| refresh(name, literal(name))).collect();
-    let has_address = known.iter().any(|name| !name.borrow().addresses.is_empty());
-    let wait = if has_address { FRESH_ANSWER_WAIT } else { patience };
-    let begun = Instant::now();
+    let entries: Vec<watch::Receiver<DnsEntry>> = names.iter().map(|name| refresh(name, literal(name))).collect();
+    let has_address = entries.iter().any(|entry| !entry.borrow().addresses.is_empty());
+    let wait = if has_address { FRESH_ANSWER_WAIT } else { max_wait };
+    let start = Instant::now();
     let (mut addresses, mut error) = (Vec::new(), None);
-    for (name, mut known) in names.iter().zip(known) {
+    for (name, mut entry) in names.iter().zip(entries) {
         // If an address is cached, count from the start of the look-up, so that an overdue one causes no further wait.
-        let since = known.borrow().asked_at.filter(|_| has_address).unwrap_or(begun);
-        let until = since.checked_add(wait).unwrap_or(since);
-        drop(timeout_at(until, known.wait_for(|known| known.asked_at.is_none())).await);
-        let known = known.borrow();
-        addresses.extend(known.addresses.iter().copied());
-        error = error.or_else(|| known.error_for(name));
+        let since = entry.borrow().asked_at.filter(|_| has_address).unwrap_or(start);
+        let deadline = since.checked_add(wait).unwrap_or(since);
+        drop(timeout_at(deadline, entry.wait_for(|entry| entry.asked_at.is_none())).await);
+        let entry = entry.borrow();
+        addresses.extend(entry.addresses.iter().copied());
+        error = error.or_else(|| entry.error_for(name));
     }
     match error {
         Some(error) if addresses.is_empty() => Err(error),
@@ -72,12 +72,12 @@ pub async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketA
 /// Like [`resolve`], but waits as long as a look-up can take, unless each name has failed before.
 pub async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError> {
     let has_failed = |name: &String| matches!(pending_error(name), Some(DnsError::Failed { .. }));
-    let patience = if names.iter().all(has_failed) {
+    let max_wait = if names.iter().all(has_failed) {
         FRESH_ANSWER_WAIT
     } else {
         LONGEST_LOOKUP
     };
-    resolve(names, patience).await
+    resolve(names, max_wait).await
 }
 
 /// Why `name` has no address so far, if it was looked up and has none.
@@ -119,18 +119,18 @@ fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry>
     if names.len() >= MAX_NAMES {
         names.clear();
     }
-    let known = names.entry(name.to_owned()).or_default();
-    if known.borrow().asked_at.is_none() {
-        known.send_modify(|known| known.asked_at = Some(Instant::now()));
-        let (name, result) = (name.to_owned(), known.clone());
+    let entry = names.entry(name.to_owned()).or_default();
+    if entry.borrow().asked_at.is_none() {
+        entry.send_modify(|entry| entry.asked_at = Some(Instant::now()));
+        let (name, result) = (name.to_owned(), entry.clone());
         // Not a blocking task of the runtime: shutting the runtime down would wait for the resolver.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
             let answer = name.to_socket_addrs().map(|found| found.take(MAX_ADDRESSES).collect());
-            result.send_modify(|known| known.on_answer(answer));
+            result.send_modify(|entry| entry.on_answer(answer));
         });
         if let Err(error) = spawned {
-            known.send_modify(|known| known.on_answer(Err(error)));
+            entry.send_modify(|entry| entry.on_answer(Err(error)));
         }
     }
-    known.subscribe()
+    entry.subscribe()
 }

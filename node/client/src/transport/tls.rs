@@ -79,17 +79,22 @@ impl TlsIdentity {
         expected: PublicKey,
         alpns: &[&[u8]],
     ) -> Result<(QuicClientConfig, UnexpectedKey), Error> {
-        let other = UnexpectedKey::default();
-        let mut config = self.client_tls(expected, &[], Arc::clone(&other))?;
+        let unexpected_key = UnexpectedKey::default();
+        let mut config = self.client_tls(expected, &[], Arc::clone(&unexpected_key))?;
         config.alpn_protocols = alpns.iter().map(|name| name.to_vec()).collect();
         let config = QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))?;
-        Ok((config, other))
+        Ok((config, unexpected_key))
     }
 
     /// The underlying rustls configuration, exposed so that tests can build a misbehaving client from it.
-    pub fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: UnexpectedKey) -> Result<ClientConfig, Error> {
+    pub fn client_tls(
+        &self,
+        expected: PublicKey,
+        alpn: &[u8],
+        unexpected_key: UnexpectedKey,
+    ) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
-            other,
+            other: unexpected_key,
             expected,
             algorithms: self.provider.signature_verification_algorithms,
         };
@@ -208,11 +213,11 @@ impl ServerCertVerifier for PinnedKey {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let shown = raw_key(end_entity, intermediates)?;
-        if shown == self.expected {
+        let presented = raw_key(end_entity, intermediates)?;
+        if presented == self.expected {
             Ok(ServerCertVerified::assertion())
         } else {
-            self.other.get_or_init(|| shown);
+            self.other.get_or_init(|| presented);
             Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
             ))
