@@ -96,20 +96,20 @@ impl AdminServer {
         };
         let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
         let (address, listener) = http::bind_listener(settings.listen)?;
-        let known = AdminState {
+        let state = AdminState {
             health,
             logs,
             guard: Arc::new(AccessControl::new(&settings, credentials.clone())),
             visitors: Arc::new(ClientLimits::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
         };
         let (stop, stopped) = watch::channel(false);
-        let site = listener::ListenerContext {
+        let context = listener::ListenerContext {
             credentials,
             proxy: Proxy::default(),
-            visitors: Arc::clone(&known.visitors),
-            router: routes(known),
+            visitors: Arc::clone(&state.visitors),
+            router: routes(state),
         };
-        tokio::spawn(listener::serve(listener, site, stopped));
+        tokio::spawn(listener::serve(listener, context, stopped));
         tracing::info!(%address, "admin server listening");
         Ok(Some(Self {
             address,
@@ -124,7 +124,7 @@ impl AdminServer {
     }
 }
 
-fn routes(known: AdminState) -> Router {
+fn routes(state: AdminState) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -133,8 +133,8 @@ fn routes(known: AdminState) -> Router {
         .route("/log", get(get_filter).put(set_filter))
         .fallback(not_found)
         .method_not_allowed_fallback(http::wrong_method)
-        .layer(from_fn_with_state(known.clone(), rate_limit))
-        .with_state(known)
+        .layer(from_fn_with_state(state.clone(), rate_limit))
+        .with_state(state)
 }
 
 async fn not_found() -> Problem {
@@ -142,39 +142,39 @@ async fn not_found() -> Problem {
 }
 
 /// Middleware that applies the per-address rate limit before any handler runs.
-async fn rate_limit(State(known): State<AdminState>, visitor: ClientAddr, request: Request, next: Next) -> Response {
-    match known.visitors.check_rate(visitor) {
+async fn rate_limit(State(state): State<AdminState>, client: ClientAddr, request: Request, next: Next) -> Response {
+    match state.visitors.check_rate(client) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }
 }
 
-async fn livez(State(known): State<AdminState>) -> Response {
-    health_response("alive", known.health.alive(), &[])
+async fn livez(State(state): State<AdminState>) -> Response {
+    health_response("alive", state.health.alive(), &[])
 }
 
-async fn readyz(State(known): State<AdminState>) -> Response {
-    health_response("ready", known.health.ready().await, &known.health.warnings())
+async fn readyz(State(state): State<AdminState>) -> Response {
+    health_response("ready", state.health.ready().await, &state.health.warnings())
 }
 
 /// Builds a health response: 200, or 503 with the failing check and its reason in the JSON body.
-fn health_response(question: &str, answer: Result<(), FailedCheck>, warnings: &[FailedCheck]) -> Response {
-    let (status, mut answer) = match answer {
-        Ok(()) => (StatusCode::OK, json!({question: true})),
+fn health_response(check_name: &str, result: Result<(), FailedCheck>, warnings: &[FailedCheck]) -> Response {
+    let (status, mut body) = match result {
+        Ok(()) => (StatusCode::OK, json!({check_name: true})),
         Err(FailedCheck { part, reason }) => {
-            let answer = json!({question: false, "part": part, "reason": reason});
-            (StatusCode::SERVICE_UNAVAILABLE, answer)
+            let body = json!({check_name: false, "part": part, "reason": reason});
+            (StatusCode::SERVICE_UNAVAILABLE, body)
         }
     };
-    if let Some(answer) = answer.as_object_mut().filter(|_| !warnings.is_empty()) {
+    if let Some(body) = body.as_object_mut().filter(|_| !warnings.is_empty()) {
         let warning = |FailedCheck { part, reason }: &FailedCheck| json!({"part": part, "reason": reason});
-        answer.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
+        body.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
     }
-    json_response(status, &answer)
+    json_response(status, &body)
 }
 
-fn json_response(status: StatusCode, answer: &Value) -> Response {
-    (status, [(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response()
+fn json_response(status: StatusCode, body: &Value) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
 async fn version() -> Response {
@@ -186,33 +186,33 @@ async fn version() -> Response {
     json_response(StatusCode::OK, &version)
 }
 
-async fn metrics(State(known): State<AdminState>) -> Result<Response, Problem> {
-    let ready = known.health.ready().await;
+async fn metrics(State(state): State<AdminState>) -> Result<Response, Problem> {
+    let ready = state.health.ready().await;
     // Collecting metrics reads files and queries RocksDB, which must not block the network threads.
-    let written = tokio::task::spawn_blocking(move || metrics::render(&known.health, &ready)).await;
+    let rendered = tokio::task::spawn_blocking(move || metrics::render(&state.health, &ready)).await;
     let failed = |error: String| Problem::new(INTERNAL, error);
-    let text = written.map_err(|error| failed(error.to_string()))?;
+    let text = rendered.map_err(|error| failed(error.to_string()))?;
     let text = text.map_err(|error| failed(error.to_string()))?;
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
-async fn get_filter(State(known): State<AdminState>) -> Response {
-    json_response(StatusCode::OK, &json!({"filter": known.logs.current()}))
+async fn get_filter(State(state): State<AdminState>) -> Response {
+    json_response(StatusCode::OK, &json!({"filter": state.logs.current()}))
 }
 
 async fn set_filter(
-    State(known): State<AdminState>,
-    visitor: ClientAddr,
+    State(state): State<AdminState>,
+    client: ClientAddr,
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let who = known.guard.authorise_write(visitor, &head)?;
+    let caller = state.guard.authorise_write(client, &head)?;
     let text = read_filter_body(body).await?;
-    let before = known.logs.current();
-    let set = known.logs.set(text.trim());
+    let before = state.logs.current();
+    let set = state.logs.set(text.trim());
     set.map_err(|error| Problem::new(INVALID_LOG_FILTER, error.to_string()))?;
-    tracing::warn!(who, before, now = known.logs.current(), "log filter changed");
-    Ok(get_filter(State(known)).await)
+    tracing::warn!(who = caller, before, now = state.logs.current(), "log filter changed");
+    Ok(get_filter(State(state)).await)
 }
 
 async fn read_filter_body(body: Body) -> Result<String, Problem> {

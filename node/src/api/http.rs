@@ -147,41 +147,41 @@ impl Api {
     fn new(
         settings: &HttpSettings,
         credentials: Credentials,
-        about: HttpNodeInfo,
+        node_info: HttpNodeInfo,
         service: Arc<ClientService>,
     ) -> Self {
-        let visitors = ClientLimits::new(connection_limit(settings.max_connections), settings.requests_per_second);
+        let limits = ClientLimits::new(connection_limit(settings.max_connections), settings.requests_per_second);
         let executed = *service.status.watch_executed().borrow();
         Self(Arc::new(ApiState {
             access: AccessControl::new(settings, credentials),
-            limits: Arc::new(visitors),
+            limits: Arc::new(limits),
             blocks: BlockCache::new(Arc::clone(&service)),
             subscriptions: Arc::new(Subscriptions::new(executed)),
-            peer_statuses: PeerStatusCache::new(about.key.clone()),
+            peer_statuses: PeerStatusCache::new(node_info.key.clone()),
             hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
-            about,
+            about: node_info,
             service,
         }))
     }
 
     /// Sends a request to the client service, and converts `Unavailable` into a problem.
-    async fn call(&self, call: RequestBody) -> Result<ResponseBody, Problem> {
-        match self.service.handle_request(call).await {
+    async fn call(&self, request: RequestBody) -> Result<ResponseBody, Problem> {
+        match self.service.handle_request(request).await {
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
     /// Requests a proof, and retries for up to [`PROOF_TIMEOUT`] while the certificate that it needs is missing.
-    async fn prove(&self, call: RequestBody) -> Result<ResponseBody, Problem> {
-        let begun = Instant::now();
+    async fn prove(&self, request: RequestBody) -> Result<ResponseBody, Problem> {
+        let started = Instant::now();
         loop {
-            match self.call(call.clone()).await? {
-                ResponseBody::NotCertified if begun.elapsed() < PROOF_TIMEOUT => {
+            match self.call(request.clone()).await? {
+                ResponseBody::NotCertified if started.elapsed() < PROOF_TIMEOUT => {
                     tokio::time::sleep(PROOF_POLL_INTERVAL).await;
                 }
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
         }
     }
@@ -204,17 +204,17 @@ impl HttpServer {
     pub fn start(
         settings: &HttpSettings,
         dir: &Path,
-        about: HttpNodeInfo,
+        node_info: HttpNodeInfo,
         service: Arc<ClientService>,
     ) -> Result<Self, HttpError> {
-        Self::start_with(settings, dir, about, service, None, Proxy::default())
+        Self::start_with(settings, dir, node_info, service, None, Proxy::default())
     }
 
     /// Like [`Self::start`], behind `proxy`. If `credentials` are given, they are used instead of those in `settings`.
     pub(crate) fn start_with(
         settings: &HttpSettings,
         dir: &Path,
-        about: HttpNodeInfo,
+        node_info: HttpNodeInfo,
         service: Arc<ClientService>,
         credentials: Option<Credentials>,
         proxy: Proxy,
@@ -230,28 +230,28 @@ impl HttpServer {
             .map_err(HttpError::Threads)?;
         let context = runtime.enter();
         let (address, listener) = match bind_listener(settings.listen) {
-            Ok(opened) => opened,
+            Ok(bound) => bound,
             Err(error) => {
                 drop(context);
                 runtime.shutdown_background();
                 return Err(error);
             }
         };
-        let api = Api::new(settings, credentials.clone(), about, service);
+        let api = Api::new(settings, credentials.clone(), node_info, service);
         let (stop, stopped) = watch::channel(false);
-        let feed = Arc::clone(&api.subscriptions);
+        let subscriptions = Arc::clone(&api.subscriptions);
         runtime.spawn(Subscriptions::run(api.clone()));
-        let site = listener::ListenerContext {
+        let listener_context = listener::ListenerContext {
             credentials,
             proxy,
             visitors: Arc::clone(&api.limits),
             router: router(settings, &api),
         };
-        let serving = runtime.spawn(listener::serve(listener, site, stopped));
+        let serving = runtime.spawn(listener::serve(listener, listener_context, stopped));
         drop(context);
         Ok(Self {
             address,
-            feed,
+            feed: subscriptions,
             stop,
             serving,
             runtime: Some(runtime),
@@ -267,8 +267,8 @@ impl HttpServer {
     /// Stops accepting connections, ends the event streams, and waits briefly for responses in progress.
     pub async fn close(mut self) {
         self.feed.close();
-        let _ended_already = self.stop.send(true);
-        let _whatever_came_of_it = (&mut self.serving).await;
+        let _already_stopped = self.stop.send(true);
+        let _join_result = (&mut self.serving).await;
     }
 }
 
@@ -281,17 +281,17 @@ impl Drop for HttpServer {
 }
 
 /// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
-fn connection_limit(wanted: usize) -> usize {
+fn connection_limit(configured: usize) -> usize {
     let files = rustix::process::getrlimit(Resource::Nofile).current;
-    let half = files.map_or(wanted, |files| usize::try_from(files / 2).unwrap_or(wanted));
-    if half < wanted {
+    let half = files.map_or(configured, |files| usize::try_from(files / 2).unwrap_or(configured));
+    if half < configured {
         tracing::warn!(
-            wanted,
+            wanted = configured,
             most = half,
             "http.max_connections exceeds half of the limit of open files; using that half instead"
         );
     }
-    wanted.min(half)
+    configured.min(half)
 }
 
 fn lower_thread_priority() {
@@ -301,7 +301,7 @@ fn lower_thread_priority() {
 
 /// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
 pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
-    let opened = || {
+    let bind = || {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()
         } else {
@@ -316,7 +316,7 @@ pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListe
         let listener = socket.listen(BACKLOG)?;
         Ok((listener.local_addr()?, listener))
     };
-    opened().map_err(|source| HttpError::Listen { address, source })
+    bind().map_err(|source| HttpError::Listen { address, source })
 }
 
 fn router(settings: &HttpSettings, api: &Api) -> Router {
@@ -365,11 +365,11 @@ fn cors(settings: &HttpSettings) -> CorsLayer {
         .iter()
         .filter_map(|origin| HeaderValue::from_str(origin).ok());
     let last_event = HeaderName::from_static("last-event-id");
-    let notes = ["quipu-height", "quipu-version"].map(HeaderName::from_static);
+    let exposed = ["quipu-height", "quipu-version"].map(HeaderName::from_static);
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::POST])
         .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::ACCEPT, last_event])
-        .expose_headers(notes.into_iter().chain([header::RETRY_AFTER]).collect::<Vec<_>>())
+        .expose_headers(exposed.into_iter().chain([header::RETRY_AFTER]).collect::<Vec<_>>())
         .max_age(CORS_MAX_AGE)
 }

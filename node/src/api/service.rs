@@ -79,24 +79,24 @@ impl RequestHandler for ClientService {
         }
     }
 
-    fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        match call {
+    fn call(&self, caller: PublicKey, request: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        match request {
             RequestBody::Transfer { to } => {
-                let answer = self.on_transfer_request(caller, to);
-                Box::pin(std::future::ready(answer))
+                let response = self.on_transfer_request(caller, to);
+                Box::pin(std::future::ready(response))
             }
             RequestBody::Backup { id } => Box::pin(self.backups.answer(caller, id)),
-            RequestBody::Supply(wanted) => Box::pin(self.on_sync_request(caller, wanted)),
-            call => Box::pin(self.handle_request(call)),
+            RequestBody::Supply(sync_request) => Box::pin(self.on_sync_request(caller, sync_request)),
+            request => Box::pin(self.handle_request(request)),
         }
     }
 
     fn call_extended(
         &self,
         _: PublicKey,
-        call: ExtendedRequestBody,
+        request: ExtendedRequestBody,
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(self.handle_extended_request(call))
+        Box::pin(self.handle_extended_request(request))
     }
 }
 
@@ -105,7 +105,7 @@ impl ClientService {
     /// quotas.
     pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Responder) {
         match (self.unavailable_reason(), self.own_key()) {
-            (None, Some(own)) => self.door.offer_from(address, own, transaction, reply),
+            (None, Some(own_key)) => self.door.offer_from(address, own_key, transaction, reply),
             (unavailable, _) => {
                 reply.respond(ResponseBody::Unavailable(
                     unavailable.unwrap_or(Unavailable::NotAMember),
@@ -122,13 +122,13 @@ impl ClientService {
     }
 
     /// Serves a request that does not depend on the caller's identity.
-    pub(crate) async fn handle_request(&self, call: RequestBody) -> ResponseBody {
-        if !matches!(call, RequestBody::Status | RequestBody::Measures)
+    pub(crate) async fn handle_request(&self, body: RequestBody) -> ResponseBody {
+        if !matches!(body, RequestBody::Status | RequestBody::Measures)
             && let Some(unavailable) = self.not_a_member_error()
         {
             return ResponseBody::Unavailable(unavailable);
         }
-        match call {
+        match body {
             RequestBody::Submit { .. }
             | RequestBody::Backup { .. }
             | RequestBody::Transfer { .. }
@@ -202,22 +202,22 @@ impl ClientService {
 
     /// Serves state-sync data. That is expensive, so only nodes may request it. Any client may request headers, with
     /// which it can check what the network has committed.
-    async fn on_sync_request(&self, caller: PublicKey, wanted: SyncRequest) -> ResponseBody {
+    async fn on_sync_request(&self, caller: PublicKey, request: SyncRequest) -> ResponseBody {
         let membership = self.members.now();
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
-        if !matches!(wanted, SyncRequest::Headers { .. }) && !nodes.any(|node| node.key == caller) {
+        if !matches!(request, SyncRequest::Headers { .. }) && !nodes.any(|node| node.key == caller) {
             return ResponseBody::Unavailable(Unavailable::NotANode);
         }
-        match wanted {
+        match request {
             SyncRequest::Image => self.images.answer(None).await,
             SyncRequest::Chunk { hash } => self.images.answer(Some(hash)).await,
             SyncRequest::Headers { first } => self.serve_from_store(|| {
-                let run = self.store.header_run(first)?;
-                Ok(ResponseBody::Supply(SyncResponse::Headers(run.map(Box::new))))
+                let headers = self.store.header_run(first)?;
+                Ok(ResponseBody::Supply(SyncResponse::Headers(headers.map(Box::new))))
             }),
             SyncRequest::Blocks { first, last } => self.serve_from_store(|| {
-                let past = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
-                Ok(ResponseBody::Supply(SyncResponse::Blocks(past)))
+                let blocks = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
+                Ok(ResponseBody::Supply(SyncResponse::Blocks(blocks)))
             }),
         }
     }
@@ -235,25 +235,25 @@ impl ClientService {
                 )));
             }
         };
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let change = LoopEvent::Change {
             request: Box::new(request),
-            reply: Responder::new(|with| drop(answer.send(with))),
+            reply: Responder::new(|result| drop(sender.send(result))),
         };
         if self.events.try_send(change).is_err() {
             return ResponseBody::Unavailable(Unavailable::Busy);
         }
-        match answered.await {
+        match receiver.await {
             Ok(ResponseBody::Refused(ChangeRejection::NotLeader)) => ResponseBody::Unavailable(Unavailable::NotLeader),
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => ResponseBody::Unavailable(Unavailable::Stopping),
         }
     }
 
     fn on_transfer_request(&self, caller: PublicKey, to: Option<Slot>) -> ResponseBody {
         let membership = self.members.now();
-        let administers = membership.organisations.iter().any(|listed| listed.key == caller);
-        let refused = if !administers {
+        let is_administrator = membership.organisations.iter().any(|listed| listed.key == caller);
+        let error = if !is_administrator {
             Unavailable::NotAllowed
         } else if !self.status.leads() {
             Unavailable::NotLeader
@@ -268,7 +268,7 @@ impl ClientService {
         } else {
             return ResponseBody::Transferring;
         };
-        ResponseBody::Unavailable(refused)
+        ResponseBody::Unavailable(error)
     }
 
     /// This node's key in the current membership, or `None` if it is not a member.
@@ -293,15 +293,15 @@ impl ClientService {
         }
     }
 
-    /// Runs a transaction lookup. A definite result (executed, or expired) is returned at once. A negative result is
+    /// Runs a transaction lookup. A definite result (executed, or expired) is returned at once. Otherwise the lookup is
     /// repeated as a linearizable read, because this node may lag, for example while it re-executes blocks after a
     /// restart.
-    async fn serve_lookup(&self, look: impl Fn() -> Result<ResponseBody, StoreError>) -> ResponseBody {
-        match self.serve_from_store(&look) {
+    async fn serve_lookup(&self, lookup: impl Fn() -> Result<ResponseBody, StoreError>) -> ResponseBody {
+        match self.serve_from_store(&lookup) {
             ResponseBody::Possible { .. } | ResponseBody::NotFound { .. } => {
-                self.serve_read(Consistency::Linearizable, look).await
+                self.serve_read(Consistency::Linearizable, lookup).await
             }
-            certain => certain,
+            definite => definite,
         }
     }
 
@@ -316,15 +316,15 @@ impl ClientService {
     }
 
     async fn confirm_and_serve(&self, consistency: Consistency, serve: impl FnOnce() -> ResponseBody) -> ResponseBody {
-        let begun = Instant::now();
+        let started = Instant::now();
         match self.confirm_read(consistency).await {
             Ok(()) => {
                 let confirmed = Instant::now();
-                let waited = confirmed.saturating_duration_since(begun);
+                let waited = confirmed.saturating_duration_since(started);
                 self.stages.read.queue.record(waited, 1);
-                let answer = serve();
+                let response = serve();
                 self.stages.read.service.record(confirmed.elapsed(), 1);
-                answer
+                response
             }
             Err(unavailable) => ResponseBody::Unavailable(unavailable),
         }
@@ -340,11 +340,11 @@ impl ClientService {
         if let Some(node) = self.status.disk_full().filter(|_| !self.status.leads()) {
             return Err(Unavailable::DiskFull { node });
         }
-        let (answer, answered) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.events
-            .try_send(LoopEvent::Read(answer))
+            .try_send(LoopEvent::Read(sender))
             .map_err(|_| Unavailable::Busy)?;
-        match answered.await {
+        match receiver.await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Unavailable::NoLeader),
             Err(_) => Err(Unavailable::Stopping),
@@ -412,13 +412,13 @@ impl ClientService {
     fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> ResponseBody {
         let read = |view: &ReadView<'_>| read_value(view, namespace, key, at);
         // Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
-        let at_hand = if at.is_none() {
+        let cached = if at.is_none() {
             self.store.try_read_cached(read)
         } else {
             Ok(None)
         };
-        match at_hand {
-            Ok(Some(answer)) => answer,
+        match cached {
+            Ok(Some(response)) => response,
             _ => self.serve_from_store(|| read(&self.store.view()?)),
         }
     }
@@ -457,8 +457,8 @@ impl ClientService {
     fn block(&self, height: Option<Height>) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let executed = view.height();
-        let wanted = height.unwrap_or(executed);
-        if wanted > executed {
+        let requested = height.unwrap_or(executed);
+        if requested > executed {
             return Ok(ResponseBody::Block {
                 block: None,
                 outcomes: Vec::new(),
@@ -467,9 +467,9 @@ impl ClientService {
         }
         let block = self
             .store
-            .block(wanted)?
+            .block(requested)?
             .map(|block| serde_bytes::ByteBuf::from(block.encode()));
-        let outcomes = outcomes(&view, wanted)?;
+        let outcomes = outcomes(&view, requested)?;
         Ok(ResponseBody::Block {
             block,
             outcomes,

@@ -96,9 +96,9 @@ the waiting time and processing time of each pipeline stage, accurate to within 
 count executed transactions. Data that a store still buffers in memory is not counted as written, and data buffered \
 by an earlier run may be written during this one, so bytes written are meaningful only for long runs.
 
-Signing: transactions are signed before the measurement starts, as many as fit in half of --memory. One thread signs \
-the rest during the run; each time a sender finds no signed transaction ready counts as an underrun. Transfers are \
-always signed during the run.";
+Signing: transactions are signed before the measurement starts if they all fit in --memory. Otherwise half of it is \
+filled in advance, and one thread signs the rest during the run; each time a sender finds no signed transaction ready \
+counts as an underrun. Transfers are always signed during the run.";
 
 /// Measure throughput and latency of signed transactions.
 ///
@@ -192,25 +192,25 @@ impl Bench {
         self.check_options()?;
         let membership = current_membership(&session)?;
         let plan = Arc::new(self.plan(&session, &membership)?);
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         // Preload before signing anything, because writing many keys can take longer than a transaction's lifetime.
         if self.workload != Workload::Put {
             output.note(format_args!("preloading {} keys", plan.space.count));
             let client = session.new_client(None)?;
             block_on(async {
-                let prepared = accounts::preload(&client, &plan, wait).await;
+                let prepared = accounts::preload(&client, &plan, timeout).await;
                 client.close().await;
                 prepared
             })?;
         }
         output.note(format_args!("preparing {} operations", plan.count));
-        let supply = StepQueue::prepare(&plan)?;
+        let queue = StepQueue::prepare(&plan)?;
         output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
         let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
         let directory = directory.unwrap_or_else(std::env::temp_dir);
         let voters = membership.voters().count();
         let limits = calibration::measure(&directory, voters, &self.sample(&plan)?)?;
-        let load = self.load(&session, &plan, supply, wait)?;
+        let load = self.load(&session, &plan, queue, timeout)?;
         let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
             // This connects, and tells the client which node is the leader.
@@ -224,7 +224,7 @@ impl Bench {
             let measured = load.run(output).await?;
             let after = resources::sample(&session.client, &nodes).await;
             if self.workload == Workload::Transfer {
-                accounts::check_total_balance(&session.client, &plan, wait).await?;
+                accounts::check_total_balance(&session.client, &plan, timeout).await?;
             }
             Ok((measured, before, after))
         })?;
@@ -251,28 +251,28 @@ impl Bench {
         &self,
         session: &Session,
         plan: &Arc<BenchPlan>,
-        supply: StepQueue,
-        wait: Duration,
+        queue: StepQueue,
+        timeout: Duration,
     ) -> Result<LoadGenerator, CliError> {
-        let by_time = self.transactions.is_none();
-        let own = |_| session.new_client(self.through.as_deref());
+        let is_timed = self.transactions.is_none();
+        let connect = |_| session.new_client(self.through.as_deref());
         let connections = match (self.connections, &self.through) {
             (1, None) => vec![session.client.clone()],
-            (count, _) => (0..count).map(own).collect::<Result<_, _>>()?,
+            (count, _) => (0..count).map(connect).collect::<Result<_, _>>()?,
         };
         Ok(LoadGenerator {
             connections,
             plan: Arc::clone(plan),
-            supply,
+            supply: queue,
             clients: self.clients,
             rate: self.rate,
-            until: by_time.then(|| Duration::from_secs(u64::from(self.seconds))),
+            until: is_timed.then(|| Duration::from_secs(u64::from(self.seconds))),
             consistency: if self.local_reads {
                 Consistency::Local
             } else {
                 Consistency::Linearizable
             },
-            wait,
+            wait: timeout,
         })
     }
 
@@ -301,8 +301,8 @@ impl Bench {
 
     fn plan(&self, session: &Session, membership: &Membership) -> Result<BenchPlan, CliError> {
         let keys = self.keys();
-        let most = membership.parameters.max_lifetime_ms;
-        let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
+        let max_lifetime_ms = membership.parameters.max_lifetime_ms;
+        let lifetime = Duration::from_millis(max_lifetime_ms.saturating_sub(max_lifetime_ms / 10));
         let name = match &self.key_space {
             Some(name) => name.clone(),
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
@@ -366,9 +366,9 @@ fn read_saved_report(path: &Path) -> Result<Value, CliError> {
 fn current_membership(session: &Session) -> Result<Membership, CliError> {
     let client = session.new_client(None)?;
     block_on(async {
-        let in_force = FetchedMembership::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
+        let fetched = FetchedMembership::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
         client.close().await;
-        Ok(in_force?.membership)
+        Ok(fetched?.membership)
     })
 }
 

@@ -99,24 +99,24 @@ impl Network {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Up(up) => up.run(global, output),
-            Self::Status(verb) => {
-                let global = verb.dir.apply_to(global);
-                status::run(&global, &verb.identity, output)
+            Self::Status(args) => {
+                let global = args.dir.apply_to(global);
+                status::run(&global, &args.identity, output)
             }
-            Self::Stop(verb) => {
-                let place = verb.dir.open_devnet(global)?;
-                stop(&place, place.node(&verb.node)?, verb.kill)?;
-                status::show_after_stop(&place, output)
+            Self::Stop(args) => {
+                let devnet = args.dir.open_devnet(global)?;
+                stop(&devnet, devnet.node(&args.node)?, args.kill)?;
+                status::show_after_stop(&devnet, output)
             }
-            Self::Start(verb) => {
-                let place = verb.dir.open_devnet(global)?;
-                start(&place, place.node(&verb.node)?, global)?;
-                status::show(&place, output)
+            Self::Start(args) => {
+                let devnet = args.dir.open_devnet(global)?;
+                start(&devnet, devnet.node(&args.node)?, global)?;
+                status::show(&devnet, output)
             }
-            Self::Down(verb) => {
-                let place = verb.dir.open_devnet(global)?;
-                down(&place, output)?;
-                status::show_after_stop(&place, output)
+            Self::Down(args) => {
+                let devnet = args.dir.open_devnet(global)?;
+                down(&devnet, output)?;
+                status::show_after_stop(&devnet, output)
             }
         }
     }
@@ -143,10 +143,10 @@ impl DevnetArgs {
 }
 
 /// Stops one node and waits for its process to exit.
-fn stop(place: &Devnet, member: &DevnetNode, kill: bool) -> Result<(), CliError> {
-    let _lock = place.lock()?;
-    let Some(process) = member.process()? else {
-        let text = format!("{} is not running", member.name);
+fn stop(devnet: &Devnet, node: &DevnetNode, kill: bool) -> Result<(), CliError> {
+    let _lock = devnet.lock()?;
+    let Some(process) = node.process()? else {
+        let text = format!("{} is not running", node.name);
         return Err(CliError::general("not_running", text).hint("`quipu network status` shows which nodes are running"));
     };
     process.signal(kill)?;
@@ -155,54 +155,57 @@ fn stop(place: &Devnet, member: &DevnetNode, kill: bool) -> Result<(), CliError>
     }
     let text = format!(
         "{} (process {}) has not stopped after {STOP_WAIT:?}",
-        member.name,
+        node.name,
         process.pid()
     );
     Err(CliError::new(ExitKind::Unavailable, "still_running", text)
-        .hint(format!("see {}, or add --kill", member.log_file().display())))
+        .hint(format!("see {}, or add --kill", node.log_file().display())))
 }
 
 /// Starts one node and waits until it responds. If there is a leader, also waits until the node has executed everything
 /// that was committed when it first responded.
-fn start(place: &Devnet, member: &DevnetNode, global: &GlobalArgs) -> Result<(), CliError> {
-    let lock = place.lock()?;
-    if let Some(process) = member.process()? {
-        let text = format!("{} is already running as process {}", member.name, process.pid());
+fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), CliError> {
+    let lock = devnet.lock()?;
+    if let Some(process) = node.process()? {
+        let text = format!("{} is already running as process {}", node.name, process.pid());
         return Err(CliError::general("running", text).hint("`quipu network status` shows which nodes are running"));
     }
     let program = process::find_node_program()?;
-    let mut child = member.start(&program)?;
+    let mut child = node.start(&program)?;
     drop(lock);
-    let wait = global.timeout.unwrap_or(START_WAIT);
-    let mut aim = None;
-    up::wait_for(place, wait, (&program, std::slice::from_mut(&mut child)), |state| {
-        state.is_responding(&member.name) && state.has_caught_up(&member.name, &mut aim)
-    })
+    let timeout = global.timeout.unwrap_or(START_WAIT);
+    let mut target_height = None;
+    up::wait_for(
+        devnet,
+        timeout,
+        (&program, std::slice::from_mut(&mut child)),
+        |overview| overview.is_responding(&node.name) && overview.has_caught_up(&node.name, &mut target_height),
+    )
 }
 
 /// Stops all nodes concurrently, and kills those that do not stop in time.
-fn down(place: &Devnet, output: Output) -> Result<(), CliError> {
-    let _lock = place.lock()?;
+fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
+    let _lock = devnet.lock()?;
     let mut running = Vec::new();
-    for member in &place.nodes {
-        if let Some(process) = member.process()? {
+    for node in &devnet.nodes {
+        if let Some(process) = node.process()? {
             process.signal(false)?;
-            running.push((member, process));
+            running.push((node, process));
         }
     }
-    for (member, process) in running {
+    for (node, process) in running {
         if process.wait_for_exit(STOP_WAIT) {
             continue;
         }
         output.note(format_args!(
             "{} has not stopped after {STOP_WAIT:?}; killing it",
-            member.name
+            node.name
         ));
         process.signal(true)?;
         if !process.wait_for_exit(STOP_WAIT) {
             let text = format!(
                 "{} (process {}) is still running after SIGKILL",
-                member.name,
+                node.name,
                 process.pid()
             );
             return Err(CliError::general("still_running", text)

@@ -26,7 +26,8 @@ use crate::validation::signature_cache::SignatureCache;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node is not ready if it takes longer than this to execute up to the leader's commit height.
 pub const MAX_READY_LAG: Duration = Duration::from_secs(2);
-/// The chain's time is reported as ahead beyond this: twice what a follower accepts from a leader.
+/// A node warns if the chain's time is more than this many milliseconds ahead of its clock. It is twice what a follower
+/// accepts from a leader.
 pub const CHAIN_AHEAD_WARNING_MS: u64 = 2 * MAX_TIME_AHEAD_MS;
 /// How long the result of the lag check is reused.
 const READINESS_CACHE_TTL: Duration = Duration::from_millis(500);
@@ -85,8 +86,8 @@ struct Inner {
 
 impl Health {
     /// Marks startup as complete. Later calls have no effect.
-    pub fn set_running(&self, running: NodeHandles) {
-        let _first = self.0.running.set(running);
+    pub fn set_running(&self, handles: NodeHandles) {
+        let _first = self.0.running.set(handles);
     }
 
     /// The node's handles, or `None` while it is starting.
@@ -151,15 +152,15 @@ impl Health {
             ));
         }
         check_status(&status)?;
-        let mut told = self.0.last_lag_check.lock().await;
-        if let Some((when, answer)) = &*told
-            && when.elapsed() < READINESS_CACHE_TTL
+        let mut cached = self.0.last_lag_check.lock().await;
+        if let Some((checked_at, result)) = &*cached
+            && checked_at.elapsed() < READINESS_CACHE_TTL
         {
-            return answer.clone();
+            return result.clone();
         }
-        let answer = check_lag(&running.events).await;
-        *told = Some((Instant::now(), answer.clone()));
-        answer
+        let result = check_lag(&running.events).await;
+        *cached = Some((Instant::now(), result.clone()));
+        result
     }
 }
 
@@ -182,14 +183,14 @@ fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
 
 /// Checks that the node executes up to the leader's current commit height within [`MAX_READY_LAG`].
 async fn check_lag(events: &Sender<LoopEvent>) -> Result<(), FailedCheck> {
-    let (answer, answered) = oneshot::channel();
-    if events.try_send(LoopEvent::Read(answer)).is_err() {
+    let (sender, receiver) = oneshot::channel();
+    if events.try_send(LoopEvent::Read(sender)).is_err() {
         return Err(FailedCheck::new(
             "loop",
             "the event loop is not accepting events at the moment",
         ));
     }
-    match tokio::time::timeout(MAX_READY_LAG, answered).await {
+    match tokio::time::timeout(MAX_READY_LAG, receiver).await {
         Ok(Ok(true)) => Ok(()),
         Ok(Ok(false)) => Err(FailedCheck::new(
             "leader",

@@ -119,19 +119,19 @@ fn write_value(encoder: &mut MetricEncoder<'_>, kind: MetricKind, value: &Metric
         (MetricKind::Counter, MetricValue::Float(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
         (_, MetricValue::Integer(value)) => encoder.encode_gauge(value),
         (_, MetricValue::Float(value)) => encoder.encode_gauge(value),
-        (_, MetricValue::Histogram(times)) => {
-            let buckets = buckets(times);
-            encoder.encode_histogram::<NoLabelSet>(seconds(times.nanos), times.count, &buckets, None)
+        (_, MetricValue::Histogram(histogram)) => {
+            let buckets = buckets(histogram);
+            encoder.encode_histogram::<NoLabelSet>(seconds(histogram.nanos), histogram.count, &buckets, None)
         }
     }
 }
 
 /// The upper bound in seconds and the non-cumulative count of each bucket. The last bound is infinite.
-fn buckets(times: &LatencyHistogramSample) -> Vec<(f64, u64)> {
-    let mut counts = times.buckets.as_slice().iter().enumerate().peekable();
+fn buckets(histogram: &LatencyHistogramSample) -> Vec<(f64, u64)> {
+    let mut counts = histogram.buckets.as_slice().iter().enumerate().peekable();
     let mut buckets = Vec::new();
-    for doubled in 0..BUCKET_COUNT {
-        let bound = FIRST_BOUND_MICROS << doubled;
+    for doublings in 0..BUCKET_COUNT {
+        let bound = FIRST_BOUND_MICROS << doublings;
         let mut count = 0_u64;
         while let Some((_, more)) = counts.next_if(|(index, _)| bucket_upper_bound(*index) < bound) {
             count = count.saturating_add(*more);

@@ -17,8 +17,8 @@ impl SystemdNotifier {
     /// Starts sending keep-alives at a third of the watchdog timeout, if the watchdog is enabled.
     #[must_use]
     pub fn begin(health: Health) -> Self {
-        let patience = sd_notify::watchdog_enabled();
-        Self(patience.map(|patience| tokio::spawn(feed_watchdog(health, patience.checked_div(3).unwrap_or(patience)))))
+        let timeout = sd_notify::watchdog_enabled();
+        Self(timeout.map(|timeout| tokio::spawn(feed_watchdog(health, timeout.checked_div(3).unwrap_or(timeout)))))
     }
 
     /// Reports that the node called `name` has finished starting.
@@ -34,16 +34,16 @@ impl SystemdNotifier {
 
 impl Drop for SystemdNotifier {
     fn drop(&mut self) {
-        if let Some(feeding) = self.0.take() {
-            feeding.abort();
+        if let Some(task) = self.0.take() {
+            task.abort();
         }
     }
 }
 
-async fn feed_watchdog(health: Health, every: Duration) {
-    let mut beat = tokio::time::interval(every.max(Duration::from_millis(10)));
+async fn feed_watchdog(health: Health, period: Duration) {
+    let mut ticker = tokio::time::interval(period.max(Duration::from_millis(10)));
     loop {
-        beat.tick().await;
+        ticker.tick().await;
         match health.alive() {
             Ok(()) => notify(&[NotifyState::Watchdog]),
             Err(failing) => tracing::error!(

@@ -80,8 +80,8 @@ impl AccessControl {
 
     /// Checks the `Host` and `Origin` headers.
     fn check_host_and_origin(&self, request: &Parts) -> Result<(), Problem> {
-        let mut named = request.headers.get_all(header::HOST).iter();
-        let host = match (request.uri.authority(), named.next(), named.next()) {
+        let mut host_headers = request.headers.get_all(header::HOST).iter();
+        let host = match (request.uri.authority(), host_headers.next(), host_headers.next()) {
             (Some(authority), _, None) => authority.as_str(),
             (None, Some(host), None) => host.to_str().unwrap_or_default(),
             _ => return Err(Problem::invalid("the request must have exactly one Host header")),
@@ -98,7 +98,7 @@ impl AccessControl {
         let origin = origin.to_str().unwrap_or_default();
         // Browsers send `Origin` for module scripts. The files are public, and the same on every node.
         let is_static = request.method.is_safe() && explorer::file(request.uri.path()).is_some();
-        let is_listed = self.origins.iter().any(|known| known == origin);
+        let is_listed = self.origins.iter().any(|allowed| allowed == origin);
         if is_static || is_listed || self.is_own_origin(origin, host, &request.headers) {
             return Ok(());
         }
@@ -110,7 +110,8 @@ impl AccessControl {
 
     /// Whether a page of `origin` was served from the address that it is calling, directly or through a proxy.
     fn is_own_origin(&self, origin: &str, host: &str, headers: &HeaderMap) -> bool {
-        // A proxy may have replaced `Host`. Then the browser's own comparison counts, which no page can forge.
+        // A proxy may have replaced `Host`. In that case, rely on the browser's `Sec-Fetch-Site`, which a page cannot
+        // forge.
         let same_origin = headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
         match origin.split_once("://") {
             // DNS rebinding fails here, because the proxy has no certificate for the foreign name.
@@ -132,7 +133,7 @@ impl AccessControl {
         let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
         address.unwrap_or(name).parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
-            || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+            || self.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(name))
     }
 
     /// Checks the caller's bearer token or session cookie.
@@ -155,11 +156,11 @@ impl AccessControl {
     /// Authorises a write on a listener where reads are public, and returns the caller's name for the log.
     ///
     /// The caller needs a valid token, or must connect from loopback and pass the Host and Origin checks.
-    pub(crate) fn authorise_write(&self, visitor: ClientAddr, request: &Parts) -> Result<String, Problem> {
+    pub(crate) fn authorise_write(&self, client: ClientAddr, request: &Parts) -> Result<String, Problem> {
         if let Some(token) = bearer_token(&request.headers)? {
             return self.authenticate_token(token).map(|(name, _)| name);
         }
-        if !visitor.address().is_loopback() {
+        if !client.address().is_loopback() {
             let text = "without a token, only programs on the node's own machine may change this";
             return Err(Problem::new(UNAUTHORISED, text));
         }
@@ -168,9 +169,9 @@ impl AccessControl {
     }
 
     fn find_session(&self, headers: &HeaderMap) -> Option<AccessGrant> {
-        let (shown, now) = (session_cookies(headers), Instant::now());
+        let (presented, now) = (session_cookies(headers), Instant::now());
         let sessions = self.sessions.lock();
-        let mut matching = sessions.iter().filter(|session| shown.contains(&session.cookie));
+        let mut matching = sessions.iter().filter(|session| presented.contains(&session.cookie));
         let valid = matching.find(|session| session.expires > now && session.grant.is_valid());
         valid.map(|session| session.grant.clone())
     }
@@ -181,8 +182,8 @@ impl AccessControl {
             return Ok(None);
         }
         let (_, grant) = self.authenticate_token(token)?;
-        let drawn = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
-        let secret = hex::encode(drawn);
+        let random_bytes = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
+        let secret = hex::encode(random_bytes);
         let mut sessions = self.sessions.lock();
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
         sessions.push_front(LoginSession {
@@ -201,16 +202,16 @@ impl AccessControl {
 
     /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
     pub(super) fn log_out(&self, headers: &HeaderMap) -> String {
-        let shown = session_cookies(headers);
+        let presented = session_cookies(headers);
         let mut sessions = self.sessions.lock();
-        sessions.retain(|session| !shown.contains(&session.cookie));
+        sessions.retain(|session| !presented.contains(&session.cookie));
         self.set_cookie_value("", 0, headers)
     }
 
     /// The cookie has no `Path`, so browsers limit it to the directory of `/login` (RFC 6265, section 5.1.4). Behind a
     /// proxy, that is the node's sub-path.
-    fn set_cookie_value(&self, secret: &str, seconds: u64, headers: &HeaderMap) -> String {
-        // These headers need no trust: they only restrict the cookie of the caller that sends them.
+    fn set_cookie_value(&self, secret: &str, max_age_seconds: u64, headers: &HeaderMap) -> String {
+        // These headers need not be trusted: forging them only restricts the caller's own cookie.
         let is_https = |name| {
             headers
                 .get(name)
@@ -218,16 +219,16 @@ impl AccessControl {
         };
         let is_secure = self.has_tls || is_https("origin") || is_https("x-forwarded-proto");
         let secure = if is_secure { "; Secure" } else { "" };
-        format!("{SESSION_COOKIE}={secret}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
+        format!("{SESSION_COOKIE}={secret}; Max-Age={max_age_seconds}; HttpOnly; SameSite=Strict{secure}")
     }
 }
 
 /// The bearer token in the `Authorization` header, if that header is present.
 fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
-    let Some(shown) = headers.get(header::AUTHORIZATION) else {
+    let Some(authorization) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };
-    match shown.as_bytes().split_at_checked(7) {
+    match authorization.as_bytes().split_at_checked(7) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Ok(Some(token)),
         _ => Err(Problem::new(
             UNAUTHORISED,
@@ -265,14 +266,14 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
 /// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
 pub(super) async fn check_request(
     State(api): State<Api>,
-    visitor: ClientAddr,
+    client: ClientAddr,
     request: Request,
     next: Next,
 ) -> Response {
     let (parts, body) = request.into_parts();
     let checked = api
         .limits
-        .check_rate(visitor)
+        .check_rate(client)
         .and_then(|()| api.access.check_host_and_origin(&parts));
     let mut response = match checked {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,

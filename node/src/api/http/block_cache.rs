@@ -195,16 +195,16 @@ impl BlockCache {
 
     /// Returns a block through the cache, or `None` if this node has not executed it.
     pub(super) fn block(&self, height: Height) -> Result<Option<Arc<CachedBlock>>, Problem> {
-        if let Some(seen) = self.get_cached(height) {
-            return Ok(Some(seen));
+        if let Some(cached) = self.get_cached(height) {
+            return Ok(Some(cached));
         }
-        let Some(seen) = self.read_uncached(height)?.map(Arc::new) else {
+        let Some(cached) = self.read_uncached(height)?.map(Arc::new) else {
             return Ok(None);
         };
         let mut recent = self.recent.lock();
         recent.truncate(CACHED_BLOCKS.saturating_sub(1));
-        recent.push_front(Arc::clone(&seen));
-        Ok(Some(seen))
+        recent.push_front(Arc::clone(&cached));
+        Ok(Some(cached))
     }
 
     /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
@@ -219,9 +219,9 @@ impl BlockCache {
     /// Whether a majority has signed a header that commits to the results of the block at `height`.
     pub(super) fn is_certified(&self, height: Height) -> Result<bool, Unavailable> {
         let newest = *self.service.status.watch_certified().borrow();
-        let (cached, mut covered) = *self.certified.lock();
+        let (cached_height, mut covered) = *self.certified.lock();
         // Every subscriber asks this for every block, so the header is read only if it can change the answer.
-        if covered < height && height < newest && cached != newest {
+        if covered < height && height < newest && cached_height != newest {
             let Some(header) = self.service.read_store(|| self.service.store.header(newest))? else {
                 return Ok(false);
             };
@@ -233,22 +233,22 @@ impl BlockCache {
 
     fn get_cached(&self, height: Height) -> Option<Arc<CachedBlock>> {
         let mut recent = self.recent.lock();
-        let place = recent.iter().position(|seen| seen.height() == height)?;
-        let seen = recent.remove(place)?;
-        recent.push_front(Arc::clone(&seen));
-        Some(seen)
+        let index = recent.iter().position(|cached| cached.height() == height)?;
+        let cached = recent.remove(index)?;
+        recent.push_front(Arc::clone(&cached));
+        Some(cached)
     }
 }
 
 impl CachedBlock {
     fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>) -> Self {
-        let told = block.transactions().iter().map(|_| EventJson::default()).collect();
+        let event_json = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self {
             block,
             outcomes,
             members,
             tree: OnceLock::new(),
-            event_json: told,
+            event_json,
         }
     }
 
@@ -354,8 +354,12 @@ impl CachedBlock {
 
     /// The event JSON of the transaction at `position`. It is serialised once for all subscribers.
     pub(super) fn event_json(&self, position: usize, certified: bool) -> &[u8] {
-        self.event_json.get(position).map_or(&[], |told| {
-            let json = if certified { &told.certified } else { &told.uncertified };
+        self.event_json.get(position).map_or(&[], |variants| {
+            let json = if certified {
+                &variants.certified
+            } else {
+                &variants.uncertified
+            };
             json.get_or_init(|| {
                 let transaction = self.transaction(position, certified);
                 serde_json::to_vec(&transaction).unwrap_or_default().into()

@@ -13,7 +13,8 @@ use super::rate_limit::MemoryReservation;
 
 /// Maximum time between two bytes of the body. A slow upload may take longer in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body has this long, plus [`TIME_PER_BYTE`], so that a trickle cannot hold a connection for hours.
+/// The total time allowed for a body is this plus [`TIME_PER_BYTE`] for each byte received, so that a very slow sender
+/// cannot hold a connection for hours.
 const GRACE: Duration = Duration::from_secs(60);
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
@@ -28,32 +29,33 @@ pub(super) enum BodyFormat {
 
 /// Parses the `Content-Type` header, and rejects unsupported types.
 pub(super) fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
-    let named = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
         .map(|kind| kind.to_str().unwrap_or("?"));
-    let essence = named.map(|kind| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
+    let essence = content_type.map(|kind| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
     match essence.as_deref() {
         Some("application/json") => Ok(BodyFormat::Json),
         Some("application/octet-stream") => Ok(BodyFormat::Bytes),
         _ => {
-            let named = named.unwrap_or("missing");
+            let content_type = content_type.unwrap_or("missing");
             Err(Problem::new(
                 WRONG_MEDIA_TYPE,
-                format!("the Content-Type header is {named}"),
+                format!("the Content-Type header is {content_type}"),
             ))
         }
     }
 }
 
-/// Reads a body of at most `most` bytes. The reservation `room` grows as bytes arrive, so a slow sender holds little.
-pub(super) async fn read(body: Body, most: usize, room: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
-    read_with(body, most, |bytes| room.resize(bytes)).await
+/// Reads a body of at most `max_bytes` bytes. The reservation `memory` grows as bytes arrive, so a slow sender holds
+/// little.
+pub(super) async fn read(body: Body, max_bytes: usize, memory: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
+    read_with(body, max_bytes, |bytes| memory.resize(bytes)).await
 }
 
-/// Reads a body of at most `most` bytes. `reserve` is called with each length that the body grows to.
+/// Reads a body of at most `max_bytes` bytes. `reserve` is called with each length that the body grows to.
 pub(crate) async fn read_with(
     body: Body,
-    most: usize,
+    max_bytes: usize,
     mut reserve: impl FnMut(usize) -> Result<(), Problem>,
 ) -> Result<Vec<u8>, Problem> {
     let stalled = |_| {
@@ -63,24 +65,27 @@ pub(crate) async fn read_with(
         )
     };
     let mut stream = body.into_data_stream();
-    let (mut read, begun) = (Vec::new(), Instant::now());
-    while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
-        let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body is incomplete: {error}")))?;
-        let length = read.len().saturating_add(piece.len());
-        if length > most {
-            return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
+    let (mut buffer, started) = (Vec::new(), Instant::now());
+    while let Some(chunk) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
+        let chunk: Bytes = chunk.map_err(|error| Problem::invalid(format!("the body is incomplete: {error}")))?;
+        let length = buffer.len().saturating_add(chunk.len());
+        if length > max_bytes {
+            return Err(Problem::new(
+                TOO_LARGE,
+                format!("the body has more than {max_bytes} bytes"),
+            ));
         }
-        let earned = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
-        if begun.elapsed() > GRACE.saturating_add(earned) {
+        let allowance = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
+        if started.elapsed() > GRACE.saturating_add(allowance) {
             return Err(Problem::new(
                 SLOW_REQUEST,
                 "the body arrives at less than 1 kB a second",
             ));
         }
         reserve(length)?;
-        read.extend_from_slice(&piece);
+        buffer.extend_from_slice(&chunk);
     }
-    Ok(read)
+    Ok(buffer)
 }
 
 /// Parses a JSON body.

@@ -21,12 +21,15 @@ pub(super) struct PageCursor<P> {
 }
 
 impl<P> PageCursor<P> {
-    /// Takes both parameters from the query. `read` parses the position.
-    pub(super) fn from_params(asked: &mut Params, read: impl Fn(&[u8]) -> Option<P>) -> Result<Self, Problem> {
-        let at = asked.take_parsed("at")?;
+    /// Takes both parameters from the query. `parse_position` parses the position.
+    pub(super) fn from_params(
+        params: &mut Params,
+        parse_position: impl Fn(&[u8]) -> Option<P>,
+    ) -> Result<Self, Problem> {
+        let at = params.take_parsed("at")?;
         let invalid = || Problem::invalid("'after' must be the `next` of the previous page");
-        let after = asked.take_bytes("after")?;
-        let after = after.map(|after| parse(&after, read).ok_or_else(invalid));
+        let after = params.take_bytes("after")?;
+        let after = after.map(|after| parse(&after, parse_position).ok_or_else(invalid));
         let (after, pinned) = after.transpose()?.unzip();
         Ok(Self {
             after,
@@ -55,11 +58,11 @@ impl<P> PageCursor<P> {
     }
 }
 
-fn parse<P>(cursor: &[u8], read: impl Fn(&[u8]) -> Option<P>) -> Option<(P, Option<Height>)> {
+fn parse<P>(cursor: &[u8], parse_position: impl Fn(&[u8]) -> Option<P>) -> Option<(P, Option<Height>)> {
     match str::from_utf8(cursor).ok()?.split_once('-') {
         Some((_, height)) if height.starts_with('+') => None,
-        Some((position, height)) => Some((read(position.as_bytes())?, Some(height.parse().ok()?))),
-        None => Some((read(cursor)?, None)),
+        Some((position, height)) => Some((parse_position(position.as_bytes())?, Some(height.parse().ok()?))),
+        None => Some((parse_position(cursor)?, None)),
     }
 }
 

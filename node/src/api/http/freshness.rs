@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_AGE_LIMIT: u32 = 31_536_000;
 
 /// Removes and validates the `max_age` parameter.
-pub(super) fn take_max_age(asked: &mut Params) -> Result<Option<u32>, Problem> {
-    match asked.take_parsed("max_age")? {
+pub(super) fn take_max_age(params: &mut Params) -> Result<Option<u32>, Problem> {
+    match params.take_parsed("max_age")? {
         Some(age) if age > MAX_AGE_LIMIT => Err(Problem::invalid(format!(
             "'max_age' must be 0 to {MAX_AGE_LIMIT} seconds"
         ))),
@@ -32,13 +32,14 @@ impl Api {
         let age_ms = u64::from(max_age).saturating_mul(1000);
         let now = self.service.status.time();
         let not_before = TimeMs(now.get().saturating_sub(age_ms));
-        let begun = Instant::now();
+        let started = Instant::now();
         while self.service.read_store(|| self.service.store.certified_time())? < Some(not_before) {
-            if begun.elapsed() >= FRESH_BLOCK_TIMEOUT {
+            if started.elapsed() >= FRESH_BLOCK_TIMEOUT {
                 let detail = format!("the network has certified no block in the last {max_age} s");
                 return Err(Problem::new(NOT_CERTIFIED, detail).with_retry_after(1000));
             }
-            // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+            // Looking up a dummy transaction that expires now makes the leader add a block: only a block with a later
+            // time proves that such a transaction can no longer be executed.
             let lookup = RequestBody::Lookup {
                 id: TransactionId(Hash::ZERO),
                 expires_at: Some(now),

@@ -36,20 +36,20 @@ impl BlockHashIndex {
         hash: Hash,
         newest: Height,
     ) -> Result<Option<Height>, Unavailable> {
-        let mut run = self.0.lock().await;
+        let mut window = self.0.lock().await;
         let end = newest.get().saturating_add(1);
-        run.evict_below(end.saturating_sub(INDEXED_BLOCKS));
-        while run.end() < end {
-            let heights = run.end()..end.min(run.end().saturating_add(READ_BATCH));
+        window.evict_below(end.saturating_sub(INDEXED_BLOCKS));
+        while window.end() < end {
+            let heights = window.end()..end.min(window.end().saturating_add(READ_BATCH));
             let read = |height| Ok(service.store.block_id(Height(height))?.map(|id| id.hash));
             let Some(read) = service.read_store(|| heights.map(read).collect::<Result<Option<Vec<_>>, _>>())? else {
                 break;
             };
-            run.hashes.extend(read);
+            window.hashes.extend(read);
             tokio::task::yield_now().await;
         }
-        let place = run.hashes.iter().position(|known| *known == hash);
-        Ok(place.map(|place| Height(run.first.saturating_add(to_u64(place)))))
+        let index = window.hashes.iter().position(|indexed| *indexed == hash);
+        Ok(index.map(|index| Height(window.first.saturating_add(to_u64(index)))))
     }
 }
 

@@ -148,8 +148,8 @@ pub(super) fn format_version(version: Version) -> impl Display {
 }
 
 /// Parses `HEIGHT.POSITION`.
-pub(super) fn parse_version(word: &[u8]) -> Option<Version> {
-    let (height, position) = str::from_utf8(word).ok()?.split_once('.')?;
+pub(super) fn parse_version(text: &[u8]) -> Option<Version> {
+    let (height, position) = str::from_utf8(text).ok()?.split_once('.')?;
     Some(Version {
         height: height.parse().ok()?,
         position: position.parse().ok()?,

@@ -58,8 +58,8 @@ pub(crate) struct ListenerContext {
 }
 
 /// Accepts and serves connections until `stop` changes.
-pub(crate) async fn serve(listener: TcpListener, site: ListenerContext, mut stop: watch::Receiver<bool>) {
-    let site = Arc::new(site);
+pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut stop: watch::Receiver<bool>) {
+    let context = Arc::new(context);
     let connections = GracefulShutdown::new();
     loop {
         let accepted = tokio::select! {
@@ -68,15 +68,15 @@ pub(crate) async fn serve(listener: TcpListener, site: ListenerContext, mut stop
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(seat) = site.visitors.acquire_connection(ClientAddr::from(from.ip())) else {
+                let Some(permit) = context.visitors.acquire_connection(ClientAddr::from(from.ip())) else {
                     tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };
                 tokio::spawn(on_connection(
                     stream,
                     from,
-                    seat,
-                    Arc::clone(&site),
+                    permit,
+                    Arc::clone(&context),
                     connections.watcher(),
                 ));
             }
@@ -87,7 +87,7 @@ pub(crate) async fn serve(listener: TcpListener, site: ListenerContext, mut stop
         }
     }
     drop(listener);
-    let _whoever_is_slow_is_cut_off = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
+    let _timed_out = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
 }
 
 /// Why a connection ended abnormally.
@@ -104,26 +104,26 @@ enum ConnectionError {
 async fn on_connection(
     stream: TcpStream,
     from: SocketAddr,
-    seat: ConnectionPermit,
-    site: Arc<ListenerContext>,
+    permit: ConnectionPermit,
+    context: Arc<ListenerContext>,
     watcher: Watcher,
 ) {
     // Responses are written whole, so Nagle's algorithm would only add latency.
-    let _as_fast_as_it_goes = stream.set_nodelay(true);
+    let _best_effort_nodelay = stream.set_nodelay(true);
     let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
     // The timeout wraps the socket below TLS, so that every byte that the socket accepts counts as progress.
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
-    let ended = match site.credentials.tls() {
-        None => serve_requests(stream, from.ip(), seat, site, watcher).await,
+    let result = match context.credentials.tls() {
+        None => serve_requests(stream, from.ip(), permit, context, watcher).await,
         Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve_requests(stream, from.ip(), seat, site, watcher).await,
+            Ok(Ok(stream)) => serve_requests(stream, from.ip(), permit, context, watcher).await,
             Ok(Err(error)) => Err(ConnectionError::Tls(error)),
             Err(_) => Err(ConnectionError::HandshakeTimeout),
         },
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%from, error = error.to_string(), "connection closed with an error");
     }
 }
@@ -131,20 +131,20 @@ async fn on_connection(
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: IpAddr,
-    seat: ConnectionPermit,
-    site: Arc<ListenerContext>,
+    permit: ConnectionPermit,
+    context: Arc<ListenerContext>,
     watcher: Watcher,
 ) -> Result<(), ConnectionError> {
-    let seat = Mutex::new(seat);
+    let permit = Mutex::new(permit);
     let service = service_fn(move |request: Request<Incoming>| {
-        let visitor = ClientAddr::from(site.proxy.client_address(peer, request.headers()));
+        let client = ClientAddr::from(context.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
-        let seated = seat.lock().transfer(visitor);
-        let router = site.router.clone();
+        let admitted = permit.lock().transfer(client);
+        let router = context.router.clone();
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(visitor);
+        request.extensions_mut().insert(client);
         async move {
-            match seated {
+            match admitted {
                 Ok(()) => router.oneshot(request).await,
                 Err(problem) => Ok::<_, Infallible>(problem.into_response()),
             }

@@ -14,10 +14,10 @@ use quipu_ledger::membership::Membership;
 
 use crate::api::service::ClientService;
 
-/// Memberships in the cache. Each one comes from a block of at most 1 MiB.
+/// Maximum number of cached memberships. Each one comes from a block of at most 1 MiB.
 const CAPACITY: usize = 8;
 
-/// The memberships that were loaded last, by the height of their block.
+/// The most recently loaded memberships, keyed by the height of their block.
 pub(super) struct MembershipCache {
     service: Arc<ClientService>,
     cached: Mutex<VecDeque<(Height, Arc<Membership>)>>,

@@ -67,17 +67,17 @@ impl Modify for SecurityAndErrors {
         let cookie = ApiKey::Cookie(ApiKeyValue::new(super::auth::SESSION_COOKIE));
         components.add_security_scheme("session", SecurityScheme::ApiKey(cookie));
         for (path, item) in &mut document.paths.paths {
-            let of_members: &[_] = if path.starts_with("/v1/") { &AUTH_ERRORS } else { &[] };
+            let auth_errors: &[_] = if path.starts_with("/v1/") { &AUTH_ERRORS } else { &[] };
             for operation in [&mut item.get, &mut item.post].into_iter().flatten() {
-                let of_bodies: &[_] = if operation.request_body.is_some() {
+                let body_errors: &[_] = if operation.request_body.is_some() {
                     &BODY_ERRORS
                 } else {
                     &[]
                 };
                 let responses = &mut operation.responses.responses;
-                for (status, description) in COMMON_ERRORS.iter().chain(of_members).chain(of_bodies) {
-                    let told = || RefOr::T(ResponseBuilder::new().description(*description).build());
-                    responses.entry((*status).to_owned()).or_insert_with(told);
+                for (status, description) in COMMON_ERRORS.iter().chain(auth_errors).chain(body_errors) {
+                    let new_response = || RefOr::T(ResponseBuilder::new().description(*description).build());
+                    responses.entry((*status).to_owned()).or_insert_with(new_response);
                 }
                 for (_, response) in responses.iter_mut().filter(|(status, _)| status.as_str() >= "400") {
                     if let RefOr::T(response) = response {

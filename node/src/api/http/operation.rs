@@ -7,9 +7,9 @@ use utoipa::ToSchema;
 
 use super::json::{Place, Text};
 
-/// Operations that a history entry lists.
+/// Maximum number of operations that a history entry lists.
 const MAX_OUTLINES: usize = 20;
-/// Operations that a block lists for each transaction.
+/// Maximum number of operations that a block lists for each transaction.
 const MAX_KEYS: usize = 3;
 
 /// One operation of a transaction.

@@ -72,29 +72,29 @@ fn percent_decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
 }
 
 impl Params {
-    /// Returns the path segment at index `place`. `what` names it in error messages.
-    pub(super) fn segment(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
-        let name = self.path.get(place).filter(|name| !name.is_empty());
+    /// Returns the path segment at index `index`. `label` names it in error messages.
+    pub(super) fn segment(&self, index: usize, label: &str) -> Result<&[u8], Problem> {
+        let name = self.path.get(index).filter(|name| !name.is_empty());
         name.map(Vec::as_slice)
-            .ok_or_else(|| Problem::invalid(format!("the {what} is missing from the path")))
+            .ok_or_else(|| Problem::invalid(format!("the {label} is missing from the path")))
     }
 
-    /// Parses the path segment at index `place`.
-    pub(super) fn parse_segment<T: FromStr<Err: Display>>(&self, place: usize, what: &str) -> Result<T, Problem> {
-        parse_text(self.segment(place, what)?, what)
+    /// Parses the path segment at index `index`.
+    pub(super) fn parse_segment<T: FromStr<Err: Display>>(&self, index: usize, label: &str) -> Result<T, Problem> {
+        parse_text(self.segment(index, label)?, label)
     }
 
-    /// Parses the path segment at index `place` as a namespace.
-    pub(super) fn namespace(&self, place: usize) -> Result<Namespace, Problem> {
-        namespace(self.segment(place, "namespace")?)
+    /// Parses the path segment at index `index` as a namespace.
+    pub(super) fn namespace(&self, index: usize) -> Result<Namespace, Problem> {
+        namespace(self.segment(index, "namespace")?)
     }
 
     /// Removes a query parameter and returns its value.
     pub(super) fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
-        let Some(place) = self.query.iter().position(|(given, _)| given == name) else {
+        let Some(index) = self.query.iter().position(|(given, _)| given == name) else {
             return Ok(None);
         };
-        let (_, value) = self.query.swap_remove(place);
+        let (_, value) = self.query.swap_remove(index);
         if self.query.iter().any(|(given, _)| given == name) {
             return Err(Problem::invalid(format!("'{name}' is given more than once")));
         }
@@ -106,15 +106,15 @@ impl Params {
         self.take_bytes(name)?.map(|value| parse_text(&value, name)).transpose()
     }
 
-    /// Removes a query parameter whose value must be one of `words`.
-    pub(super) fn take_choice<T: Copy>(&mut self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
+    /// Removes a query parameter whose value must be one of `choices`.
+    pub(super) fn take_choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Problem> {
         let Some(value) = self.take_bytes(name)? else {
             return Ok(None);
         };
-        let found = words.iter().find(|(word, _)| word.as_bytes() == value);
-        found.map(|(_, meant)| Some(*meant)).ok_or_else(|| {
-            let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-            Problem::invalid(format!("'{name}' must be one of {}", words.join(", ")))
+        let found = choices.iter().find(|(word, _)| word.as_bytes() == value);
+        found.map(|(_, choice)| Some(*choice)).ok_or_else(|| {
+            let choices: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+            Problem::invalid(format!("'{name}' must be one of {}", choices.join(", ")))
         })
     }
 
@@ -129,11 +129,11 @@ impl Params {
 
     /// Removes and parses the `consistency` parameter.
     pub(super) fn take_consistency(&mut self) -> Result<Consistency, Problem> {
-        let words = [
+        let choices = [
             ("linearizable", Consistency::Linearizable),
             ("local", Consistency::Local),
         ];
-        Ok(self.take_choice("consistency", &words)?.unwrap_or_default())
+        Ok(self.take_choice("consistency", &choices)?.unwrap_or_default())
     }
 
     /// Fails if a query parameter has not been consumed.
@@ -150,14 +150,14 @@ pub(super) fn namespace(name: &[u8]) -> Result<Namespace, Problem> {
     Namespace::new(String::from_utf8_lossy(name)).map_err(|error| Problem::invalid(error.to_string()))
 }
 
-fn parse_text<T: FromStr<Err: Display>>(value: &[u8], what: &str) -> Result<T, Problem> {
-    let text = str::from_utf8(value).map_err(|_| Problem::invalid(format!("'{what}' is not UTF-8")))?;
+fn parse_text<T: FromStr<Err: Display>>(value: &[u8], label: &str) -> Result<T, Problem> {
+    let text = str::from_utf8(value).map_err(|_| Problem::invalid(format!("'{label}' is not UTF-8")))?;
     // Rust's integer parser accepts a leading plus, but the API does not.
     if text.starts_with('+') {
-        return Err(Problem::invalid(format!("'{what}' must not begin with a plus")));
+        return Err(Problem::invalid(format!("'{label}' must not begin with a plus")));
     }
     text.parse()
-        .map_err(|error| Problem::invalid(format!("'{what}': {error}")))
+        .map_err(|error| Problem::invalid(format!("'{label}': {error}")))
 }
 
 #[cfg(test)]

@@ -121,6 +121,7 @@ const MALFORMED: ProblemType = (
     "The body is not a signed transaction",
     "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
+/// The empty code of this type, `NOT_ALLOWED` and `UNAVAILABLE` is filled in by `Problem::with_code`.
 const REJECTED: ProblemType = (
     "",
     StatusCode::UNPROCESSABLE_ENTITY,
@@ -220,10 +221,11 @@ impl IntoResponse for Problem {
 const UNAVAILABLE_RETRY_MS: u64 = 1000;
 
 impl From<Unavailable> for Problem {
-    fn from(why: Unavailable) -> Self {
-        let detail = why.to_string();
-        let soon = |code| Self::with_code(code, UNAVAILABLE, detail.clone()).with_retry_after(UNAVAILABLE_RETRY_MS);
-        match why {
+    fn from(error: Unavailable) -> Self {
+        let detail = error.to_string();
+        let retryable =
+            |code| Self::with_code(code, UNAVAILABLE, detail.clone()).with_retry_after(UNAVAILABLE_RETRY_MS);
+        match error {
             Unavailable::Invalid(_) => Self::invalid(detail),
             Unavailable::Store(_) => Self::new(STORE_ERROR, detail),
             Unavailable::NotKnownHere { from } => Self {
@@ -231,23 +233,23 @@ impl From<Unavailable> for Problem {
                 ..Self::new(NOT_KNOWN_HERE, detail)
             },
             Unavailable::Busy => Self::new(BUSY, detail).with_retry_after(UNAVAILABLE_RETRY_MS),
-            Unavailable::NoLeader => soon("no_leader"),
-            Unavailable::Stopping => soon("stopping"),
-            Unavailable::DiskFull { .. } => soon("disk_full"),
-            Unavailable::NotAMember => soon("not_a_member"),
+            Unavailable::NoLeader => retryable("no_leader"),
+            Unavailable::Stopping => retryable("stopping"),
+            Unavailable::DiskFull { .. } => retryable("disk_full"),
+            Unavailable::NotAMember => retryable("not_a_member"),
             // No HTTP route needs the leader or special privileges, so these are not expected.
             Unavailable::NotLeader
             | Unavailable::NotAdministrator { .. }
             | Unavailable::NotAllowed
-            | Unavailable::NotANode => soon("unavailable"),
+            | Unavailable::NotANode => retryable("unavailable"),
         }
     }
 }
 
 impl From<Rejection> for Problem {
-    fn from(why: Rejection) -> Self {
-        let (code, detail) = (why.code(), why.to_string());
-        match why {
+    fn from(error: Rejection) -> Self {
+        let (code, detail) = (error.code(), error.to_string());
+        match error {
             Rejection::TooLarge { .. } => Self::new(TOO_LARGE, detail),
             Rejection::Malformed(_) => Self::new(MALFORMED, detail),
             Rejection::WrongNetwork { .. }

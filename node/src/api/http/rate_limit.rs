@@ -66,7 +66,8 @@ pub(crate) struct ClientLimits {
     rate_limiter: Mutex<RequestRateLimiter>,
 }
 
-/// A rate limiter (GCRA). For each client, it stores the time at which the client's past requests are paid off.
+/// A rate limiter (generic cell rate algorithm). For each client, it stores the time at which its past requests would
+/// have ended if they had been sent at the allowed rate.
 struct RequestRateLimiter {
     /// The time that one request costs, or `None` if there is no limit.
     cost: Option<Duration>,
@@ -117,41 +118,44 @@ impl ClientLimits {
     }
 
     /// Counts a new connection, or returns `None` if the client's quota is exhausted.
-    pub(super) fn acquire_connection(self: &Arc<Self>, visitor: ClientAddr) -> Option<ConnectionPermit> {
-        let mut shares = self.connections.lock();
-        shares.has_room(&visitor, 0).then(|| {
-            shares.acquire(visitor, 0);
+    pub(super) fn acquire_connection(self: &Arc<Self>, client: ClientAddr) -> Option<ConnectionPermit> {
+        let mut quotas = self.connections.lock();
+        quotas.has_room(&client, 0).then(|| {
+            quotas.acquire(client, 0);
             ConnectionPermit {
                 visitors: Arc::clone(self),
-                visitor,
+                visitor: client,
             }
         })
     }
 
     /// Counts a request, and fails with 429 if the client exceeds its rate limit.
-    pub(crate) fn check_rate(&self, visitor: ClientAddr) -> Result<(), Problem> {
-        let wait = self.rate_limiter.lock().check(visitor, Instant::now());
+    pub(crate) fn check_rate(&self, client: ClientAddr) -> Result<(), Problem> {
+        let wait = self.rate_limiter.lock().check(client, Instant::now());
         let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
         match wait {
             None => Ok(()),
             Some(wait) => {
-                let text = format!("{} has sent too many requests", visitor.0);
+                let text = format!("{} has sent too many requests", client.0);
                 Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(ms(wait)))
             }
         }
     }
 
     /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
-    pub(super) fn reserve_chunk(self: &Arc<Self>, visitor: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
-        let mut room = self.new_reservation(visitor);
-        room.resize(bytes.len()).ok()?;
-        Some(Bytes::from_owner(ReservedBody { bytes, _room: room }))
+    pub(super) fn reserve_chunk(self: &Arc<Self>, client: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
+        let mut reservation = self.new_reservation(client);
+        reservation.resize(bytes.len()).ok()?;
+        Some(Bytes::from_owner(ReservedBody {
+            bytes,
+            _room: reservation,
+        }))
     }
 
-    fn new_reservation(self: &Arc<Self>, visitor: ClientAddr) -> MemoryReservation {
+    fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
         MemoryReservation {
             visitors: Arc::clone(self),
-            visitor,
+            visitor: client,
             bytes: 0,
         }
     }
@@ -159,12 +163,12 @@ impl ClientLimits {
 
 impl RequestRateLimiter {
     /// Counts a request. If the client is over its limit, returns how long it must wait instead.
-    fn check(&mut self, visitor: ClientAddr, now: Instant) -> Option<Duration> {
+    fn check(&mut self, client: ClientAddr, now: Instant) -> Option<Duration> {
         let cost = self.cost?;
         if self.until.len() >= EVICTION_THRESHOLD {
             self.until.retain(|_, until| *until > now);
         }
-        let until = self.until.entry(visitor).or_insert(now);
+        let until = self.until.entry(client).or_insert(now);
         let ahead = until.saturating_duration_since(now);
         if ahead > BURST {
             return Some(ahead.saturating_sub(BURST));
@@ -183,20 +187,20 @@ impl Drop for MemoryReservation {
 }
 
 impl ConnectionPermit {
-    /// Counts the connection against `visitor` from now on, unless that would exceed its share.
-    pub(super) fn transfer(&mut self, visitor: ClientAddr) -> Result<(), Problem> {
-        if visitor != self.visitor {
-            let mut shares = self.visitors.connections.lock();
-            shares.release(&self.visitor, 0);
-            let has_room = shares.has_room(&visitor, 0);
-            if has_room {
-                self.visitor = visitor;
+    /// Counts the connection against `client` from now on, unless that would exceed its quota.
+    pub(super) fn transfer(&mut self, client: ClientAddr) -> Result<(), Problem> {
+        if client != self.visitor {
+            let mut quotas = self.visitors.connections.lock();
+            quotas.release(&self.visitor, 0);
+            let has_capacity = quotas.has_room(&client, 0);
+            if has_capacity {
+                self.visitor = client;
             }
-            shares.acquire(self.visitor, 0);
-            if !has_room {
+            quotas.acquire(self.visitor, 0);
+            if !has_capacity {
                 let text = format!(
                     "{} has too many open requests; see `max_connections` in [http]",
-                    visitor.0
+                    client.0
                 );
                 return Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(1000));
             }
@@ -215,8 +219,8 @@ impl FromRequestParts<Api> for MemoryReservation {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-        let visitor = ClientAddr::from_request_parts(parts, api).await?;
-        Ok(api.limits.new_reservation(visitor))
+        let client = ClientAddr::from_request_parts(parts, api).await?;
+        Ok(api.limits.new_reservation(client))
     }
 }
 
@@ -237,16 +241,16 @@ impl MemoryReservation {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
     pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
-        let mut shares = self.visitors.memory.lock();
-        if bytes > self.bytes && !shares.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
+        let mut quotas = self.visitors.memory.lock();
+        if bytes > self.bytes && !quotas.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
             return Err(Unavailable::Busy.into());
         }
-        // Take before giving back, because the entry of a client that holds nothing is removed.
+        // Acquire before releasing, because the entry of a client that holds nothing is removed.
         if bytes > 0 {
-            shares.acquire(self.visitor, bytes);
+            quotas.acquire(self.visitor, bytes);
         }
         if self.bytes > 0 {
-            shares.release(&self.visitor, self.bytes);
+            quotas.release(&self.visitor, self.bytes);
         }
         self.bytes = bytes;
         Ok(())
@@ -258,14 +262,14 @@ impl MemoryReservation {
         self.into_response_with(bytes, "application/json")
     }
 
-    /// Builds an `application/octet-stream` response with the additional headers `notes`.
+    /// Builds an `application/octet-stream` response with additional `headers`.
     pub(super) fn raw<const N: usize>(
         self,
         bytes: Vec<u8>,
-        notes: [(&'static str, String); N],
+        headers: [(&'static str, String); N],
     ) -> Result<Response, Problem> {
         let mut response = self.into_response_with(bytes, "application/octet-stream")?;
-        for (name, value) in notes {
+        for (name, value) in headers {
             if let Ok(value) = HeaderValue::try_from(value) {
                 response.headers_mut().insert(HeaderName::from_static(name), value);
             }
@@ -273,10 +277,10 @@ impl MemoryReservation {
         Ok(response)
     }
 
-    fn into_response_with(mut self, bytes: Vec<u8>, kind: &'static str) -> Result<Response, Problem> {
+    fn into_response_with(mut self, bytes: Vec<u8>, content_type: &'static str) -> Result<Response, Problem> {
         self.resize(bytes.len())?;
         let bytes = Bytes::from_owner(ReservedBody { bytes, _room: self });
-        Ok(([(header::CONTENT_TYPE, kind)], Body::from(bytes)).into_response())
+        Ok(([(header::CONTENT_TYPE, content_type)], Body::from(bytes)).into_response())
     }
 }
 

@@ -66,8 +66,12 @@ impl EventFilter {
 
     pub(super) fn matches(&self, transaction: &SignedTransaction) -> bool {
         let body = transaction.body();
-        let there = |wanted| body.operations.iter().any(|operation| operation.namespace() == wanted);
-        self.member.is_none_or(|sender| sender == body.sender) && self.namespace.as_ref().is_none_or(there)
+        let uses_namespace = |namespace| {
+            body.operations
+                .iter()
+                .any(|operation| operation.namespace() == namespace)
+        };
+        self.member.is_none_or(|sender| sender == body.sender) && self.namespace.as_ref().is_none_or(uses_namespace)
     }
 
     fn namespace_key(&self) -> &str {
@@ -116,7 +120,7 @@ impl Subscriptions {
             let last = *executed.borrow_and_update();
             while let Some(height) = api.subscriptions.next_to_announce(last) {
                 match api.blocks.block(height) {
-                    Ok(Some(seen)) => api.subscriptions.0.lock().announce_block(&seen),
+                    Ok(Some(cached)) => api.subscriptions.0.lock().announce_block(&cached),
                     // Retry until the block has been repaired or the node stops.
                     Ok(None) | Err(_) => tokio::time::sleep(READ_RETRY_DELAY).await,
                 }
@@ -145,13 +149,13 @@ impl Subscriptions {
 }
 
 impl SubscriberGroups {
-    fn announce_block(&mut self, seen: &CachedBlock) {
-        let height = seen.height();
+    fn announce_block(&mut self, cached: &CachedBlock) {
+        let height = cached.height();
         self.next = height.next();
         if let Some(all) = self.all.get_mut(&None).and_then(|groups| groups.get_mut("")) {
             all.notify(height);
         }
-        for transaction in seen.block.transactions() {
+        for transaction in cached.block.transactions() {
             let body = transaction.body();
             if let Some(groups) = self.all.get_mut(&None) {
                 notify_namespaces(groups, &body.operations, height);
@@ -191,7 +195,7 @@ impl SubscriberGroup {
     fn notify(&mut self, height: Height) {
         if self.last_notified < height {
             self.last_notified = height;
-            let _nobody_listens_any_more = self.heights.send(height);
+            let _no_receivers = self.heights.send(height);
         }
     }
 }

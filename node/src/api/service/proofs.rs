@@ -16,11 +16,11 @@ const NO_JOURNAL: &str = "this network keeps no state journal: `state_proofs` is
 const TOO_LONG_AGO: &str = "neighbouring keys have changed too often since that block; request a later height";
 
 impl ClientService {
-    pub(super) fn prove(&self, id: TransactionId, reach: ReceiptOptions) -> Result<ResponseBody, StoreError> {
+    pub(super) fn prove(&self, id: TransactionId, options: ReceiptOptions) -> Result<ResponseBody, StoreError> {
         if id == MEMBERSHIP_PROOF {
-            return self.prove_membership(reach.since);
+            return self.prove_membership(options.since);
         }
-        Ok(match self.store.receipt(id, reach)? {
+        Ok(match self.store.receipt(id, options)? {
             AssembledReceipt::Receipt(receipt) => match receipt.encode() {
                 receipt if receipt.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
                 receipt => ResponseBody::Proof {
@@ -45,13 +45,13 @@ impl ClientService {
 
     pub(super) fn prove_state(
         &self,
-        question: StateQuery,
+        query: StateQuery,
         at: Option<Height>,
         since: Option<Height>,
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
         Ok(
-            match self.store.prove_state(question, at, since, clamp_page_size(limit))? {
+            match self.store.prove_state(query, at, since, clamp_page_size(limit))? {
                 AssembledProof::Proof(proof) => match proof.encode() {
                     proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
                     proof => ResponseBody::StateProof { proof: proof.into() },
@@ -65,6 +65,6 @@ impl ClientService {
     }
 }
 
-fn invalid(why: &str) -> ResponseBody {
-    ResponseBody::Unavailable(Unavailable::Invalid(why.to_owned()))
+fn invalid(reason: &str) -> ResponseBody {
+    ResponseBody::Unavailable(Unavailable::Invalid(reason.to_owned()))
 }

@@ -13,7 +13,7 @@ use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
 
 impl ClientService {
     /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
-    pub(crate) async fn handle_extended_request(&self, call: ExtendedRequestBody) -> ResponseBody {
+    pub(crate) async fn handle_extended_request(&self, request: ExtendedRequestBody) -> ResponseBody {
         if let Some(unavailable) = self.not_a_member_error() {
             return ResponseBody::Unavailable(unavailable);
         }
@@ -23,7 +23,7 @@ impl ClientService {
             at,
             limit,
             consistency,
-        } = call
+        } = request
         else {
             return ResponseBody::Unavailable(Unavailable::Invalid(
                 "this node does not support the request".to_owned(),

@@ -34,36 +34,36 @@ const PRELOAD_SEED: u64 = 0x5eed;
 
 /// Writes every key of the plan once. Keys go in ascending order, because a node then needs only one seek for a whole
 /// range of new keys.
-pub(super) async fn preload(client: &Client, plan: &Arc<BenchPlan>, wait: Duration) -> Result<(), CliError> {
-    let each = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
-    let together = PRELOAD_BATCH_BYTES.checked_div(each).unwrap_or(1).clamp(1, 256);
-    let mut waiting = JoinSet::new();
-    for some in plan.space.ranks_in_key_order().chunks(together) {
-        if waiting.len() >= PRELOAD_CONCURRENCY {
-            join_next(&mut waiting).await?;
+pub(super) async fn preload(client: &Client, plan: &Arc<BenchPlan>, timeout: Duration) -> Result<(), CliError> {
+    let entry_bytes = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
+    let batch_size = PRELOAD_BATCH_BYTES.checked_div(entry_bytes).unwrap_or(1).clamp(1, 256);
+    let mut tasks = JoinSet::new();
+    for ranks in plan.space.ranks_in_key_order().chunks(batch_size) {
+        if tasks.len() >= PRELOAD_CONCURRENCY {
+            join_next(&mut tasks).await?;
         }
-        let (client, plan, some) = (client.clone(), Arc::clone(plan), some.to_vec());
-        waiting.spawn(async move { write_keys(&client, &plan, &some, wait).await });
+        let (client, plan, ranks) = (client.clone(), Arc::clone(plan), ranks.to_vec());
+        tasks.spawn(async move { write_keys(&client, &plan, &ranks, timeout).await });
     }
-    while !waiting.is_empty() {
-        join_next(&mut waiting).await?;
+    while !tasks.is_empty() {
+        join_next(&mut tasks).await?;
     }
     Ok(())
 }
 
-async fn join_next(waiting: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
-    match waiting.join_next().await {
+async fn join_next(tasks: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
+    match tasks.join_next().await {
         Some(Ok(result)) => result,
         Some(Err(error)) => Err(CliError::general("internal", error)),
         None => Ok(()),
     }
 }
 
-async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], wait: Duration) -> Result<(), CliError> {
+async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], timeout: Duration) -> Result<(), CliError> {
     let first = ranks.first().copied().unwrap_or_default();
-    let mut chance = BenchRng::seed_from_u64(PRELOAD_SEED.wrapping_add(first));
+    let mut rng = BenchRng::seed_from_u64(PRELOAD_SEED.wrapping_add(first));
     let put = |rank: &u64| {
-        let filler = plan.random_value(&mut chance);
+        let filler = plan.random_value(&mut rng);
         Operation::Put {
             namespace: plan.namespace.clone(),
             key: plan.space.key(*rank),
@@ -74,7 +74,7 @@ async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], wait: Dura
         }
     };
     let signed = plan.signer.sign(ranks.iter().map(put).collect(), Vec::new())?;
-    match submit_until_final(client, &signed, wait).await? {
+    match submit_until_final(client, &signed, timeout).await? {
         FinalStatus::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
         FinalStatus::Executed(receipt) => Err(CliError::general(
             "internal",
@@ -138,9 +138,11 @@ pub(super) fn sign(plan: &BenchPlan, from: Account, to: Account) -> Result<Signe
 }
 
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
-pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, wait: Duration) -> Result<(), CliError> {
+pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
-    let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, wait).await?;
+    let accounts = client
+        .scan(&plan.namespace, prefix.as_bytes(), &options, timeout)
+        .await?;
     let (mut sum, mut found) = (0_u64, 0_u64);
     for entry in &accounts.items {
         sum = sum.saturating_add(balance(&entry.value)?);

@@ -65,9 +65,9 @@ impl<'a> BaselineNode<'a> {
     }
 
     fn signed(&self, number: u64) -> io::Result<&PutSignatures> {
-        let place = usize::try_from(number).ok();
-        let place = place.and_then(|place| place.checked_rem(self.puts.len()));
-        let put = place.and_then(|place| self.puts.get(place));
+        let index = usize::try_from(number).ok();
+        let index = index.and_then(|index| index.checked_rem(self.puts.len()));
+        let put = index.and_then(|index| self.puts.get(index));
         put.ok_or_else(|| io::Error::other("there are no sample transactions"))
     }
 
@@ -91,7 +91,7 @@ impl<'a> BaselineNode<'a> {
 
     /// Serves `client`. A put is complete once a majority that includes this node has stored it.
     fn lead(mut self, key: &SecretKey, client: SocketAddr, followers: &[SocketAddr]) -> io::Result<()> {
-        let needed = followers.len().div_ceil(2);
+        let acks_needed = followers.len().div_ceil(2);
         loop {
             let (number, from) = receive(&self.socket)?;
             if from != client {
@@ -100,7 +100,7 @@ impl<'a> BaselineNode<'a> {
             if number != STOP_MESSAGE {
                 let (sender, block) = self.signed(number)?;
                 verify_signatures(&[*sender])?;
-                let _as_often_as_it_is_checked = key.sign(&block.hash);
+                let _signature = key.sign(&block.hash);
             }
             for follower in followers {
                 self.socket.send_to(&message(number), follower)?;
@@ -109,7 +109,7 @@ impl<'a> BaselineNode<'a> {
                 return Ok(());
             }
             self.store()?;
-            for _ in 0..needed {
+            for _ in 0..acks_needed {
                 while receive(&self.socket)?.0 != number {}
             }
             self.socket.send_to(&message(number), client)?;
@@ -118,8 +118,8 @@ impl<'a> BaselineNode<'a> {
 }
 
 fn verify_signatures(signed: &[SignedHash]) -> io::Result<()> {
-    let wrong = || io::Error::other("a signature that was just made does not verify");
-    verify_batch(signed).then_some(()).ok_or_else(wrong)
+    let error = || io::Error::other("a signature that was just made does not verify");
+    verify_batch(signed).then_some(()).ok_or_else(error)
 }
 
 /// The latency of a bare put.
@@ -144,42 +144,42 @@ pub(super) fn measure_bare_put(dir: &Path, nodes: usize, transactions: &[SignedT
     };
     let puts: Vec<PutSignatures> = transactions.iter().map(with_block).collect();
     let leader = BaselineNode::new(dir, &puts)?;
-    let leads_at = leader.socket.local_addr()?;
+    let leader_address = leader.socket.local_addr()?;
     let followers = (1..nodes).map(|_| BaselineNode::new(dir, &puts));
     let followers = followers.collect::<io::Result<Vec<BaselineNode<'_>>>>()?;
-    let follow_at = followers.iter().map(|follower| follower.socket.local_addr());
-    let follow_at = follow_at.collect::<io::Result<Vec<SocketAddr>>>()?;
+    let follower_addresses = followers.iter().map(|follower| follower.socket.local_addr());
+    let follower_addresses = follower_addresses.collect::<io::Result<Vec<SocketAddr>>>()?;
     let client = socket()?;
-    let client_at = client.local_addr()?;
+    let client_address = client.local_addr()?;
     // A node that fails stops responding, so the client times out and the measurement ends.
     thread::scope(|scope| {
         for follower in followers {
             scope.spawn(|| follower.follow());
         }
         let key = &key;
-        scope.spawn(move || leader.lead(key, client_at, &follow_at));
-        let took = send(&client, leads_at);
-        client.send_to(&message(STOP_MESSAGE), leads_at)?;
-        took
+        scope.spawn(move || leader.lead(key, client_address, &follower_addresses));
+        let latency = send(&client, leader_address);
+        client.send_to(&message(STOP_MESSAGE), leader_address)?;
+        latency
     })
 }
 
 fn send(client: &UdpSocket, leader: SocketAddr) -> io::Result<BarePut> {
-    let begun = Instant::now();
-    let mut took = Vec::new();
+    let started = Instant::now();
+    let mut latencies = Vec::new();
     for number in 0..STOP_MESSAGE {
         let sent = Instant::now();
-        if sent.duration_since(begun) >= CALIBRATION_TIME {
+        if sent.duration_since(started) >= CALIBRATION_TIME {
             break;
         }
         client.send_to(&message(number), leader)?;
         receive(client)?;
-        took.push(sent.elapsed());
+        latencies.push(sent.elapsed());
     }
-    took.sort_unstable();
-    let slowest_of = |percent: usize| took.get(took.len().saturating_mul(percent) / 100).copied();
+    latencies.sort_unstable();
+    let percentile = |percent: usize| latencies.get(latencies.len().saturating_mul(percent) / 100).copied();
     Ok(BarePut {
-        p50: slowest_of(50).unwrap_or_default(),
-        p99: slowest_of(99).unwrap_or_default(),
+        p50: percentile(50).unwrap_or_default(),
+        p99: percentile(99).unwrap_or_default(),
     })
 }

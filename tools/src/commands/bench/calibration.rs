@@ -22,7 +22,7 @@ use crate::error::CliError;
 const BATCH: usize = 512;
 /// The number of distinct transactions that are verified repeatedly.
 pub(super) const SAMPLE_TRANSACTIONS: u64 = 512;
-/// The number of signatures that are verified between two looks at the clock.
+/// The number of signatures that are verified between two checks of the elapsed time.
 const ROUND: usize = 8 * BATCH;
 /// The payload of a synced write.
 pub(super) const WRITE_PAYLOAD: [u8; 256] = [0x51; 256];
@@ -56,36 +56,36 @@ pub(super) fn measure(
 }
 
 fn measure_verify_rate(transactions: &[SignedTransaction]) -> Result<f64, CliError> {
-    let claims: Vec<SignedHash> = transactions
+    let signatures: Vec<SignedHash> = transactions
         .iter()
         .cycle()
         .take(ROUND)
         .map(SignedTransaction::signed_hash)
         .collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut checked = 0_u64;
-    while begun.elapsed() < CALIBRATION_TIME {
-        if !claims.par_chunks(BATCH).all(verify_batch) {
+    while started.elapsed() < CALIBRATION_TIME {
+        if !signatures.par_chunks(BATCH).all(verify_batch) {
             return Err(CliError::general(
                 "internal",
                 "a signature that was just made does not verify",
             ));
         }
-        checked = checked.saturating_add(u64::try_from(claims.len()).unwrap_or(u64::MAX));
+        checked = checked.saturating_add(u64::try_from(signatures.len()).unwrap_or(u64::MAX));
     }
-    Ok(super::per_second(checked, begun.elapsed()))
+    Ok(super::per_second(checked, started.elapsed()))
 }
 
 fn measure_fsync_rate(dir: &Path) -> Result<f64, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let mut file: File = tempfile::tempfile_in(dir).map_err(failed)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut written = 0_u64;
-    while begun.elapsed() < CALIBRATION_TIME {
+    while started.elapsed() < CALIBRATION_TIME {
         file.write_all(&WRITE_PAYLOAD)
             .and_then(|()| file.sync_data())
             .map_err(failed)?;
         written = written.saturating_add(1);
     }
-    Ok(super::per_second(written, begun.elapsed()))
+    Ok(super::per_second(written, started.elapsed()))
 }

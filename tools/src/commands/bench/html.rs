@@ -24,9 +24,9 @@ pub(super) fn render_page(document: &Value) -> String {
             out.push_str(&render_machine(document.get("machine")));
             out.push_str(&render_overview(runs));
             out.push_str(&render_comparison(document.get("comparison")));
-            for found in runs {
-                let name = found.get("name").and_then(Value::as_str).unwrap_or_default();
-                out.push_str(&render_run(name, found.get("report").unwrap_or(&Value::Null)));
+            for run in runs {
+                let name = run.get("name").and_then(Value::as_str).unwrap_or_default();
+                out.push_str(&render_run(name, run.get("report").unwrap_or(&Value::Null)));
             }
         }
     }
@@ -55,12 +55,12 @@ fn text_at(value: &Value, pointer: &str) -> String {
     }
 }
 
-fn table(heads: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let heads: String = heads
+fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let headings: String = headings
         .iter()
         .map(|head| format!("<th>{}</th>", escape_html(head)))
         .collect();
-    let mut out = format!("<div class=\"scroll\"><table><tr>{heads}</tr>");
+    let mut out = format!("<div class=\"scroll\"><table><tr>{headings}</tr>");
     for row in rows {
         let cells: String = row.iter().map(|cell| format!("<td>{cell}</td>")).collect();
         let _ = write!(out, "<tr>{cells}</tr>");
@@ -86,7 +86,7 @@ fn render_overview(runs: &[Value]) -> String {
     let row = |run: &Value| {
         let report = run.get("report").unwrap_or(&Value::Null);
         let processes = report.get("processes").and_then(Value::as_array);
-        let led = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
+        let leader_process = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
         vec![
             text_at(run, "/name"),
             format_number(report, "/rate", format_short),
@@ -94,11 +94,11 @@ fn render_overview(runs: &[Value]) -> String {
             format_number(report, "/latency_us/p99", format_micros),
             format_number(report, "/failed", format_short),
             format_number(report, "/rejected", format_short),
-            format_number(&led, "/written_per_transaction", format_short),
-            format_number(&led, "/cpu_us_per_transaction", format_short),
+            format_number(&leader_process, "/written_per_transaction", format_short),
+            format_number(&leader_process, "/cpu_us_per_transaction", format_short),
         ]
     };
-    let heads = [
+    let headings = [
         "run",
         "committed/s",
         "p50",
@@ -108,7 +108,7 @@ fn render_overview(runs: &[Value]) -> String {
         "bytes/tx, leader",
         "cpu µs/tx, leader",
     ];
-    table(&heads, runs.iter().map(row))
+    table(&headings, runs.iter().map(row))
 }
 
 /// Renders the comparison with an earlier set, if there is one.
@@ -125,10 +125,10 @@ fn render_comparison(rows: Option<&Value>) -> String {
             format_number(row, "/ratio", |ratio| format!("{ratio:.2}")),
         ]
     };
-    let heads = ["run", "figure", "before", "now", "ratio"];
+    let headings = ["run", "figure", "before", "now", "ratio"];
     format!(
         "<h2>Compared with an earlier run</h2><p>One run each, so differences of a few percent are noise.</p>{}",
-        table(&heads, rows.iter().map(row))
+        table(&headings, rows.iter().map(row))
     )
 }
 
@@ -204,7 +204,7 @@ fn render_timeline(report: &Value) -> String {
         .into_iter()
         .filter(|series| series.name == "committed" || series.points.iter().any(|(_, count)| *count > 0.0))
         .collect();
-    let most = used
+    let max_count = used
         .iter()
         .flat_map(|series| &series.points)
         .map(|(_, count)| *count)
@@ -213,7 +213,7 @@ fn render_timeline(report: &Value) -> String {
     let x = Axis::linear(last.max(1.0), " s");
     format!(
         "<h3>Throughput over time</h3>{}\n",
-        line_chart("Throughput over time", &x, &Axis::linear(most, "/s"), &used)
+        line_chart("Throughput over time", &x, &Axis::linear(max_count, "/s"), &used)
     )
 }
 
@@ -223,8 +223,8 @@ fn render_latencies(report: &Value) -> String {
         let points = report.pointer(pointer).and_then(Value::as_array).into_iter().flatten();
         points
             .filter_map(|point| {
-                let (share, micros) = (number(point, "/0")?, number(point, "/1")?);
-                Some((-(1.0 - share).max(1e-5).log10(), micros.max(1.0).log10()))
+                let (quantile, micros) = (number(point, "/0")?, number(point, "/1")?);
+                Some((-(1.0 - quantile).max(1e-5).log10(), micros.max(1.0).log10()))
             })
             .collect()
     };
@@ -248,7 +248,7 @@ fn render_latencies(report: &Value) -> String {
     if all.is_empty() {
         return String::new();
     }
-    let marks = [
+    let ticks = [
         (0.0, "0 %"),
         (1.0, "90 %"),
         (2.0, "99 %"),
@@ -259,7 +259,7 @@ fn render_latencies(report: &Value) -> String {
     let x = Axis {
         low: 0.0,
         high: 5.0,
-        ticks: marks
+        ticks: ticks
             .map(|(at, text)| AxisTick {
                 at,
                 text: text.to_owned(),
@@ -303,8 +303,12 @@ fn render_processes(report: &Value) -> String {
         return String::new();
     };
     let mut out = String::new();
-    if let Some(led) = leader(all) {
-        let stages = led.get("stages").and_then(Value::as_array).into_iter().flatten();
+    if let Some(leader_process) = leader(all) {
+        let stages = leader_process
+            .get("stages")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
         let bars_of = stages.filter_map(|stage| {
             let (queue, service) = (number(stage, "/queue_us/mean"), number(stage, "/service_us/mean"));
             queue.or(service)?;
@@ -318,12 +322,12 @@ fn render_processes(report: &Value) -> String {
                 ),
             })
         });
-        let found: Vec<Bar> = bars_of.collect();
+        let bars: Vec<Bar> = bars_of.collect();
         let _ = writeln!(
             out,
             "<h3>Stages of {}: mean waiting time + mean processing time per transaction</h3>{}",
-            text_at(led, "/name"),
-            bar_chart("Stages", &found)
+            text_at(leader_process, "/name"),
+            bar_chart("Stages", &bars)
         );
     }
     let row = |process: &Value| {
@@ -337,7 +341,7 @@ fn render_processes(report: &Value) -> String {
             format_number(process, "/resident_peak_mib", format_short),
         ]
     };
-    let heads = [
+    let headings = [
         "process",
         "cpu µs/tx",
         "user s",
@@ -347,7 +351,7 @@ fn render_processes(report: &Value) -> String {
         "peak MiB",
     ];
     out.push_str("<h3>Processes</h3>");
-    out.push_str(&table(&heads, all.iter().map(row)));
+    out.push_str(&table(&headings, all.iter().map(row)));
     for process in all {
         let _ = write!(
             out,
@@ -377,7 +381,7 @@ fn render_stages(process: &Value) -> String {
         ]);
         cells
     };
-    let heads = [
+    let headings = [
         "stage",
         "waiting: mean",
         "p50",
@@ -390,7 +394,7 @@ fn render_stages(process: &Value) -> String {
         "batch size",
         "busy",
     ];
-    table(&heads, stages.iter().map(row))
+    table(&headings, stages.iter().map(row))
 }
 
 fn render_threads(process: &Value) -> String {

@@ -61,11 +61,11 @@ impl KeySpace {
     }
 
     /// Samples a rank below `count`. With Zipf, rank 0 is the most frequent.
-    pub(super) fn sample_rank(&self, chance: &mut BenchRng) -> u64 {
+    pub(super) fn sample_rank(&self, rng: &mut BenchRng) -> u64 {
         match &self.zipf {
-            None => chance.random_range(0..self.count.max(1)),
+            None => rng.random_range(0..self.count.max(1)),
             Some(zipf) => {
-                let rank: f64 = zipf.sample(chance);
+                let rank: f64 = zipf.sample(rng);
                 // The sample is between 1 and `count`, which is below 2^32.
                 #[expect(
                     clippy::cast_possible_truncation,

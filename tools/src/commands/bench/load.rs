@@ -86,21 +86,21 @@ struct RunState {
 impl LoadGenerator {
     /// Sends the whole load, and waits for the last response.
     pub(super) async fn run(self, output: Output) -> Result<RunResult, CliError> {
-        let (rate, clients, until) = (self.rate, self.clients, self.until);
+        let (rate, clients, duration) = (self.rate, self.clients, self.until);
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
-        let tally = Mutex::new(BenchStats::new()?);
+        let stats = Mutex::new(BenchStats::new()?);
         for client in &self.connections {
             // The first response names the leader, and the second request connects to it.
             client.call(RequestBody::Status, READ_TIMEOUT).await?;
             client.call(RequestBody::Status, READ_TIMEOUT).await?;
         }
-        let (began, stolen_before) = (clock::wall().get(), process::steal_time());
+        let (started_ms, stolen_before) = (clock::wall().get(), process::steal_time());
         let shared = Arc::new(RunState {
             load: self,
             steps: AtomicUsize::new(0),
             throttled: Arc::default(),
             started: Instant::now(),
-            stats: tally,
+            stats,
             progress: Progress::spinner(output, "sending"),
         });
         match schedule {
@@ -117,9 +117,9 @@ impl LoadGenerator {
             Arc::into_inner(shared).ok_or_else(|| CliError::general("internal", "a sender task is still running"))?;
         Ok(RunResult {
             stats: shared.stats.into_inner(),
-            ran_out_of_steps: rate.is_none() && until.is_some_and(|until| elapsed < until),
+            ran_out_of_steps: rate.is_none() && duration.is_some_and(|duration| elapsed < duration),
             supply: shared.load.supply,
-            started_ms: began,
+            started_ms,
             elapsed,
             stolen: process::steal_time().saturating_sub(stolen_before),
         })
@@ -129,13 +129,13 @@ impl LoadGenerator {
 impl RunState {
     /// Runs one client of a closed loop.
     async fn run_closed_loop_client(self: Arc<Self>) {
-        while self.load.until.is_none_or(|until| self.started.elapsed() < until) {
+        while self.load.until.is_none_or(|duration| self.started.elapsed() < duration) {
             let (Some(step), Some(client)) = (self.next_step().await, self.next_connection()) else {
                 return;
             };
-            let begun = Instant::now();
-            let end = self.perform(client, step, true).await;
-            self.record(end, begun.elapsed());
+            let started = Instant::now();
+            let outcome = self.perform(client, step, true).await;
+            self.record(outcome, started.elapsed());
         }
     }
 
@@ -150,26 +150,27 @@ impl RunState {
         }
     }
 
-    /// Runs an open loop. Each step is sent when it is due, or as soon afterwards as fewer than `most` are in flight.
-    async fn run_open_loop(self: Arc<Self>, schedule: Schedule, most: u32) {
-        let places = Arc::new(Semaphore::new(usize::try_from(most).unwrap_or(usize::MAX)));
-        let (due, mut dues) = mpsc::unbounded_channel();
-        let (begun, held_back) = (self.started, Arc::clone(&self.throttled));
-        thread::spawn(move || run_scheduler(schedule, begun, &held_back, &due));
+    /// Runs an open loop. Each step is sent when it is due, or as soon afterwards as fewer than `max_in_flight` are in
+    /// flight.
+    async fn run_open_loop(self: Arc<Self>, schedule: Schedule, max_in_flight: u32) {
+        let permits = Arc::new(Semaphore::new(usize::try_from(max_in_flight).unwrap_or(usize::MAX)));
+        let (due_sender, mut due_counts) = mpsc::unbounded_channel();
+        let (started, throttled) = (self.started, Arc::clone(&self.throttled));
+        thread::spawn(move || run_scheduler(schedule, started, &throttled, &due_sender));
         let mut number = 0_u64;
-        'all: while let Some(upto) = dues.recv().await {
-            while number < upto {
-                if self.start_step(schedule, number, &places).await.is_none() {
+        'all: while let Some(due_count) = due_counts.recv().await {
+            while number < due_count {
+                if self.start_step(schedule, number, &permits).await.is_none() {
                     break 'all;
                 }
                 number = number.saturating_add(1);
             }
         }
-        let _all = places.acquire_many(most).await;
+        let _all = permits.acquire_many(max_in_flight).await;
     }
 
     /// Starts the step with this number, which is due. Returns `None` if there are no more steps.
-    async fn start_step(self: &Arc<Self>, schedule: Schedule, number: u64, places: &Arc<Semaphore>) -> Option<()> {
+    async fn start_step(self: &Arc<Self>, schedule: Schedule, number: u64, permits: &Arc<Semaphore>) -> Option<()> {
         let client = self.next_connection()?;
         let latency = move |shared: &Self| schedule.latency(number, shared.started.elapsed());
         // If the client would throttle the put anyway, count it as busy, and keep the signed transaction for the next
@@ -181,21 +182,21 @@ impl RunState {
             self.record(StepOutcome::Busy(busy), late);
             return Some(());
         }
-        let place = Arc::clone(places).acquire_owned().await.ok()?;
+        let permit = Arc::clone(permits).acquire_owned().await.ok()?;
         let step = self.next_step().await?;
         self.record_lag(latency(self));
         let (shared, client) = (Arc::clone(self), client.clone());
         let mut sending = Box::pin(async move {
-            let end = shared.perform(&client, step, false).await;
-            shared.record(end, latency(&shared));
+            let outcome = shared.perform(&client, step, false).await;
+            shared.record(outcome, latency(&shared));
             // Release the permit last: once the loop holds all permits, it must be the only owner of the shared state.
             drop(shared);
-            drop(place);
+            drop(permit);
         });
         // Poll it once here, so that the client's throttle counts it at once. Otherwise thousands more steps would be
         // taken, only to be refused, while the spawned tasks wait to run.
-        let begins = poll_fn(|context| Poll::Ready(sending.as_mut().poll(context)));
-        if begins.await.is_pending() {
+        let first_poll = poll_fn(|context| Poll::Ready(sending.as_mut().poll(context)));
+        if first_poll.await.is_pending() {
             tokio::spawn(sending);
         }
         Some(())
@@ -210,19 +211,19 @@ impl RunState {
 
     /// Performs one step. The rare cases are boxed to keep this future small, because an open loop moves it tens of
     /// thousands of times per second.
-    async fn perform(&self, client: &Client, step: BenchStep, patient: bool) -> StepOutcome {
+    async fn perform(&self, client: &Client, step: BenchStep, retry_if_busy: bool) -> StepOutcome {
         match step {
-            BenchStep::Put(transaction) => self.send(client, &transaction, patient).await,
+            BenchStep::Put(transaction) => self.send(client, &transaction, retry_if_busy).await,
             BenchStep::Read(key) => match Box::pin(self.read(client, key)).await {
                 Ok(_) => StepOutcome::Read,
-                Err(failure) => StepOutcome::ReadFailed(failure),
+                Err(error) => StepOutcome::ReadFailed(error),
             },
-            BenchStep::Transfer { from, to } => Box::pin(self.transfer(client, from, to, patient)).await,
+            BenchStep::Transfer { from, to } => Box::pin(self.transfer(client, from, to, retry_if_busy)).await,
         }
     }
 
     /// Reads both accounts, then sends a transfer that applies only if neither has changed.
-    async fn transfer(&self, client: &Client, from: u64, to: u64, patient: bool) -> StepOutcome {
+    async fn transfer(&self, client: &Client, from: u64, to: u64, retry_if_busy: bool) -> StepOutcome {
         let plan = &self.load.plan;
         let (from, to) = tokio::join!(
             self.read_account(client, plan.space.key(from)),
@@ -230,14 +231,14 @@ impl RunState {
         );
         let signed = from.and_then(|from| to.and_then(|to| accounts::sign(plan, from, to)));
         match signed {
-            Ok(signed) => self.send(client, &signed, patient).await,
+            Ok(signed) => self.send(client, &signed, retry_if_busy).await,
             // Nothing was sent. A failed read has already been counted as such.
-            Err(failure) => StepOutcome::Rejected(failure),
+            Err(error) => StepOutcome::Rejected(error),
         }
     }
 
     async fn read_account(&self, client: &Client, key: Vec<u8>) -> Result<Account, CliError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let entry = self.read(client, key).await;
         let account = entry.and_then(|entry| {
             entry.map_or_else(
@@ -245,69 +246,70 @@ impl RunState {
                 Account::from_entry,
             )
         });
-        let end = match &account {
+        let outcome = match &account {
             Ok(_) => StepOutcome::Read,
-            Err(failure) => StepOutcome::ReadFailed(failure.clone()),
+            Err(error) => StepOutcome::ReadFailed(error.clone()),
         };
-        self.record(end, begun.elapsed());
+        self.record(outcome, started.elapsed());
         account
     }
 
     async fn read(&self, client: &Client, key: Vec<u8>) -> Result<Option<Entry>, CliError> {
-        let call = RequestBody::Get {
+        let request = RequestBody::Get {
             namespace: self.load.plan.namespace.clone(),
             key,
             at: None,
             consistency: self.load.consistency,
         };
-        match client.call(call, self.load.wait).await? {
+        match client.call(request, self.load.wait).await? {
             ResponseBody::Value { entry, .. } => Ok(entry),
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             other => Err(unexpected_response(&other)),
         }
     }
 
-    /// Sends a transaction until its outcome is known. After a busy response, it retries only if `patient` is set.
-    async fn send(&self, client: &Client, transaction: &SignedTransaction, patient: bool) -> StepOutcome {
-        let begun = Instant::now();
+    /// Sends a transaction until its outcome is known. After a busy response, it retries only if `retry_if_busy` is
+    /// set.
+    async fn send(&self, client: &Client, transaction: &SignedTransaction, retry_if_busy: bool) -> StepOutcome {
+        let started = Instant::now();
         loop {
-            let left = self.load.wait.saturating_sub(begun.elapsed());
-            let busy = match client.offer(transaction, left).await {
+            let remaining = self.load.wait.saturating_sub(started.elapsed());
+            let busy = match client.offer(transaction, remaining).await {
                 Ok(ResponseBody::Executed(receipt)) => return outcome_of_executed(&receipt),
                 Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,
                 Ok(ResponseBody::Rejected(rejection)) if !matches!(rejection, Rejection::Expired { .. }) => {
                     return StepOutcome::Rejected(rejection.into());
                 }
-                _ => return Box::pin(self.resend_until_final(client, transaction, left)).await,
+                _ => return Box::pin(self.resend_until_final(client, transaction, remaining)).await,
             };
             let pause = Duration::from_millis(busy);
-            if !patient || left <= pause {
+            if !retry_if_busy || remaining <= pause {
                 return StepOutcome::Busy(busy);
             }
-            self.update_stats(|tally| {
-                tally.record_retry_hint(busy);
-                tally.busy = tally.busy.saturating_add(1);
+            self.update_stats(|stats| {
+                stats.record_retry_hint(busy);
+                stats.busy = stats.busy.saturating_add(1);
             });
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// Resends a transaction whose outcome is unknown, until the outcome is final or `wait` has passed.
+    /// Resends a transaction whose outcome is unknown, until the outcome is final or `timeout` has passed.
     async fn resend_until_final(
         &self,
         client: &Client,
         transaction: &SignedTransaction,
-        wait: Duration,
+        timeout: Duration,
     ) -> StepOutcome {
-        self.update_stats(|tally| tally.resent = tally.resent.saturating_add(1));
-        match submit_until_final(client, transaction, wait).await {
+        self.update_stats(|stats| stats.resent = stats.resent.saturating_add(1));
+        match submit_until_final(client, transaction, timeout).await {
             Ok(FinalStatus::Executed(receipt)) => outcome_of_executed(&receipt),
             Ok(FinalStatus::Rejected(rejection)) => StepOutcome::Rejected(rejection.into()),
             Ok(FinalStatus::Expired) => {
                 let text = format!("transaction {} expired before it was executed", transaction.id());
                 StepOutcome::Rejected(CliError::new(ExitKind::Rejected, "expired", text))
             }
-            Err(failure) => StepOutcome::Unresolved(failure),
+            Err(error) => StepOutcome::Unresolved(error),
         }
     }
 
@@ -317,12 +319,12 @@ impl RunState {
 
     fn record_lag(&self, lag: Duration) {
         let lag = micros(lag);
-        self.update_stats(|tally| tally.lag.saturating_record(lag));
+        self.update_stats(|stats| stats.lag.saturating_record(lag));
     }
 
-    fn record(&self, end: StepOutcome, latency: Duration) {
+    fn record(&self, outcome: StepOutcome, latency: Duration) {
         let elapsed = self.started.elapsed();
-        self.update_stats(|tally| tally.record(end, elapsed, latency));
+        self.update_stats(|stats| stats.record(outcome, elapsed, latency));
         self.progress.advance(1);
     }
 }
@@ -339,22 +341,27 @@ fn outcome_of_executed(receipt: &TransactionStatus) -> StepOutcome {
 
 /// The scheduler thread: sends the number of due steps whenever it changes. It is a thread because its sleep is more
 /// precise than tokio's timer.
-fn run_scheduler(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due: &mpsc::UnboundedSender<u64>) {
-    let (mut told, mut calm_from) = (0_u64, Duration::ZERO);
-    while told < schedule.total() {
-        let elapsed = begun.elapsed();
-        let upto = schedule.due_by(elapsed);
-        if upto > told {
-            told = upto;
-            if due.send(upto).is_err() {
+fn run_scheduler(
+    schedule: Schedule,
+    started: Instant,
+    throttled: &AtomicBool,
+    due_sender: &mpsc::UnboundedSender<u64>,
+) {
+    let (mut announced, mut overload_end) = (0_u64, Duration::ZERO);
+    while announced < schedule.total() {
+        let elapsed = started.elapsed();
+        let due_count = schedule.due_by(elapsed);
+        if due_count > announced {
+            announced = due_count;
+            if due_sender.send(due_count).is_err() {
                 return;
             }
         }
-        if held_back.swap(false, Ordering::Relaxed) {
-            calm_from = elapsed.saturating_add(OVERLOAD_PERIOD);
+        if throttled.swap(false, Ordering::Relaxed) {
+            overload_end = elapsed.saturating_add(OVERLOAD_PERIOD);
         }
-        let shortest = if elapsed < calm_from { MAX_SLEEP } else { MIN_SLEEP };
-        let left = schedule.due_time(told).saturating_sub(begun.elapsed());
-        thread::sleep(left.clamp(shortest, MAX_SLEEP));
+        let shortest = if elapsed < overload_end { MAX_SLEEP } else { MIN_SLEEP };
+        let remaining = schedule.due_time(announced).saturating_sub(started.elapsed());
+        thread::sleep(remaining.clamp(shortest, MAX_SLEEP));
     }
 }

@@ -18,8 +18,8 @@ const COLOURS: usize = 4;
 /// Escapes text for HTML.
 pub(super) fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
@@ -103,14 +103,14 @@ impl Axis {
 
 /// Renders a line chart.
 pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> String {
-    let across = |value: f64| LEFT + x.position(value) * (WIDTH - LEFT - RIGHT);
-    let up = |value: f64| HEIGHT - BOTTOM - y.position(value) * (HEIGHT - BOTTOM - TOP);
+    let to_x = |value: f64| LEFT + x.position(value) * (WIDTH - LEFT - RIGHT);
+    let to_y = |value: f64| HEIGHT - BOTTOM - y.position(value) * (HEIGHT - BOTTOM - TOP);
     let mut out = format!(
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{0}\"><title>{0}</title>",
         escape_html(title)
     );
-    for mark in &y.ticks {
-        let (at, end, text) = (up(mark.at), WIDTH - RIGHT, escape_html(&mark.text));
+    for tick in &y.ticks {
+        let (at, end, text) = (to_y(tick.at), WIDTH - RIGHT, escape_html(&tick.text));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{end}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -119,8 +119,8 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
             at + 4.0
         );
     }
-    for mark in &x.ticks {
-        let (at, low, text) = (across(mark.at), HEIGHT - BOTTOM, escape_html(&mark.text));
+    for tick in &x.ticks {
+        let (at, low, text) = (to_x(tick.at), HEIGHT - BOTTOM, escape_html(&tick.text));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{low}\"/>\
@@ -134,7 +134,7 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
             .points
             .iter()
             .filter(|(x, y)| x.is_finite() && y.is_finite())
-            .map(|(x, y)| format!("{:.1},{:.1}", across(*x), up(*y)))
+            .map(|(x, y)| format!("{:.1},{:.1}", to_x(*x), to_y(*y)))
             .collect();
         let _ = write!(
             out,

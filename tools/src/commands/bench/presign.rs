@@ -67,58 +67,58 @@ impl BenchPlan {
     /// Returns how many steps to prepare before the run, and how many chunks to buffer during it.
     fn presign_limits(&self) -> (u64, usize) {
         let value = u64::try_from(self.value_bytes).unwrap_or(u64::MAX);
-        let each = value.saturating_mul(2).saturating_add(TRANSACTION_OVERHEAD_BYTES);
-        let fit = self.memory.checked_div(each).unwrap_or(CHUNK_STEPS);
+        let step_bytes = value.saturating_mul(2).saturating_add(TRANSACTION_OVERHEAD_BYTES);
+        let fit = self.memory.checked_div(step_bytes).unwrap_or(CHUNK_STEPS);
         if self.count <= fit {
             return (self.count, 1);
         }
         // Use half of the memory for steps that are signed in advance, and half for the buffer that fills as they are
         // sent.
         let chunks = (fit / 2).div_ceil(CHUNK_STEPS).max(1);
-        let waiting = usize::try_from(chunks).unwrap_or(1);
-        (chunks.saturating_mul(CHUNK_STEPS).min(self.count), waiting)
+        let buffered_chunks = usize::try_from(chunks).unwrap_or(1);
+        (chunks.saturating_mul(CHUNK_STEPS).min(self.count), buffered_chunks)
     }
 
     /// Generates the steps of a chunk.
     fn generate_chunk(&self, chunk: u64) -> Vec<UnsignedStep> {
         // Do not add seed and chunk: the next seed would then give the same steps, one chunk earlier.
-        let mut chance = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
+        let mut rng = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
         let first = chunk.saturating_mul(CHUNK_STEPS);
         let last = first.saturating_add(CHUNK_STEPS).min(self.count);
         (first..last)
-            .map(|number| self.generate_step(number, &mut chance))
+            .map(|number| self.generate_step(number, &mut rng))
             .collect()
     }
 
-    fn generate_step(&self, number: u64, chance: &mut BenchRng) -> UnsignedStep {
+    fn generate_step(&self, number: u64, rng: &mut BenchRng) -> UnsignedStep {
         if self.workload == Workload::Transfer {
-            let from = self.space.sample_rank(chance);
-            let drawn = self.space.sample_rank(chance);
+            let from = self.space.sample_rank(rng);
+            let sampled = self.space.sample_rank(rng);
             let next = from.saturating_add(1).checked_rem(self.space.count).unwrap_or_default();
-            let to = if drawn == from { next } else { drawn };
+            let to = if sampled == from { next } else { sampled };
             return UnsignedStep::Ready(BenchStep::Transfer { from, to });
         }
         let key = if self.fresh {
             self.space.fresh_key(number)
         } else {
-            self.space.key(self.space.sample_rank(chance))
+            self.space.key(self.space.sample_rank(rng))
         };
-        if self.workload == Workload::Mixed && chance.random_range(0..100) < self.reads {
+        if self.workload == Workload::Mixed && rng.random_range(0..100) < self.reads {
             return UnsignedStep::Ready(BenchStep::Read(key));
         }
-        let value = self.random_value(chance);
+        let value = self.random_value(rng);
         UnsignedStep::Put { key, value }
     }
 
     /// Generates a random value, which does not compress.
-    pub(super) fn random_value(&self, chance: &mut BenchRng) -> Vec<u8> {
+    pub(super) fn random_value(&self, rng: &mut BenchRng) -> Vec<u8> {
         let mut value = vec![0; self.value_bytes];
-        chance.fill_bytes(&mut value);
+        rng.fill_bytes(&mut value);
         value
     }
 
-    fn sign(&self, wish: UnsignedStep) -> Result<BenchStep, CliError> {
-        match wish {
+    fn sign(&self, unsigned: UnsignedStep) -> Result<BenchStep, CliError> {
+        match unsigned {
             UnsignedStep::Ready(step) => Ok(step),
             UnsignedStep::Put { key, value } => {
                 let namespace = self.namespace.clone();
@@ -177,17 +177,17 @@ pub(super) struct StepQueue {
 impl StepQueue {
     /// Signs as many steps in advance as memory allows, on all cores.
     pub(super) fn prepare(plan: &Arc<BenchPlan>) -> Result<Self, CliError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let (ahead, _) = plan.presign_limits();
         let chunks = (0..ahead.div_ceil(CHUNK_STEPS)).into_par_iter();
         let signed = chunks.map(|chunk| {
             plan.generate_chunk(chunk)
                 .into_iter()
-                .map(|wish| plan.sign(wish))
+                .map(|unsigned| plan.sign(unsigned))
                 .collect()
         });
         let signed = signed.collect::<Result<VecDeque<Vec<BenchStep>>, CliError>>()?;
-        let took = begun.elapsed();
+        let took = started.elapsed();
         let puts = signed.iter().flatten().filter(|step| matches!(step, BenchStep::Put(_)));
         let ahead = u64::try_from(puts.count()).unwrap_or(u64::MAX);
         Ok(Self {
@@ -208,12 +208,12 @@ impl StepQueue {
 
     /// Starts a thread that signs the remaining steps, if there are any.
     fn spawn_signer(&self) -> Option<Receiver<Result<Vec<BenchStep>, CliError>>> {
-        let (ahead, waiting) = self.plan.presign_limits();
+        let (ahead, buffered_chunks) = self.plan.presign_limits();
         let first = ahead.div_ceil(CHUNK_STEPS);
         if first >= self.plan.chunks() {
             return None;
         }
-        let (sender, receiver) = sync_channel(waiting);
+        let (sender, receiver) = sync_channel(buffered_chunks);
         let plan = Arc::clone(&self.plan);
         thread::spawn(move || sign_rest(&plan, first, &sender));
         Some(receiver)
@@ -221,30 +221,30 @@ impl StepQueue {
 
     /// Takes the next step, without waiting for one.
     pub(super) fn take(&self) -> NextStep {
-        let mut stock = self.state.lock();
-        let stock = &mut *stock;
+        let mut state = self.state.lock();
+        let state = &mut *state;
         loop {
-            if let Some(step) = stock.current.next() {
-                stock.in_underrun = false;
+            if let Some(step) = state.current.next() {
+                state.in_underrun = false;
                 return NextStep::Step(step);
             }
-            if let Some(chunk) = stock.ahead.pop_front() {
+            if let Some(chunk) = state.ahead.pop_front() {
                 // Start signing only when half of the chunks are used, so that it does not disturb a shorter run.
-                if stock.ahead.len() == stock.half {
-                    stock.rest = self.spawn_signer().or(stock.rest.take());
+                if state.ahead.len() == state.half {
+                    state.rest = self.spawn_signer().or(state.rest.take());
                 }
-                stock.current = chunk.into_iter();
+                state.current = chunk.into_iter();
                 continue;
             }
-            match stock.rest.as_ref().map(Receiver::try_recv) {
-                Some(Ok(Ok(chunk))) => stock.current = chunk.into_iter(),
-                Some(Ok(Err(failure))) => {
-                    stock.failed = Some(failure);
-                    stock.rest = None;
+            match state.rest.as_ref().map(Receiver::try_recv) {
+                Some(Ok(Ok(chunk))) => state.current = chunk.into_iter(),
+                Some(Ok(Err(error))) => {
+                    state.failed = Some(error);
+                    state.rest = None;
                 }
                 Some(Err(TryRecvError::Empty)) => {
-                    if !std::mem::replace(&mut stock.in_underrun, true) {
-                        stock.underruns = stock.underruns.saturating_add(1);
+                    if !std::mem::replace(&mut state.in_underrun, true) {
+                        state.underruns = state.underruns.saturating_add(1);
                     }
                     return NextStep::NotYet;
                 }
@@ -255,27 +255,27 @@ impl StepQueue {
 
     /// Returns the statistics, or the error if background signing failed.
     pub(super) fn signing_stats(&self) -> Result<SigningStats, CliError> {
-        let stock = self.state.lock();
-        match &stock.failed {
-            Some(failure) => Err(failure.clone()),
+        let state = self.state.lock();
+        match &state.failed {
+            Some(error) => Err(error.clone()),
             None => Ok(SigningStats {
                 ahead: self.ahead,
                 took: self.took,
-                underruns: stock.underruns,
+                underruns: state.underruns,
             }),
         }
     }
 }
 
 /// Signs the remaining chunks until the receiver is dropped. It uses one thread, to leave the cores to the nodes.
-fn sign_rest(plan: &BenchPlan, first: u64, rest: &SyncSender<Result<Vec<BenchStep>, CliError>>) {
+fn sign_rest(plan: &BenchPlan, first: u64, sender: &SyncSender<Result<Vec<BenchStep>, CliError>>) {
     for chunk in first..plan.chunks() {
         let signed = plan
             .generate_chunk(chunk)
             .into_iter()
-            .map(|wish| plan.sign(wish))
+            .map(|unsigned| plan.sign(unsigned))
             .collect();
-        if rest.send(signed).is_err() {
+        if sender.send(signed).is_err() {
             return;
         }
     }

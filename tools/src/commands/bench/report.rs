@@ -18,10 +18,10 @@ use crate::output::format::with_fields;
 impl Bench {
     /// Builds the JSON report, except for the resource use of the processes.
     pub(super) fn report(&self, measured: &RunResult, limits: &MachineLimits, nodes: usize) -> Result<Value, CliError> {
-        let tally = &measured.stats;
-        let rate = per_second(tally.committed, measured.elapsed);
+        let stats = &measured.stats;
+        let rate = per_second(stats.committed, measured.elapsed);
         let signing = measured.supply.signing_stats()?;
-        let reasons = tally.reasons();
+        let reasons = stats.reasons();
         let reason = |name: &str| reasons.get(name).cloned().unwrap_or_default();
         let report = json!({
             "workload": self.workload.name(),
@@ -36,27 +36,27 @@ impl Bench {
             "keys": self.keys_report(),
             "seconds": rounded(measured.elapsed.as_secs_f64(), 1000.0),
             "stolen_s": rounded(measured.stolen.as_secs_f64(), 100.0),
-            "committed": tally.committed.to_string(),
-            "failed": tally.executed().saturating_sub(tally.committed).to_string(),
+            "committed": stats.committed.to_string(),
+            "failed": stats.executed().saturating_sub(stats.committed).to_string(),
             "failed_by_reason": reason("failed"),
-            "rejected": tally.refused().to_string(),
+            "rejected": stats.refused().to_string(),
             "rejected_by_reason": reason("rejected"),
-            "unresolved": tally.unresolved.to_string(),
-            "busy_answers": tally.busy.to_string(),
-            "busy_hint_ms": tally.hints.map(|(least, most)| json!({"least": least, "most": most})),
-            "resent": tally.resent.to_string(),
+            "unresolved": stats.unresolved.to_string(),
+            "busy_answers": stats.busy.to_string(),
+            "busy_hint_ms": stats.hints.map(|(min, max)| json!({"least": min, "most": max})),
+            "resent": stats.resent.to_string(),
             "rate": rounded(rate, 10.0),
-            "rate_executed": rounded(per_second(tally.executed(), measured.elapsed), 10.0),
-            "rate_by_quarter": tally.quarters().map(|rates| rates.map(|rate| rounded(rate, 10.0))),
-            "latency_us": percentiles(&tally.latency),
-            "latency_curve_us": curve(&tally.latency),
+            "rate_executed": rounded(per_second(stats.executed(), measured.elapsed), 10.0),
+            "rate_by_quarter": stats.quarters().map(|rates| rates.map(|rate| rounded(rate, 10.0))),
+            "latency_us": percentiles(&stats.latency),
+            "latency_curve_us": curve(&stats.latency),
         });
         Ok(with_fields(
             report,
             [
                 ("reads", self.reads_report(measured, &reason("unread"))),
-                ("late_us", json!(self.rate.map(|_| percentiles(&tally.lag)))),
-                ("course", json!(tally.seconds())),
+                ("late_us", json!(self.rate.map(|_| percentiles(&stats.lag)))),
+                ("course", json!(stats.seconds())),
                 (
                     "signing",
                     json!({
@@ -74,7 +74,7 @@ impl Bench {
                     "ratio_to_synced_writes",
                     json!(rounded(rate / limits.synced_writes_per_s.max(1.0), 10_000.0)),
                 ),
-                ("ratio_to_bare_put", json!(ratio_to_bare_put(tally, limits))),
+                ("ratio_to_bare_put", json!(ratio_to_bare_put(stats, limits))),
             ],
         ))
     }
@@ -88,18 +88,18 @@ impl Bench {
         })
     }
 
-    fn reads_report(&self, measured: &RunResult, unread: &Value) -> Value {
-        let tally = &measured.stats;
-        if tally.reads == 0 && unread.as_object().is_none_or(serde_json::Map::is_empty) {
+    fn reads_report(&self, measured: &RunResult, failed_reads: &Value) -> Value {
+        let stats = &measured.stats;
+        if stats.reads == 0 && failed_reads.as_object().is_none_or(serde_json::Map::is_empty) {
             return Value::Null;
         }
         json!({
             "consistency": if self.local_reads { "local" } else { "linearizable" },
-            "read": tally.reads.to_string(),
-            "unread_by_reason": unread,
-            "rate": rounded(per_second(tally.reads, measured.elapsed), 10.0),
-            "latency_us": percentiles(&tally.read_latency),
-            "latency_curve_us": curve(&tally.read_latency),
+            "read": stats.reads.to_string(),
+            "unread_by_reason": failed_reads,
+            "rate": rounded(per_second(stats.reads, measured.elapsed), 10.0),
+            "latency_us": percentiles(&stats.read_latency),
+            "latency_curve_us": curve(&stats.read_latency),
         })
     }
 }
@@ -115,10 +115,10 @@ fn limits_report(limits: &MachineLimits) -> Value {
 }
 
 /// Returns the median latency divided by that of a bare put.
-fn ratio_to_bare_put(tally: &BenchStats, limits: &MachineLimits) -> Option<f64> {
-    let bare = limits.bare_put.map(|put| put.p50).filter(|middle| !middle.is_zero())?;
-    let middle = Duration::from_micros(tally.latency.value_at_quantile(0.5));
-    Some(rounded(middle.div_duration_f64(bare), 100.0))
+fn ratio_to_bare_put(stats: &BenchStats, limits: &MachineLimits) -> Option<f64> {
+    let bare = limits.bare_put.map(|put| put.p50).filter(|median| !median.is_zero())?;
+    let median = Duration::from_micros(stats.latency.value_at_quantile(0.5));
+    Some(rounded(median.div_duration_f64(bare), 100.0))
 }
 
 pub(super) fn rounded(value: f64, scale: f64) -> f64 {

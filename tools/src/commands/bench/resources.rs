@@ -32,10 +32,10 @@ pub(super) struct ResourceSample {
 pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> ResourceSample {
     let mut readings = Vec::new();
     for (slot, name) in nodes {
-        if let Ok(ResponseBody::Measures(measures)) =
+        if let Ok(ResponseBody::Measures(metrics)) =
             client.call_node(*slot, RequestBody::Measures, METRICS_TIMEOUT).await
         {
-            readings.push((name.clone(), *measures));
+            readings.push((name.clone(), *metrics));
         }
     }
     ResourceSample {
@@ -63,15 +63,15 @@ fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, transactions: 
     let user = after.user_ms.saturating_sub(before.user_ms);
     let system = after.system_ms.saturating_sub(before.system_ms);
     let written = after.written.saturating_sub(before.written);
-    let each = to_f64(transactions.max(1));
+    let divisor = to_f64(transactions.max(1));
     let mib = |bytes: u64| rounded(to_f64(bytes) / 1_048_576.0, 10.0);
     json!({
         "name": name,
         "cpu_user_s": rounded(to_f64(user) / 1000.0, 100.0),
         "cpu_system_s": rounded(to_f64(system) / 1000.0, 100.0),
-        "cpu_us_per_transaction": rounded(to_f64(user.saturating_add(system)) * 1000.0 / each, 100.0),
+        "cpu_us_per_transaction": rounded(to_f64(user.saturating_add(system)) * 1000.0 / divisor, 100.0),
         "written_bytes": written.to_string(),
-        "written_per_transaction": rounded(to_f64(written) / each, 10.0),
+        "written_per_transaction": rounded(to_f64(written) / divisor, 10.0),
         "resident_mib": mib(after.resident),
         "resident_peak_mib": mib(after.resident_peak),
         "threads": threads(before, after),
@@ -97,8 +97,8 @@ fn threads(before: &ProcessUsage, after: &ProcessUsage) -> Value {
         .collect();
     all.sort_by_key(|(cpu, ..)| std::cmp::Reverse(*cpu));
     let seconds = |nanos: u64| rounded(to_f64(nanos) / 1e9, 1000.0);
-    let told = all.iter().take(MAX_THREADS_REPORTED).filter(|(cpu, ..)| *cpu > 0);
-    let told = told.map(|(cpu, ready, thread)| {
+    let reported = all.iter().take(MAX_THREADS_REPORTED).filter(|(cpu, ..)| *cpu > 0);
+    let reported = reported.map(|(cpu, ready, thread)| {
         json!({
             "name": thread.name,
             "count": thread.count,
@@ -106,15 +106,15 @@ fn threads(before: &ProcessUsage, after: &ProcessUsage) -> Value {
             "ready_s": seconds(*ready),
         })
     });
-    told.collect()
+    reported.collect()
 }
 
 fn stages(before: &NodeMetrics, after: &NodeMetrics, elapsed: Duration) -> Value {
-    let told = after.stages.as_slice().iter().map(|now| {
+    let reported = after.stages.as_slice().iter().map(|now| {
         let then = before.stages.as_slice().iter().find(|then| then.name == now.name);
         stage(then.unwrap_or(&StageLatencySample::default()), now, elapsed)
     });
-    told.collect()
+    reported.collect()
 }
 
 fn stage(before: &StageLatencySample, after: &StageLatencySample, elapsed: Duration) -> Value {
@@ -134,16 +134,16 @@ fn stage(before: &StageLatencySample, after: &StageLatencySample, elapsed: Durat
 }
 
 /// Summarises a histogram, or returns null if it is empty. The maximum is only as precise as its bucket.
-fn summarise_times(times: &LatencyHistogramSample) -> Value {
-    if times.count == 0 {
+fn summarise_times(histogram: &LatencyHistogramSample) -> Value {
+    if histogram.count == 0 {
         return Value::Null;
     }
     json!({
-        "count": times.count.to_string(),
-        "mean": rounded(times.mean(), 10.0),
-        "p50": times.quantile(0.5),
-        "p99": times.quantile(0.99),
-        "max": times.quantile(1.0),
+        "count": histogram.count.to_string(),
+        "mean": rounded(histogram.mean(), 10.0),
+        "p50": histogram.quantile(0.5),
+        "p99": histogram.quantile(0.99),
+        "max": histogram.quantile(1.0),
     })
 }
 

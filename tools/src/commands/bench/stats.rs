@@ -85,7 +85,7 @@ pub(super) struct BenchStats {
 
 impl BenchStats {
     pub(super) fn new() -> Result<Self, CliError> {
-        let times = || Histogram::new_with_bounds(1, MAX_LATENCY_MICROS, SIGNIFICANT_DIGITS);
+        let histogram = || Histogram::new_with_bounds(1, MAX_LATENCY_MICROS, SIGNIFICANT_DIGITS);
         let failed = |error| CliError::general("internal", error);
         Ok(Self {
             committed: 0,
@@ -95,11 +95,11 @@ impl BenchStats {
             busy: 0,
             hints: None,
             resent: 0,
-            latency: times().map_err(failed)?,
+            latency: histogram().map_err(failed)?,
             reads: 0,
             failed_reads: BTreeMap::new(),
-            read_latency: times().map_err(failed)?,
-            lag: times().map_err(failed)?,
+            read_latency: histogram().map_err(failed)?,
+            lag: histogram().map_err(failed)?,
             buckets: Vec::new(),
             first_error: None,
         })
@@ -107,73 +107,73 @@ impl BenchStats {
 
     /// Records the retry delay that a busy node asked for.
     pub(super) fn record_retry_hint(&mut self, ms: u64) {
-        let (least, most) = self.hints.unwrap_or((ms, ms));
-        self.hints = Some((least.min(ms), most.max(ms)));
+        let (min, max) = self.hints.unwrap_or((ms, ms));
+        self.hints = Some((min.min(ms), max.max(ms)));
     }
 
     /// Counts a step that ended at `elapsed`. `latency` is recorded only for executed transactions and successful
     /// reads.
-    pub(super) fn record(&mut self, end: StepOutcome, elapsed: Duration, latency: Duration) {
-        let mut slot = TimeBucket::default();
-        let failure = match end {
+    pub(super) fn record(&mut self, outcome: StepOutcome, elapsed: Duration, latency: Duration) {
+        let mut bucket = TimeBucket::default();
+        let error = match outcome {
             StepOutcome::Applied => {
                 increment(&mut self.committed);
-                increment(&mut slot.applied);
+                increment(&mut bucket.applied);
                 self.latency.saturating_record(micros(latency));
                 None
             }
-            StepOutcome::Failed(failure) => {
-                increment(self.failed.entry(failure.code.clone()).or_default());
-                increment(&mut slot.failed);
+            StepOutcome::Failed(error) => {
+                increment(self.failed.entry(error.code.clone()).or_default());
+                increment(&mut bucket.failed);
                 self.latency.saturating_record(micros(latency));
-                Some(failure)
+                Some(error)
             }
-            StepOutcome::Rejected(failure) => {
-                increment(self.refused.entry(failure.code.clone()).or_default());
-                increment(&mut slot.refused);
-                Some(failure)
+            StepOutcome::Rejected(error) => {
+                increment(self.refused.entry(error.code.clone()).or_default());
+                increment(&mut bucket.refused);
+                Some(error)
             }
             StepOutcome::Busy(retry_after_ms) => {
                 let rejection = Rejection::Busy { retry_after_ms };
                 self.record_retry_hint(retry_after_ms);
                 increment(self.refused.entry(rejection.code().into()).or_default());
-                increment(&mut slot.refused);
+                increment(&mut bucket.refused);
                 // There can be very many of these, so build an error only for the first.
                 self.first_error.is_none().then(|| rejection.into())
             }
-            StepOutcome::Unresolved(failure) => {
+            StepOutcome::Unresolved(error) => {
                 increment(&mut self.unresolved);
-                Some(failure)
+                Some(error)
             }
             StepOutcome::Read => {
                 increment(&mut self.reads);
-                increment(&mut slot.read);
+                increment(&mut bucket.read);
                 self.read_latency.saturating_record(micros(latency));
                 None
             }
-            StepOutcome::ReadFailed(failure) => {
-                increment(self.failed_reads.entry(failure.code.clone()).or_default());
-                Some(failure)
+            StepOutcome::ReadFailed(error) => {
+                increment(self.failed_reads.entry(error.code.clone()).or_default());
+                Some(error)
             }
         };
-        if let Some(failure) = failure {
-            self.first_error.get_or_insert(failure);
+        if let Some(error) = error {
+            self.first_error.get_or_insert(error);
         }
-        self.add_to_bucket(slot, elapsed);
+        self.add_to_bucket(bucket, elapsed);
     }
 
-    fn add_to_bucket(&mut self, with: TimeBucket, elapsed: Duration) {
+    fn add_to_bucket(&mut self, counts: TimeBucket, elapsed: Duration) {
         let index = usize::try_from(elapsed.as_millis() / BUCKET_MS).unwrap_or(usize::MAX);
         // A timed run lasts at most an hour. Anything later is counted in the last bucket.
         let index = index.min(60 * 60 * 10);
         if self.buckets.len() <= index {
             self.buckets.resize(index.saturating_add(1), TimeBucket::default());
         }
-        if let Some(slot) = self.buckets.get_mut(index) {
-            slot.applied = slot.applied.saturating_add(with.applied);
-            slot.failed = slot.failed.saturating_add(with.failed);
-            slot.refused = slot.refused.saturating_add(with.refused);
-            slot.read = slot.read.saturating_add(with.read);
+        if let Some(bucket) = self.buckets.get_mut(index) {
+            bucket.applied = bucket.applied.saturating_add(counts.applied);
+            bucket.failed = bucket.failed.saturating_add(counts.failed);
+            bucket.refused = bucket.refused.saturating_add(counts.refused);
+            bucket.read = bucket.read.saturating_add(counts.read);
         }
     }
 
@@ -197,13 +197,13 @@ impl BenchStats {
 
     /// Returns the counts of each second, including the last, partial one.
     pub(super) fn seconds(&self) -> Vec<Value> {
-        let second = |slots: &[TimeBucket]| {
-            let total = |of: fn(&TimeBucket) -> u64| slots.iter().map(of).fold(0_u64, u64::saturating_add);
+        let second = |buckets: &[TimeBucket]| {
+            let total = |of: fn(&TimeBucket) -> u64| buckets.iter().map(of).fold(0_u64, u64::saturating_add);
             json!({
-                "committed": total(|slot| slot.applied),
-                "failed": total(|slot| slot.failed),
-                "rejected": total(|slot| slot.refused),
-                "reads": total(|slot| slot.read),
+                "committed": total(|bucket| bucket.applied),
+                "failed": total(|bucket| bucket.failed),
+                "rejected": total(|bucket| bucket.refused),
+                "reads": total(|bucket| bucket.read),
             })
         };
         self.buckets
@@ -215,13 +215,15 @@ impl BenchStats {
     /// Returns the commit rate in each quarter of the run, or `None` if the run was too short.
     pub(super) fn quarters(&self) -> Option<[f64; 4]> {
         // Leave out the last bucket, which is incomplete.
-        let slots = self.buckets.split_last().map_or(&[][..], |(_, whole)| whole);
-        let length = slots.len().checked_div(4).filter(|length| *length >= 2)?;
+        let buckets = self.buckets.split_last().map_or(&[][..], |(_, whole)| whole);
+        let length = buckets.len().checked_div(4).filter(|length| *length >= 2)?;
         let mut rates = [0.0; 4];
-        for (rate, quarter) in rates.iter_mut().zip(slots.chunks_exact(length)) {
-            let applied = quarter.iter().fold(0_u64, |sum, slot| sum.saturating_add(slot.applied));
-            let slots = u32::try_from(length).map_or(f64::MAX, f64::from);
-            *rate = super::to_f64(applied) * f64::from(BUCKETS_PER_SECOND) / slots;
+        for (rate, quarter) in rates.iter_mut().zip(buckets.chunks_exact(length)) {
+            let applied = quarter
+                .iter()
+                .fold(0_u64, |sum, bucket| sum.saturating_add(bucket.applied));
+            let buckets = u32::try_from(length).map_or(f64::MAX, f64::from);
+            *rate = super::to_f64(applied) * f64::from(BUCKETS_PER_SECOND) / buckets;
         }
         Some(rates)
     }
@@ -237,15 +239,15 @@ impl BenchStats {
 }
 
 /// Percentiles in microseconds.
-pub(super) fn percentiles(times: &LatencyHistogram) -> Value {
-    let at = |quantile: f64| times.value_at_quantile(quantile);
-    json!({"p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999), "max": times.max()})
+pub(super) fn percentiles(histogram: &LatencyHistogram) -> Value {
+    let at = |quantile: f64| histogram.value_at_quantile(quantile);
+    json!({"p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999), "max": histogram.max()})
 }
 
 /// Returns the points of a latency curve, as pairs of quantile and microseconds.
-pub(super) fn curve(times: &LatencyHistogram) -> Vec<Value> {
-    let point = |quantile: &f64| json!([quantile, times.value_at_quantile(*quantile)]);
-    if times.is_empty() {
+pub(super) fn curve(histogram: &LatencyHistogram) -> Vec<Value> {
+    let point = |quantile: &f64| json!([quantile, histogram.value_at_quantile(*quantile)]);
+    if histogram.is_empty() {
         return Vec::new();
     }
     CURVE.iter().map(point).collect()

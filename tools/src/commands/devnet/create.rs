@@ -24,7 +24,7 @@ const PUBLIC_FILE: &str = "node.pub.toml";
 /// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
 pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<ReservedPort>, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
-    let draft = Staging::begin(dir).map_err(failed)?;
+    let staging = Staging::begin(dir).map_err(failed)?;
     let names = (1..=nodes)
         .map(node_name)
         .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
@@ -41,19 +41,19 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Reser
     let mut files = Vec::new();
     for number in 1..=nodes {
         let (port, operations) = (ReservedPort::reserve()?, ReservedPort::reserve()?);
-        files.push(init_node(draft.path(), number, (&port, &operations), program)?);
+        files.push(init_node(staging.path(), number, (&port, &operations), program)?);
         ports.extend([port, operations]);
     }
     let (administrator, client) = (SecretKey::generate()?, SecretKey::generate()?);
-    key_file::write(&draft.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
-    key_file::write(&draft.path().join(CLIENT_KEY_FILE), &client, None)?;
+    key_file::write(&staging.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
+    key_file::write(&staging.path().join(CLIENT_KEY_FILE), &client, None)?;
     let document = development::genesis("development", clock::wall(), &files, &administrator, client.public())?;
     for file in &files {
-        document.write(&draft.path().join(&file.name).join(GENESIS_FILE))?;
+        document.write(&staging.path().join(&file.name).join(GENESIS_FILE))?;
     }
-    document.write(&draft.path().join(GENESIS_FILE))?;
+    document.write(&staging.path().join(GENESIS_FILE))?;
     // The genesis is moved last, so its presence means that the network is complete.
-    draft.publish(GENESIS_FILE).map_err(failed)?;
+    staging.publish(GENESIS_FILE).map_err(failed)?;
     Ok(ports)
 }
 

@@ -69,8 +69,8 @@ impl Devnet {
     }
 
     pub(super) fn node(&self, name: &str) -> Result<&DevnetNode, CliError> {
-        self.nodes.iter().find(|member| member.name == name).ok_or_else(|| {
-            let names: Vec<&str> = self.nodes.iter().map(|member| member.name.as_str()).collect();
+        self.nodes.iter().find(|node| node.name == name).ok_or_else(|| {
+            let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
             CliError::usage(format!("there is no node '{name}' in {}", self.dir.display()))
                 .hint(format!("its nodes are {}", names.join(", ")))
         })

@@ -49,12 +49,12 @@ pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
             format!("{VARIABLE} is set to {}, but there is no such file", path.display()),
         ));
     }
-    let beside = std::env::current_exe()
+    let sibling = std::env::current_exe()
         .ok()
-        .and_then(|own| Some(own.parent()?.join(PROGRAM)));
+        .and_then(|exe| Some(exe.parent()?.join(PROGRAM)));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
-    beside
+    sibling
         .into_iter()
         .chain(on_path)
         .find(|candidate| candidate.is_file())
@@ -81,12 +81,12 @@ pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -
         return Ok(());
     }
     let text = String::from_utf8_lossy(&output.stderr);
-    let verb = arguments
+    let subcommand = arguments
         .first()
-        .map_or_else(String::new, |verb| verb.to_string_lossy().into_owned());
+        .map_or_else(String::new, |subcommand| subcommand.to_string_lossy().into_owned());
     Err(CliError::general(
         "node",
-        format!("`{PROGRAM} {verb}` failed: {}", text.trim()),
+        format!("`{PROGRAM} {subcommand}` failed: {}", text.trim()),
     ))
 }
 
@@ -106,7 +106,7 @@ impl SpawnedNode {
             Ok((out.try_clone()?, out))
         };
         let (out, err) = open().map_err(|error: std::io::Error| CliError::file(log, "open", &error))?;
-        let from = out.metadata().map_or(0, |metadata| metadata.len());
+        let log_start = out.metadata().map_or(0, |metadata| metadata.len());
         // Use a separate process group, so that Ctrl-C reaches only this program and the node can outlive it.
         let process = command
             .env_remove("QUIPU_NODE_PASSPHRASE")
@@ -121,16 +121,16 @@ impl SpawnedNode {
             name: name.to_owned(),
             process,
             log: log.to_owned(),
-            log_start: from,
+            log_start,
         };
         // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
         // is empty and matches no process.
-        let mark = process_fingerprint(pid).unwrap_or_default();
+        let fingerprint = process_fingerprint(pid).unwrap_or_default();
         let options = WriteOptions {
             durability: Durability::None,
             ..WriteOptions::default()
         };
-        atomic_file::write(pid_file, format!("{pid} {mark}\n").as_bytes(), options)
+        atomic_file::write(pid_file, format!("{pid} {fingerprint}\n").as_bytes(), options)
             .map_err(|error| CliError::file(pid_file, "write", &error))?;
         Ok(child)
     }
@@ -219,13 +219,13 @@ impl NodeProcess {
         }
     }
 
-    /// Waits up to `wait` for the process to exit with all its threads and files. Returns whether it did.
-    pub(super) fn wait_for_exit(&self, wait: Duration) -> bool {
-        let begun = Instant::now();
+    /// Waits up to `timeout` for the process to exit, which also releases its files. Returns whether it did.
+    pub(super) fn wait_for_exit(&self, timeout: Duration) -> bool {
+        let started = Instant::now();
         loop {
-            let left = Timespec::try_from(wait.saturating_sub(begun.elapsed())).ok();
+            let remaining = Timespec::try_from(timeout.saturating_sub(started.elapsed())).ok();
             let mut handle = [PollFd::new(&self.handle, PollFlags::IN)];
-            match poll(&mut handle, left.as_ref()) {
+            match poll(&mut handle, remaining.as_ref()) {
                 Err(rustix::io::Errno::INTR) => {}
                 Err(_) => return false,
                 Ok(count) => return count > 0,

@@ -53,62 +53,62 @@ pub(super) struct NodeOverview {
 pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     match &global.network {
         Some(dir) if dir.is_dir() => {
-            let state = NetworkOverview::from_devnet(&Devnet::open(dir)?)?;
+            let overview = NetworkOverview::from_devnet(&Devnet::open(dir)?)?;
             let key = Some(dir.join(CLIENT_KEY_FILE));
-            state
+            overview
                 .query_membership(&Session::open(global, &IdentityArgs { key })?, output)?
                 .write(output)
         }
         _ => {
             let session = Session::open(global, identity)?;
-            let state = NetworkOverview {
+            let overview = NetworkOverview {
                 network: session.genesis.network_id().to_string(),
                 nodes: Vec::new(),
                 recoveries: Vec::new(),
             };
-            state.query_membership(&session, output)?.write(output)
+            overview.query_membership(&session, output)?.write(output)
         }
     }
 }
 
 /// Shows a development network.
-pub(super) fn show(place: &Devnet, output: Output) -> Result<(), CliError> {
-    let session = place.session()?;
-    NetworkOverview::from_devnet(place)?
+pub(super) fn show(devnet: &Devnet, output: Output) -> Result<(), CliError> {
+    let session = devnet.session()?;
+    NetworkOverview::from_devnet(devnet)?
         .query_membership(&session, output)?
         .write(output)
 }
 
 /// Shows a development network after stopping nodes. If none is left running, skips the requests that would only time
 /// out.
-pub(super) fn show_after_stop(place: &Devnet, output: Output) -> Result<(), CliError> {
-    let mut state = NetworkOverview::from_devnet(place)?;
-    if state.nodes.iter().all(|node| node.pid.is_none()) {
-        let session = place.session()?;
-        session.run(state.query_nodes(&session.client))?;
-        if state.nodes.iter().all(|node| node.status.is_none()) {
-            return state.write(output);
+pub(super) fn show_after_stop(devnet: &Devnet, output: Output) -> Result<(), CliError> {
+    let mut overview = NetworkOverview::from_devnet(devnet)?;
+    if overview.nodes.iter().all(|node| node.pid.is_none()) {
+        let session = devnet.session()?;
+        session.run(overview.query_nodes(&session.client))?;
+        if overview.nodes.iter().all(|node| node.status.is_none()) {
+            return overview.write(output);
         }
     }
-    show(place, output)
+    show(devnet, output)
 }
 
 impl NetworkOverview {
     /// Builds the status from the genesis and the pid files, without contacting any node.
-    pub(super) fn from_devnet(place: &Devnet) -> Result<Self, CliError> {
+    pub(super) fn from_devnet(devnet: &Devnet) -> Result<Self, CliError> {
         let mut nodes = Vec::new();
-        for member in &place.nodes {
+        for node in &devnet.nodes {
             nodes.push(NodeOverview {
-                slot: member.slot,
-                name: member.name.clone(),
-                address: member.address.clone(),
-                local: Some(member.clone()),
-                pid: member.process()?.map(|process| process.pid()),
+                slot: node.slot,
+                name: node.name.clone(),
+                address: node.address.clone(),
+                local: Some(node.clone()),
+                pid: node.process()?.map(|process| process.pid()),
                 status: None,
             });
         }
         Ok(Self {
-            network: place.genesis.network_id().to_string(),
+            network: devnet.genesis.network_id().to_string(),
             nodes,
             recoveries: Vec::new(),
         })
@@ -117,8 +117,8 @@ impl NetworkOverview {
     /// Queries all nodes of the active membership, including those that joined after the genesis.
     fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, CliError> {
         session.run(async {
-            let wait = session.timeout.unwrap_or(STATUS_TIMEOUT);
-            let (membership, client) = FetchedMembership::read_or_genesis(session, wait).await?;
+            let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
+            let (membership, client) = FetchedMembership::read_or_genesis(session, timeout).await?;
             for failure in client.resolve_names().await {
                 output.note(format_args!("warning: {failure}"));
             }
@@ -127,16 +127,16 @@ impl NetworkOverview {
                     self.nodes.push(NodeOverview::remote(node));
                 }
             }
-            let asked = self.query_nodes_within(&client, session.timeout).await;
+            let result = self.query_nodes_within(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
-            if let Ok(answer) = client.call(RequestBody::Block { height: None }, wait).await
-                && let Ok((Some(last), _)) = crate::rpc::block::decode_block_response(answer)
+            if let Ok(response) = client.call(RequestBody::Block { height: None }, timeout).await
+                && let Ok((Some(last), _)) = crate::rpc::block::decode_block_response(response)
             {
-                let found = recoveries::fetch_recoveries(&client, last.block.header().membership, wait).await;
+                let found = recoveries::fetch_recoveries(&client, last.block.header().membership, timeout).await;
                 self.recoveries = found.unwrap_or_default();
             }
             client.close().await;
-            asked.map(|()| self)
+            result.map(|()| self)
         })
     }
 
@@ -147,15 +147,19 @@ impl NetworkOverview {
     }
 
     async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
-        let asked = self.nodes.iter().map(|node| {
+        let requests = self.nodes.iter().map(|node| {
             let (client, slot) = (client.clone(), node.slot);
-            let here = node.local.is_some() && node.pid.is_none();
-            let wait = timeout.unwrap_or(if here { STOPPED_NODE_TIMEOUT } else { STATUS_TIMEOUT });
+            let is_likely_stopped = node.local.is_some() && node.pid.is_none();
+            let wait = timeout.unwrap_or(if is_likely_stopped {
+                STOPPED_NODE_TIMEOUT
+            } else {
+                STATUS_TIMEOUT
+            });
             tokio::spawn(async move { client.call_node(slot, RequestBody::Status, wait).await.ok() })
         });
-        let asked: Vec<_> = asked.collect();
-        for (node, answer) in self.nodes.iter_mut().zip(asked) {
-            node.status = match answer.await {
+        let requests: Vec<_> = requests.collect();
+        for (node, response) in self.nodes.iter_mut().zip(requests) {
+            node.status = match response.await {
                 Ok(Some(ResponseBody::Status(status))) => Some(*status),
                 _ => None,
             };
@@ -166,33 +170,34 @@ impl NetworkOverview {
     /// Whether all running nodes agree on a leader, and that node reports itself as the leader.
     pub(super) fn has_leader(&self) -> bool {
         let running = self.nodes.iter().filter(|node| node.pid.is_some());
-        let known = running.map(|node| node.status.as_ref().and_then(|status| status.leader));
+        let leaders = running.map(|node| node.status.as_ref().and_then(|status| status.leader));
         let leads = |slot: Slot| {
             self.nodes
                 .iter()
                 .any(|node| node.slot == slot && node.role() == "leader")
         };
-        let mut known: Vec<Option<Slot>> = known.collect();
-        known.dedup();
-        matches!(known.as_slice(), [Some(leader)] if leads(*leader))
+        let mut leaders: Vec<Option<Slot>> = leaders.collect();
+        leaders.dedup();
+        matches!(leaders.as_slice(), [Some(leader)] if leads(*leader))
     }
 
     pub(super) fn is_responding(&self, name: &str) -> bool {
         self.nodes.iter().any(|node| node.name == name && node.status.is_some())
     }
 
-    /// Whether the node has executed up to `aim`, which the first call sets to the leader's commit height. Always true
-    /// if there is no leader, because the node cannot catch up then.
-    pub(super) fn has_caught_up(&self, name: &str, aim: &mut Option<Height>) -> bool {
-        let status = |wanted: &dyn Fn(&NodeOverview) -> bool| {
-            let node = self.nodes.iter().find(|node| wanted(node));
+    /// Whether the node has executed up to `target_height`, which the first call sets to the leader's commit height.
+    /// Always true if there is no leader, because the node cannot catch up then.
+    pub(super) fn has_caught_up(&self, name: &str, target_height: &mut Option<Height>) -> bool {
+        let status = |predicate: &dyn Fn(&NodeOverview) -> bool| {
+            let node = self.nodes.iter().find(|node| predicate(node));
             node.and_then(|node| node.status.as_ref())
         };
         let Some(leader) = status(&|node| node.role() == "leader") else {
             return true;
         };
-        let aim = *aim.get_or_insert(leader.commit);
-        status(&|node| node.name == name).is_some_and(|status| status.leader.is_some() && status.executed.height >= aim)
+        let target_height = *target_height.get_or_insert(leader.commit);
+        status(&|node| node.name == name)
+            .is_some_and(|status| status.leader.is_some() && status.executed.height >= target_height)
     }
 
     pub(super) fn write(&self, output: Output) -> Result<(), CliError> {
@@ -318,19 +323,19 @@ impl NodeOverview {
 
 /// The reasons why a responding node cannot fully perform its role.
 fn not_ready_reasons(status: &NodeStatus) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut reasons = Vec::new();
     if status.disk.full {
-        found.push("disk full".to_owned());
+        reasons.push("disk full".to_owned());
     }
     let ClockStatus { ahead_ms, wrong } = status.clock;
     if wrong {
         let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
-        let off = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
-        found.push(format!(
-            "clock {off:.1} s {side} the others', does not stand for election"
+        let skew_seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
+        reasons.push(format!(
+            "clock {skew_seconds:.1} s {side} the others', does not stand for election"
         ));
     }
-    found
+    reasons
 }
 
 /// The progress of state sync or backfill, as text.

@@ -46,37 +46,37 @@ impl Up {
         let dir = self.dir.path(global)?;
         fs::create_dir_all(&dir).map_err(|error| CliError::file(&dir, "create", &error))?;
         let program = process::find_node_program()?;
-        let wait = global.timeout.unwrap_or(START_WAIT);
-        let mut tries = 0_usize;
-        let (place, children) = loop {
-            tries = tries.saturating_add(1);
-            let made = !dir.join(GENESIS_FILE).exists();
-            let (place, mut children) = self.start(&dir, &program)?;
-            let shown = Progress::spinner(output, "starting");
-            let failure = match wait_for(&place, wait, (&program, &mut children), NetworkOverview::has_leader) {
-                Ok(()) => break (place, children),
+        let timeout = global.timeout.unwrap_or(START_WAIT);
+        let mut attempts = 0_usize;
+        let (devnet, children) = loop {
+            attempts = attempts.saturating_add(1);
+            let is_new = !dir.join(GENESIS_FILE).exists();
+            let (devnet, mut children) = self.start(&dir, &program)?;
+            let spinner = Progress::spinner(output, "starting");
+            let failure = match wait_for(&devnet, timeout, (&program, &mut children), NetworkOverview::has_leader) {
+                Ok(()) => break (devnet, children),
                 Err(failure) => failure,
             };
-            drop(shown);
-            if !self.detach || made {
-                down(&place, output)?;
+            drop(spinner);
+            if !self.detach || is_new {
+                down(&devnet, output)?;
             }
-            let taken = failure.message.contains("in use");
-            if !(made && taken && tries < CREATE_ATTEMPTS) {
+            let is_port_taken = failure.message.contains("in use");
+            if !(is_new && is_port_taken && attempts < CREATE_ATTEMPTS) {
                 return Err(failure);
             }
             drop(children);
-            create::remove_unstarted(&place.dir, self.node_count())?;
+            create::remove_unstarted(&devnet.dir, self.node_count())?;
         };
-        super::status::show(&place, output)?;
+        super::status::show(&devnet, output)?;
         if self.detach {
             return Ok(());
         }
         output.note("the nodes are running; press Ctrl-C to stop them");
-        let stayed = block_on(wait_for_signal(children, output));
-        down(&place, output)?;
+        let result = block_on(wait_for_signal(children, output));
+        down(&devnet, output)?;
         output.note("all nodes have stopped; their data is kept");
-        stayed
+        result
     }
 
     fn node_count(&self) -> u32 {
@@ -92,55 +92,58 @@ impl Up {
         } else {
             create::create(dir, self.node_count(), program)?
         };
-        let place = Devnet::open(dir)?;
-        let there = place.nodes.len();
-        if let Some(wanted) = self.nodes.filter(|wanted| usize::try_from(*wanted) != Ok(there)) {
-            let text = format!("the network in {} has {there} nodes, not {wanted}", dir.display());
+        let devnet = Devnet::open(dir)?;
+        let existing = devnet.nodes.len();
+        if let Some(requested) = self
+            .nodes
+            .filter(|requested| usize::try_from(*requested) != Ok(existing))
+        {
+            let text = format!("the network in {} has {existing} nodes, not {requested}", dir.display());
             return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
         }
         drop(ports);
         let mut children = Vec::new();
-        for member in &place.nodes {
-            if member.process()?.is_none() {
-                children.push(member.start(program)?);
+        for node in &devnet.nodes {
+            if node.process()?.is_none() {
+                children.push(node.start(program)?);
             }
         }
-        Ok((place, children))
+        Ok((devnet, children))
     }
 }
 
-/// Polls the nodes until `wanted` is true. Fails if a child exits or `wait` elapses.
+/// Polls the nodes until `condition` is true. Fails if a child exits or `timeout` elapses.
 pub(super) fn wait_for(
-    place: &Devnet,
-    wait: Duration,
+    devnet: &Devnet,
+    timeout: Duration,
     (program, children): (&Path, &mut [SpawnedNode]),
-    mut wanted: impl FnMut(&NetworkOverview) -> bool,
+    mut condition: impl FnMut(&NetworkOverview) -> bool,
 ) -> Result<(), CliError> {
-    let session = place.session()?;
-    let begun = Instant::now();
+    let session = devnet.session()?;
+    let started = Instant::now();
     session.run(async {
         loop {
             for child in children.iter_mut() {
-                let Some(failure) = child.exit_error() else { continue };
-                if begun.elapsed() > RESTART_WINDOW || !child.found_directory_in_use() {
-                    return Err(failure);
+                let Some(error) = child.exit_error() else { continue };
+                if started.elapsed() > RESTART_WINDOW || !child.found_directory_in_use() {
+                    return Err(error);
                 }
                 tokio::time::sleep(RESTART_DELAY).await;
-                let _lock = place.lock()?;
-                let member = place.node(&child.name)?;
-                if member.process()?.is_some() {
+                let _lock = devnet.lock()?;
+                let node = devnet.node(&child.name)?;
+                if node.process()?.is_some() {
                     // Another program has started it meanwhile.
-                    return Err(failure);
+                    return Err(error);
                 }
-                *child = member.start(program)?;
+                *child = node.start(program)?;
             }
-            let mut state = NetworkOverview::from_devnet(place)?;
-            state.query_nodes(&session.client).await?;
-            if wanted(&state) {
+            let mut overview = NetworkOverview::from_devnet(devnet)?;
+            overview.query_nodes(&session.client).await?;
+            if condition(&overview) {
                 return Ok(());
             }
-            if begun.elapsed() > wait {
-                let text = format!("the network in {} is not ready after {wait:?}", place.dir.display());
+            if started.elapsed() > timeout {
+                let text = format!("the network in {} is not ready after {timeout:?}", devnet.dir.display());
                 return Err(CliError::new(ExitKind::Unavailable, "not_ready", text)
                     .hint("a majority of the nodes must be running; see each node's node.log, or increase --timeout"));
             }
@@ -154,15 +157,15 @@ async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Resu
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let mut beat = tokio::time::interval(Duration::from_millis(500));
+    let mut ticker = tokio::time::interval(Duration::from_millis(500));
     loop {
         tokio::select! {
             _ = interrupt.recv() => return Ok(()),
             _ = terminate.recv() => return Ok(()),
             _ = hangup.recv() => return Ok(()),
-            _ = beat.tick() => children.retain_mut(|child| match child.exit_error() {
-                Some(failure) => {
-                    output.note(&failure.message);
+            _ = ticker.tick() => children.retain_mut(|child| match child.exit_error() {
+                Some(error) => {
+                    output.note(&error.message);
                     false
                 }
                 None => true,

@@ -47,9 +47,9 @@ pub(crate) struct Verify {
 impl Backup {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Create(verb) => verb.run(global, output),
-            Self::Verify(verb) => verb.check.run(&verb.backup, verification::run_backup, output),
-            Self::Restore(verb) => verb.run(output),
+            Self::Create(args) => args.run(global, output),
+            Self::Verify(args) => args.check.run(&args.backup, verification::run_backup, output),
+            Self::Restore(args) => args.run(output),
         }
     }
 }

@@ -50,25 +50,25 @@ struct Diagnosis {
 }
 
 impl Diagnosis {
-    fn passed(check: &'static str, said: impl Into<String>) -> Self {
-        Self::new(check, DiagnosisStatus::Passed, said, "")
+    fn passed(check: &'static str, detail: impl Into<String>) -> Self {
+        Self::new(check, DiagnosisStatus::Passed, detail, "")
     }
 
-    fn warning(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(check, DiagnosisStatus::Warning, said, advice)
+    fn warning(check: &'static str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(check, DiagnosisStatus::Warning, detail, advice)
     }
 
-    fn failed(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::new(check, DiagnosisStatus::Failed, said, advice)
+    fn failed(check: &'static str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(check, DiagnosisStatus::Failed, detail, advice)
     }
 
-    fn new(check: &'static str, verdict: DiagnosisStatus, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        let (said, advice): (String, String) = (said.into(), advice.into());
+    fn new(check: &'static str, status: DiagnosisStatus, detail: impl Into<String>, advice: impl Into<String>) -> Self {
+        let (detail, advice): (String, String) = (detail.into(), advice.into());
         Self {
             check,
-            verdict,
+            verdict: status,
             // Parse errors that quote a line of a file end with a blank line.
-            detail: said.trim_end().to_owned(),
+            detail: detail.trim_end().to_owned(),
             advice,
         }
     }
@@ -99,18 +99,18 @@ impl DiagnosisStatus {
 
 impl Doctor {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let findings = self.run_checks()?;
-        let wrong = findings
+        let diagnoses = self.run_checks()?;
+        let failed = diagnoses
             .iter()
-            .filter(|finding| finding.verdict == DiagnosisStatus::Failed)
+            .filter(|diagnosis| diagnosis.verdict == DiagnosisStatus::Failed)
             .count();
-        let lines: Vec<String> = findings.iter().map(Diagnosis::text).collect();
-        let checks: Vec<Value> = findings.iter().map(Diagnosis::json).collect();
-        output.data(&json!({"ok": wrong == 0, "checks": checks}), lines.join("\n"))?;
-        if wrong == 0 {
+        let lines: Vec<String> = diagnoses.iter().map(Diagnosis::text).collect();
+        let checks: Vec<Value> = diagnoses.iter().map(Diagnosis::json).collect();
+        output.data(&json!({"ok": failed == 0, "checks": checks}), lines.join("\n"))?;
+        if failed == 0 {
             return Ok(());
         }
-        let text = format!("{wrong} of {} checks failed", findings.len());
+        let text = format!("{failed} of {} checks failed", diagnoses.len());
         Err(CliError::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
@@ -120,7 +120,7 @@ impl Doctor {
             return Err(CliError::usage(text).hint("pass the directory created by `quipu-node init`"));
         }
         let prepared = start::prepare(&self.dir, self.passphrase.as_deref());
-        let mut findings = vec![match &prepared {
+        let mut diagnoses = vec![match &prepared {
             Ok(prepared) => {
                 let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
                 Diagnosis::passed(
@@ -136,12 +136,12 @@ impl Doctor {
         }];
         let running = is_running(&self.dir);
         let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
-        findings.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
+        diagnoses.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
-            findings.extend(disk::run_checks(prepared, running));
-            findings.extend(peers::run_checks(prepared, self.passphrase.as_deref(), running)?);
+            diagnoses.extend(disk::run_checks(prepared, running));
+            diagnoses.extend(peers::run_checks(prepared, self.passphrase.as_deref(), running)?);
         }
-        Ok(findings)
+        Ok(diagnoses)
     }
 }
 

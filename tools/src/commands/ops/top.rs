@@ -39,39 +39,39 @@ impl Top {
         let session = Session::open(global, &self.identity)?;
         if self.once || output.is_json() || !stdout().is_terminal() {
             let view = session.run(async {
-                let mut watcher = NodeSampler::new(&session).await?;
-                watcher.sample().await;
+                let mut sampler = NodeSampler::new(&session).await?;
+                sampler.sample().await;
                 tokio::time::sleep(REFRESH_INTERVAL).await;
-                Ok(watcher.sample().await)
+                Ok(sampler.sample().await)
             })?;
             return output.data(&view.json(), screen::text(&view));
         }
         let runtime = runtime()?;
-        let (shows, mut views) = mpsc::channel(1);
+        let (sender, mut views) = mpsc::channel(1);
         runtime.spawn(async move {
-            let watched = poll_nodes(&session, &shows).await;
-            if let Err(failure) = watched {
-                let _gone = shows.send(Err(failure)).await;
+            let polled = poll_nodes(&session, &sender).await;
+            if let Err(error) = polled {
+                let _gone = sender.send(Err(error)).await;
             }
             session.client.close().await;
         });
         let mut terminal = ratatui::try_init()?;
-        let ended = run_display(&mut terminal, &mut views);
+        let result = run_display(&mut terminal, &mut views);
         ratatui::restore();
         runtime.shutdown_timeout(Duration::from_millis(100));
-        ended
+        result
     }
 }
 
 /// Polls the nodes and sends each view to the display, until the receiver is dropped.
-async fn poll_nodes(session: &Session, shows: &mpsc::Sender<Result<TopView, CliError>>) -> Result<(), CliError> {
-    let mut watcher = NodeSampler::new(session).await?;
-    let mut beat = tokio::time::interval(REFRESH_INTERVAL);
-    beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+async fn poll_nodes(session: &Session, sender: &mpsc::Sender<Result<TopView, CliError>>) -> Result<(), CliError> {
+    let mut sampler = NodeSampler::new(session).await?;
+    let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        beat.tick().await;
-        let view = watcher.sample().await;
-        if shows.send(Ok(view)).await.is_err() {
+        ticker.tick().await;
+        let view = sampler.sample().await;
+        if sender.send(Ok(view)).await.is_err() {
             return Ok(());
         }
     }
@@ -83,12 +83,12 @@ fn run_display(
     views: &mut mpsc::Receiver<Result<TopView, CliError>>,
 ) -> Result<(), CliError> {
     let mut last = TopView::default();
-    let mut news = true;
+    let mut needs_redraw = true;
     loop {
         while let Ok(view) = views.try_recv() {
-            (last, news) = (view?, true);
+            (last, needs_redraw) = (view?, true);
         }
-        if std::mem::take(&mut news) {
+        if std::mem::take(&mut needs_redraw) {
             terminal.draw(|frame| screen::draw(&last, frame.area(), frame.buffer_mut()))?;
         }
         if !event::poll(INPUT_POLL_TIMEOUT)? {
@@ -96,12 +96,12 @@ fn run_display(
         }
         match event::read()? {
             Event::Key(key) => {
-                let breaks = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-                if breaks || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) {
+                let is_ctrl_c = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+                if is_ctrl_c || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) {
                     return Ok(());
                 }
             }
-            Event::Resize(..) => news = true,
+            Event::Resize(..) => needs_redraw = true,
             _ => {}
         }
     }

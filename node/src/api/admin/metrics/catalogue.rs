@@ -20,8 +20,8 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_node_info",
         "Always 1; the labels identify the node and its network.",
-        |reading| {
-            let nodes = reading.node.iter().map(|node| &node.status);
+        |scrape| {
+            let nodes = scrape.node.iter().map(|node| &node.status);
             let labels = nodes.map(|status| [status.name.clone(), status.slot.to_string(), status.network.to_string()]);
             labels
                 .map(|labels| with_labels(labels, MetricValue::Integer(1)))
@@ -32,42 +32,42 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_ready",
         "1 if the node is ready, as reported by /readyz; otherwise 0, and the label names the failing check.",
-        |reading| {
-            let ready = flag(reading.failing.is_none());
-            vec![with_labels([reading.failing.unwrap_or_default()], ready)]
+        |scrape| {
+            let ready = flag(scrape.failing.is_none());
+            vec![with_labels([scrape.failing.unwrap_or_default()], ready)]
         },
     )
     .labelled(&["failing"]),
     gauge(
         "quipu_tip_height",
         "Height of the node's last block, committed or not.",
-        |reading| status(reading, |status| MetricValue::Integer(status.tip.height.get())),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.tip.height.get())),
     ),
     gauge(
         "quipu_committed_height",
         "Height of the last block that the node knows to be committed.",
-        |reading| status(reading, |status| MetricValue::Integer(status.commit.get())),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.commit.get())),
     ),
     gauge(
         "quipu_executed_height",
         "Height of the last block that the node has executed.",
-        |reading| status(reading, |status| MetricValue::Integer(status.executed.height.get())),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.executed.height.get())),
     ),
     gauge(
         "quipu_certified_height",
         "Height of the last block for which the node has a certificate.",
-        |reading| status(reading, |status| MetricValue::Integer(status.certified.get())),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.certified.get())),
     ),
     gauge(
         "quipu_executed_time_seconds",
         "Timestamp of the last executed block, in seconds since 1970; it does not advance without writes.",
-        |reading| node(reading, |node| millis_as_seconds(node.executed_time)),
+        |scrape| node(scrape, |node| millis_as_seconds(node.executed_time)),
     ),
     counter(
         "quipu_transactions_total",
         "Transactions executed by the node, by result: applied, or failed without effect.",
-        |reading| {
-            let (applied, failed) = reading.node.as_ref().map_or((0, 0), |node| node.results);
+        |scrape| {
+            let (applied, failed) = scrape.node.as_ref().map_or((0, 0), |node| node.results);
             let all = [("applied", applied), ("failed", failed)];
             all.map(|(result, count)| with_labels([result], MetricValue::Integer(count)))
                 .into()
@@ -77,24 +77,24 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_term",
         "Current consensus term; it increases with every election.",
-        |reading| status(reading, |status| MetricValue::Integer(status.term.get())),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.term.get())),
     ),
-    gauge("quipu_is_leader", "1 if this node is the leader.", |reading| {
-        status(reading, |status| flag(status.leader == Some(status.slot)))
+    gauge("quipu_is_leader", "1 if this node is the leader.", |scrape| {
+        status(scrape, |status| flag(status.leader == Some(status.slot)))
     }),
-    gauge("quipu_has_leader", "1 if this node knows the leader.", |reading| {
-        status(reading, |status| flag(status.leader.is_some()))
+    gauge("quipu_has_leader", "1 if this node knows the leader.", |scrape| {
+        status(scrape, |status| flag(status.leader.is_some()))
     }),
     counter(
         "quipu_leader_changes_total",
         "Leader changes seen by this node, including changes to having no leader.",
-        |reading| node(reading, |node| MetricValue::Integer(node.leader_changes)),
+        |scrape| node(scrape, |node| MetricValue::Integer(node.leader_changes)),
     ),
     gauge(
         "quipu_queue_transactions",
         "Waiting transactions, by queue: door (the ingress queue), replica (awaiting a block or their result).",
-        |reading| {
-            let queues = reading.node.iter().flat_map(|node| {
+        |scrape| {
+            let queues = scrape.node.iter().flat_map(|node| {
                 let replica = with_labels(["replica"], MetricValue::Integer(node.status.waiting));
                 [with_labels(["door"], integer(node.ingress.items)), replica]
             });
@@ -105,50 +105,50 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_queue_bytes",
         "Total size of the transactions awaiting admission, in bytes.",
-        |reading| node(reading, |node| integer(node.ingress.bytes)),
+        |scrape| node(scrape, |node| integer(node.ingress.bytes)),
     ),
     histogram(
         "quipu_stage_wait_seconds",
         "Time that transactions wait before each pipeline stage.",
-        |reading| stages(reading, |stage| MetricValue::Histogram(stage.queue.clone())),
+        |scrape| stages(scrape, |stage| MetricValue::Histogram(stage.queue.clone())),
     )
     .labelled(&["stage"]),
     histogram(
         "quipu_stage_seconds",
         "Processing time of each pipeline stage, observed once per transaction; for stage log, a synced write.",
-        |reading| stages(reading, |stage| MetricValue::Histogram(stage.service.clone())),
+        |scrape| stages(scrape, |stage| MetricValue::Histogram(stage.service.clone())),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_batches_total",
         "Batches processed by each pipeline stage; for stage log, synced writes.",
-        |reading| stages(reading, |stage| MetricValue::Integer(stage.batches)),
+        |scrape| stages(scrape, |stage| MetricValue::Integer(stage.batches)),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_busy_seconds_total",
         "Total time that each pipeline stage has spent processing.",
-        |reading| stages(reading, |stage| MetricValue::Float(seconds(stage.busy_nanos))),
+        |scrape| stages(scrape, |stage| MetricValue::Float(seconds(stage.busy_nanos))),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_signatures_total",
         "Transaction signatures verified by the node.",
-        |reading| node(reading, |node| MetricValue::Integer(node.signatures.0)),
+        |scrape| node(scrape, |node| MetricValue::Integer(node.signatures.0)),
     ),
     counter(
         "quipu_signature_seconds_total",
         "Total time spent verifying transaction signatures.",
-        |reading| node(reading, |node| MetricValue::Float(node.signatures.1.as_secs_f64())),
+        |scrape| node(scrape, |node| MetricValue::Float(node.signatures.1.as_secs_f64())),
     ),
-    gauge("quipu_client_connections", "Open client QUIC connections.", |reading| {
-        node(reading, |node| integer(node.clients))
+    gauge("quipu_client_connections", "Open client QUIC connections.", |scrape| {
+        node(scrape, |node| integer(node.clients))
     }),
     gauge(
         "quipu_peer_connected",
         "1 if this node has a session with the peer.",
-        |reading| {
-            let peers = reading.node.iter().flat_map(|node| &node.peers);
+        |scrape| {
+            let peers = scrape.node.iter().flat_map(|node| &node.peers);
             peers
                 .map(|(name, session)| with_labels([name], flag(session.is_some())))
                 .collect()
@@ -158,50 +158,50 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_peer_round_trip_seconds",
         "Round-trip time to the peer.",
-        |reading| peers(reading, |session| MetricValue::Float(session.round_trip.as_secs_f64())),
+        |scrape| peers(scrape, |session| MetricValue::Float(session.round_trip.as_secs_f64())),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_packets_total",
         "QUIC packets sent to the peer in the current session.",
-        |reading| peers(reading, |session| MetricValue::Integer(session.sent_packets)),
+        |scrape| peers(scrape, |session| MetricValue::Integer(session.sent_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_lost_packets_total",
         "QUIC packets sent to the peer and lost in the current session.",
-        |reading| peers(reading, |session| MetricValue::Integer(session.lost_packets)),
+        |scrape| peers(scrape, |session| MetricValue::Integer(session.lost_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_bytes_total",
         "Bytes sent to the peer in the current session.",
-        |reading| peers(reading, |session| MetricValue::Integer(session.sent_bytes)),
+        |scrape| peers(scrape, |session| MetricValue::Integer(session.sent_bytes)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_received_bytes_total",
         "Bytes received from the peer in the current session.",
-        |reading| peers(reading, |session| MetricValue::Integer(session.received_bytes)),
+        |scrape| peers(scrape, |session| MetricValue::Integer(session.received_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_peer_queue_bytes",
         "Bytes queued for sending to the peer.",
-        |reading| peers(reading, |session| MetricValue::Integer(session.waiting_bytes)),
+        |scrape| peers(scrape, |session| MetricValue::Integer(session.waiting_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_store_bytes",
         "Size of the store, by component: tables and blobs on disk, buffers and cache in memory.",
-        |reading| {
-            let sizes = reading.node.iter().filter_map(|node| node.store).flat_map(|load| {
-                let disk = [("tables", load.tables), ("blobs", load.blobs)];
+        |scrape| {
+            let sizes = scrape.node.iter().filter_map(|node| node.store).flat_map(|stats| {
+                let disk = [("tables", stats.tables), ("blobs", stats.blobs)];
                 disk.into_iter()
-                    .chain([("buffers", load.buffers), ("cache", load.cache)])
+                    .chain([("buffers", stats.buffers), ("cache", stats.cache)])
             });
             sizes
-                .map(|(place, bytes)| with_labels([place], MetricValue::Integer(bytes)))
+                .map(|(component, bytes)| with_labels([component], MetricValue::Integer(bytes)))
                 .collect()
         },
     )
@@ -209,68 +209,68 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_store_unmerged_bytes",
         "Bytes pending RocksDB compaction; if this keeps growing, RocksDB slows down writes.",
-        |reading| store(reading, |load| MetricValue::Integer(load.unmerged)),
+        |scrape| store(scrape, |stats| MetricValue::Integer(stats.unmerged)),
     ),
     gauge(
         "quipu_store_stalled",
         "1 if RocksDB is stopping or slowing down writes until compaction catches up.",
-        |reading| store(reading, |load| flag(load.stopped || load.slowed_to > 0)),
+        |scrape| store(scrape, |stats| flag(stats.stopped || stats.slowed_to > 0)),
     ),
     gauge(
         "quipu_store_errors",
         "RocksDB background errors since the node started.",
-        |reading| store(reading, |load| MetricValue::Integer(load.errors)),
+        |scrape| store(scrape, |stats| MetricValue::Integer(stats.errors)),
     ),
     gauge(
         "quipu_disk_free_bytes",
         "Free space on the store's disk, in bytes.",
-        |reading| status(reading, |status| MetricValue::Integer(status.disk.free)),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.disk.free)),
     ),
     gauge(
         "quipu_disk_floor_bytes",
         "Minimum free disk space, in bytes; below it, the node accepts no blocks and does not act as leader.",
-        |reading| status(reading, |status| MetricValue::Integer(status.disk.floor)),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.disk.floor)),
     ),
     counter(
         "quipu_blocks_damaged_total",
         "Stored blocks found to be corrupt.",
-        |reading| status(reading, |status| MetricValue::Integer(status.disk.damaged)),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.disk.damaged)),
     ),
     counter(
         "quipu_blocks_repaired_total",
         "Corrupt blocks that were repaired.",
-        |reading| status(reading, |status| MetricValue::Integer(status.disk.repaired)),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.disk.repaired)),
     ),
     counter(
         "quipu_blocks_scrubbed_total",
         "Stored blocks read by the scrubber to detect corruption.",
-        |reading| status(reading, |status| MetricValue::Integer(status.disk.scrubbed)),
+        |scrape| status(scrape, |status| MetricValue::Integer(status.disk.scrubbed)),
     ),
     gauge(
         "quipu_clock_ahead_seconds",
         "Offset of this node's clock from the median of the voters' clocks; positive if ahead, negative if behind.",
-        |reading| status(reading, |status| signed_millis_as_seconds(status.clock.ahead_ms)),
+        |scrape| status(scrape, |status| signed_millis_as_seconds(status.clock.ahead_ms)),
     ),
     gauge(
         "quipu_clock_wrong",
         "1 if the clock offset is too large; the node then does not start elections.",
-        |reading| status(reading, |status| flag(status.clock.wrong)),
+        |scrape| status(scrape, |status| flag(status.clock.wrong)),
     ),
     gauge(
         "quipu_chain_time_ahead_seconds",
         "How far the time of the last executed block is ahead of the clock; 0 if it is not ahead.",
-        |reading| node(reading, |node| millis_as_seconds(node.chain_ahead_ms)),
+        |scrape| node(scrape, |node| millis_as_seconds(node.chain_ahead_ms)),
     ),
     gauge(
         "quipu_accused_nodes",
         "Cases of node misbehaviour for which this node holds evidence that others can verify.",
-        |reading| status(reading, |status| integer(status.accused.len())),
+        |scrape| status(scrape, |status| integer(status.accused.len())),
     ),
     gauge(
         "quipu_arrival_left",
         "History that the node has yet to fetch, in units of the current sync step; absent if nothing is missing.",
-        |reading| {
-            let arriving = reading.node.iter().filter_map(|node| node.status.arriving);
+        |scrape| {
+            let arriving = scrape.node.iter().filter_map(|node| node.status.arriving);
             let left = arriving.map(|arriving| (arriving.step.name(), arriving.total.saturating_sub(arriving.done)));
             left.map(|(step, left)| with_labels([step], MetricValue::Integer(left)))
                 .collect()
@@ -280,10 +280,10 @@ pub const CATALOGUE: &[Metric] = &[
     counter(
         "quipu_process_cpu_seconds_total",
         "CPU time of the process: in user mode (program) and in kernel mode (system).",
-        |reading| {
-            let times = [("program", reading.usage.user_ms), ("system", reading.usage.system_ms)];
+        |scrape| {
+            let times = [("program", scrape.usage.user_ms), ("system", scrape.usage.system_ms)];
             times
-                .map(|(place, ms)| with_labels([place], millis_as_seconds(ms)))
+                .map(|(mode, ms)| with_labels([mode], millis_as_seconds(ms)))
                 .into()
         },
     )
@@ -291,23 +291,21 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_process_resident_bytes",
         "Resident memory of the process, in bytes.",
-        |reading| vec![unlabelled(MetricValue::Integer(reading.usage.resident))],
+        |scrape| vec![unlabelled(MetricValue::Integer(scrape.usage.resident))],
     ),
     counter(
         "quipu_process_written_bytes_total",
         "Bytes that the process has caused to be written to a disk.",
-        |reading| vec![unlabelled(MetricValue::Integer(reading.usage.written))],
+        |scrape| vec![unlabelled(MetricValue::Integer(scrape.usage.written))],
     ),
     gauge(
         "quipu_process_open_files",
         "Files and sockets that the process has open.",
-        |reading| vec![unlabelled(MetricValue::Integer(reading.files.0))],
+        |scrape| vec![unlabelled(MetricValue::Integer(scrape.files.0))],
     ),
-    gauge(
-        "quipu_process_max_files",
-        "Limit on open file descriptors.",
-        |reading| vec![unlabelled(MetricValue::Integer(reading.files.1))],
-    ),
+    gauge("quipu_process_max_files", "Limit on open file descriptors.", |scrape| {
+        vec![unlabelled(MetricValue::Integer(scrape.files.1))]
+    }),
     counter(
         "quipu_log_lines_dropped_total",
         "Log lines that were dropped because standard error was closed, full or too slow.",
@@ -363,8 +361,8 @@ fn with_labels<const N: usize>(labels: [impl ToString; N], value: MetricValue) -
     MetricSample { labels, value }
 }
 
-fn flag(is: bool) -> MetricValue {
-    MetricValue::Integer(u64::from(is))
+fn flag(value: bool) -> MetricValue {
+    MetricValue::Integer(u64::from(value))
 }
 
 fn integer(count: usize) -> MetricValue {
@@ -381,27 +379,27 @@ fn signed_millis_as_seconds(ms: i64) -> MetricValue {
     MetricValue::Float(ms as f64 / 1e3)
 }
 
-fn node(reading: &Scrape, read: impl Fn(&NodeScrape) -> MetricValue) -> Vec<MetricSample> {
-    reading.node.iter().map(|node| unlabelled(read(node))).collect()
+fn node(scrape: &Scrape, read: impl Fn(&NodeScrape) -> MetricValue) -> Vec<MetricSample> {
+    scrape.node.iter().map(|node| unlabelled(read(node))).collect()
 }
 
-fn status(reading: &Scrape, read: impl Fn(&NodeStatus) -> MetricValue) -> Vec<MetricSample> {
-    node(reading, |node| read(&node.status))
+fn status(scrape: &Scrape, read: impl Fn(&NodeStatus) -> MetricValue) -> Vec<MetricSample> {
+    node(scrape, |node| read(&node.status))
 }
 
-fn store(reading: &Scrape, read: impl Fn(StoreStats) -> MetricValue) -> Vec<MetricSample> {
-    let loads = reading.node.iter().filter_map(|node| node.store);
-    loads.map(|load| unlabelled(read(load))).collect()
+fn store(scrape: &Scrape, read: impl Fn(StoreStats) -> MetricValue) -> Vec<MetricSample> {
+    let all_stats = scrape.node.iter().filter_map(|node| node.store);
+    all_stats.map(|stats| unlabelled(read(stats))).collect()
 }
 
-fn stages(reading: &Scrape, read: impl Fn(&StageLatencySample) -> MetricValue) -> Vec<MetricSample> {
-    let stages = reading.node.iter().flat_map(|node| &node.stages);
+fn stages(scrape: &Scrape, read: impl Fn(&StageLatencySample) -> MetricValue) -> Vec<MetricSample> {
+    let stages = scrape.node.iter().flat_map(|node| &node.stages);
     stages.map(|stage| with_labels([&stage.name], read(stage))).collect()
 }
 
 /// One sample for each connected peer.
-fn peers(reading: &Scrape, read: impl Fn(&SessionStats) -> MetricValue) -> Vec<MetricSample> {
-    let peers = reading.node.iter().flat_map(|node| &node.peers);
+fn peers(scrape: &Scrape, read: impl Fn(&SessionStats) -> MetricValue) -> Vec<MetricSample> {
+    let peers = scrape.node.iter().flat_map(|node| &node.peers);
     let connected = peers.filter_map(|(name, session)| Some((name, session.as_ref()?)));
     connected
         .map(|(name, session)| with_labels([name], read(session)))

@@ -67,11 +67,11 @@ pub(in crate::api::http) struct BlockView {
 )]
 pub(in crate::api::http) async fn list(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let (before, limit) = (asked.take_parsed::<Height>("before")?, asked.take_limit()?);
-    asked.reject_unknown()?;
+    let (before, limit) = (params.take_parsed::<Height>("before")?, params.take_limit()?);
+    params.reject_unknown()?;
     let mut newest = api.executed_height();
     if before > Some(newest.next()) {
         // The previous page may come from a node that is ahead. Catch up first, or the blocks between would be skipped.
@@ -87,21 +87,21 @@ pub(in crate::api::http) async fn list(
         if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= MAX_PAGE_BLOCK_BYTES {
             break;
         }
-        let seen = match api.blocks.block(height) {
-            Ok(Some(seen)) => seen,
+        let cached = match api.blocks.block(height) {
+            Ok(Some(cached)) => cached,
             // Fail only for an empty page. Otherwise the request for the next page gets the error.
             Err(problem) if blocks.is_empty() => return Err(problem),
             Ok(None) | Err(_) => break,
         };
-        bytes = bytes.saturating_add(seen.block.size());
-        blocks.push(seen.summary());
+        bytes = bytes.saturating_add(cached.block.size());
+        blocks.push(cached.summary());
         next = height.previous();
         // Let other requests run.
         tokio::task::yield_now().await;
     }
     // The next `before` is the lowest height on this page.
     let next = next.map(|next| next.next().into());
-    room.json(&BlockPage { blocks, next })
+    memory.json(&BlockPage { blocks, next })
 }
 
 /// Get a block
@@ -122,31 +122,31 @@ pub(in crate::api::http) async fn list(
 )]
 pub(in crate::api::http) async fn get(
     State(api): State<Api>,
-    room: MemoryReservation,
-    asked: Params,
+    memory: MemoryReservation,
+    params: Params,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let newest = api.executed_height();
-    let height = match asked.segment(2, "block")? {
+    let height = match params.segment(2, "block")? {
         b"latest" => newest,
-        hash if hash.len() == 64 => api.height_of(asked.parse_segment(2, "hash")?, newest).await?,
-        _ => asked.parse_segment(2, "height, hash or latest")?,
+        hash if hash.len() == 64 => api.height_of(params.parse_segment(2, "hash")?, newest).await?,
+        _ => params.parse_segment(2, "height, hash or latest")?,
     };
-    let seen = api.blocks.block(height)?.ok_or_else(|| {
+    let cached = api.blocks.block(height)?.ok_or_else(|| {
         let text = format!("this node has not executed block {height} yet; its last executed block is {newest}");
         Problem::new(NOT_FOUND, text)
     })?;
-    if asked.raw {
-        return room.raw(seen.block.encode(), [("quipu-height", height.to_string())]);
+    if params.raw {
+        return memory.raw(cached.block.encode(), [("quipu-height", height.to_string())]);
     }
-    let header = seen.block.header();
-    room.json(&BlockView {
-        summary: seen.summary(),
-        transactions: seen.items(),
+    let header = cached.block.header();
+    memory.json(&BlockView {
+        summary: cached.summary(),
+        transactions: cached.items(),
         body_root: header.body_root.into(),
         executed: header.executed.height.into(),
         state_digest: header.executed.state_digest.into(),
-        header: hex::encode(seen.block.header_bytes()),
+        header: hex::encode(cached.block.header_bytes()),
         certified_by: certificate::first_covering(&api, height)?,
     })
 }

@@ -38,7 +38,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 const CHUNK_BYTES: usize = SMALL_BODY_BYTES / 2;
 /// Number of blocks scanned without a match before the subscriber is sent its position.
 const MAX_BLOCKS_PER_SCAN: u32 = 1000;
-/// Subscribers that lag by more than this many blocks read one at a time.
+/// Subscribers that lag by more than this many blocks take turns to scan, so that catching up cannot overload the node.
 const CATCH_UP_THRESHOLD: u64 = 16;
 
 /// The event types that a subscriber wants.
@@ -77,49 +77,49 @@ enum EventKinds {
 )]
 pub(in crate::api::http) async fn follow(
     State(api): State<Api>,
-    visitor: ClientAddr,
+    client: ClientAddr,
     Extension(grant): Extension<AccessGrant>,
-    mut asked: Params,
+    mut params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let from = asked.take_parsed::<Height>("from")?.map(EventCursor::from);
-    let member = asked.take_bytes("member")?;
+    let from = params.take_parsed::<Height>("from")?.map(EventCursor::from);
+    let member = params.take_bytes("member")?;
     let filter = EventFilter {
         member: member.map(|member| api.resolve_member(&member)).transpose()?,
-        namespace: asked
+        namespace: params
             .take_bytes("namespace")?
             .map(|name| namespace(&name))
             .transpose()?,
     };
-    let words = [
+    let choices = [
         ("blocks", EventKinds::Blocks),
         ("transactions", EventKinds::Transactions),
     ];
-    let kinds = asked.take_choice("only", &words)?.unwrap_or(EventKinds::Both);
-    asked.reject_unknown()?;
+    let kinds = params.take_choice("only", &choices)?.unwrap_or(EventKinds::Both);
+    params.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
     let last = last.map(|last| EventCursor::after(last.as_bytes())).transpose()?;
-    let (subscription, told_from) = api.subscriptions.subscribe(&filter);
-    let cursor = last.or(from).unwrap_or_else(|| told_from.into());
-    if cursor.height < told_from {
+    let (subscription, announced_from) = api.subscriptions.subscribe(&filter);
+    let cursor = last.or(from).unwrap_or_else(|| announced_from.into());
+    if cursor.height < announced_from {
         // Fail now if the block is missing, while the response can still have an error status.
         api.blocks.block(cursor.height)?;
     }
-    let mut beat = interval(HEARTBEAT_INTERVAL);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let follower = EventStream {
+    let mut heartbeat = interval(HEARTBEAT_INTERVAL);
+    heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let event_stream = EventStream {
         api,
-        visitor,
+        visitor: client,
         filter,
         kinds,
         cursor,
-        scan_end: told_from,
+        scan_end: announced_from,
         subscription,
-        heartbeat: beat,
+        heartbeat,
     };
-    let events = futures_util::stream::unfold(follower, |mut follower| async move {
-        let piece = follower.next().await?;
-        Some((Ok::<_, std::convert::Infallible>(piece), follower))
+    let events = futures_util::stream::unfold(event_stream, |mut event_stream| async move {
+        let chunk = event_stream.next().await?;
+        Some((Ok::<_, std::convert::Infallible>(chunk), event_stream))
     });
     let events = Body::from_stream(events.take_until(grant.revoked()));
     // Without the second header, nginx holds events back until they fill its buffer.
@@ -170,10 +170,12 @@ impl EventCursor {
         if let Some(height) = height {
             return Ok(height.next().into());
         }
-        let place = parse_version(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
+        let version = parse_version(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
         Ok(Self {
-            height: place.height,
-            position: usize::try_from(place.position).unwrap_or(usize::MAX).saturating_add(1),
+            height: version.height,
+            position: usize::try_from(version.position)
+                .unwrap_or(usize::MAX)
+                .saturating_add(1),
             begun: true,
         })
     }
@@ -181,13 +183,13 @@ impl EventCursor {
     /// Builds the next chunk of events from a block, and advances to the next block when this one is complete.
     fn next_chunk(
         &mut self,
-        seen: &CachedBlock,
+        cached: &CachedBlock,
         (filter, kinds): (&EventFilter, EventKinds),
         certified: bool,
     ) -> Vec<u8> {
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         let height = self.height;
-        for (position, transaction) in seen.block.transactions().iter().enumerate().skip(self.position) {
+        for (position, transaction) in cached.block.transactions().iter().enumerate().skip(self.position) {
             if !filter.matches(transaction) {
                 continue;
             }
@@ -196,29 +198,29 @@ impl EventCursor {
                 break;
             }
             write_event(
-                &mut piece,
+                &mut chunk,
                 "transaction",
                 &format!("{height}.{position}"),
-                seen.event_json(position, certified),
+                cached.event_json(position, certified),
             );
-            if piece.len() >= CHUNK_BYTES {
+            if chunk.len() >= CHUNK_BYTES {
                 self.position = position.saturating_add(1);
-                return piece;
+                return chunk;
             }
         }
         if kinds != EventKinds::Transactions && (self.begun || filter.matches_all()) {
-            write_event(&mut piece, "block", &height.to_string(), &json(&seen.summary()));
+            write_event(&mut chunk, "block", &height.to_string(), &json(&cached.summary()));
         }
         *self = height.next().into();
-        piece
+        chunk
     }
 }
 
-fn write_event(piece: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
+fn write_event(chunk: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
     // Compact JSON contains no raw line breaks, so it fits on one `data` line.
-    piece.extend_from_slice(format!("event: {event}\nid: {id}\ndata: ").as_bytes());
-    piece.extend_from_slice(data);
-    piece.extend_from_slice(b"\n\n");
+    chunk.extend_from_slice(format!("event: {event}\nid: {id}\ndata: ").as_bytes());
+    chunk.extend_from_slice(data);
+    chunk.extend_from_slice(b"\n\n");
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {
@@ -232,11 +234,11 @@ impl EventStream {
             if self.cursor.height < self.scan_end {
                 match self.scan_blocks().await {
                     ControlFlow::Continue(()) => {}
-                    ControlFlow::Break(piece) => return piece,
+                    ControlFlow::Break(chunk) => return chunk,
                 }
             }
             tokio::select! {
-                told = self.subscription.next() => match told {
+                announced = self.subscription.next() => match announced {
                     Ok(height) if height >= self.cursor.height => {
                         if height > self.cursor.height {
                             self.cursor = height.into();
@@ -252,36 +254,30 @@ impl EventStream {
         }
     }
 
-    /// Scans the blocks below `known` until there is something to send or the cursor has caught up.
+    /// Scans the blocks below `scan_end` until there is something to send or the cursor has caught up.
     async fn scan_blocks(&mut self) -> ControlFlow<Option<Bytes>> {
         let api = Arc::clone(&self.api.0);
-        let far = self.scan_end.since(self.cursor.height) > CATCH_UP_THRESHOLD;
-        let _turn = if far {
+        let is_far_behind = self.scan_end.since(self.cursor.height) > CATCH_UP_THRESHOLD;
+        let _permit = if is_far_behind {
             api.scan_permit.acquire().await.ok()
         } else {
             None
         };
-        for searched in 0..MAX_BLOCKS_PER_SCAN {
+        for scanned in 0..MAX_BLOCKS_PER_SCAN {
             if self.cursor.height >= self.scan_end {
                 return ControlFlow::Continue(());
             }
-            let Ok(Some(seen)) = api.blocks.block(self.cursor.height) else {
+            let Ok(Some(cached)) = api.blocks.block(self.cursor.height) else {
                 // The block is unreadable or pruned. End the stream: the subscriber gets the error when it reconnects.
                 // The id of the last skipped block makes it resume here, not earlier.
-                return ControlFlow::Break(
-                    self.cursor
-                        .height
-                        .previous()
-                        .filter(|_| searched > 0)
-                        .map(id_only_event),
-                );
+                return ControlFlow::Break(self.cursor.height.previous().filter(|_| scanned > 0).map(id_only_event));
             };
-            let certified = api.blocks.is_certified(seen.height()) == Ok(true);
-            let piece = self.cursor.next_chunk(&seen, (&self.filter, self.kinds), certified);
-            if !piece.is_empty() {
+            let certified = api.blocks.is_certified(cached.height()) == Ok(true);
+            let chunk = self.cursor.next_chunk(&cached, (&self.filter, self.kinds), certified);
+            if !chunk.is_empty() {
                 // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
                 // reconnects.
-                return ControlFlow::Break(api.limits.reserve_chunk(self.visitor, piece));
+                return ControlFlow::Break(api.limits.reserve_chunk(self.visitor, chunk));
             }
             tokio::task::yield_now().await;
         }
@@ -292,9 +288,9 @@ impl EventStream {
     fn heartbeat(&mut self) -> Bytes {
         // The first keep-alive carries the start position, so a subscriber that disconnects before any event resumes
         // there.
-        let begins = |height: Height| height.next() == self.cursor.height && !self.cursor.begun;
+        let precedes_cursor = |height: Height| height.next() == self.cursor.height && !self.cursor.begun;
         match self.subscription.received_through() {
-            Some(height) if height >= self.cursor.height || begins(height) => {
+            Some(height) if height >= self.cursor.height || precedes_cursor(height) => {
                 self.cursor = height.next().into();
                 id_only_event(height)
             }
@@ -312,7 +308,7 @@ impl Api {
     fn resolve_member(&self, member: &[u8]) -> Result<PublicKey, Problem> {
         let text = String::from_utf8_lossy(member);
         let members = self.service.members.now();
-        let named = members.members.iter().find(|known| known.name == text);
+        let named = members.members.iter().find(|listed| listed.name == text);
         named
             .map(|member| member.key)
             .or_else(|| text.parse().ok())

@@ -91,13 +91,13 @@ pub(in crate::api::http) struct HistoryPage {
 )]
 pub(in crate::api::http) async fn history(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
-    let cursor = PageCursor::from_params(&mut asked, parse_version)?;
-    let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
-    asked.reject_unknown()?;
+    let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
+    let cursor = PageCursor::from_params(&mut params, parse_version)?;
+    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    params.reject_unknown()?;
     let consistency = cursor.consistency(&api, consistency);
     let mut page = HistoryPageBuilder {
         api: &api,
@@ -126,7 +126,7 @@ pub(in crate::api::http) async fn history(
         // This node has executed `height`, so the later batches need no confirmation by the leader.
         (versions, next, _) = page.read_batch(next, Consistency::Local).await?;
     }
-    room.json(&HistoryPage {
+    memory.json(&HistoryPage {
         entries: page.entries,
         next: next.map(|next| cursor.next(format_version(next), height)),
         height: height.into(),
@@ -154,14 +154,14 @@ impl HistoryPageBuilder<'_> {
         after: Option<Version>,
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
-        let call = RequestBody::History {
+        let request = RequestBody::History {
             namespace: self.namespace.clone(),
             key: self.key.clone(),
             after,
             limit: self.remaining.min(BATCH_VERSIONS),
             consistency,
         };
-        match self.api.call(call).await? {
+        match self.api.call(request).await? {
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }
@@ -173,7 +173,10 @@ impl HistoryPageBuilder<'_> {
 
     fn push(&mut self, entry: &VersionEntry) -> Result<(), Problem> {
         self.load_block(entry.version.height)?;
-        let origin = self.block.as_ref().and_then(|seen| Origin::new(seen, entry.version));
+        let origin = self
+            .block
+            .as_ref()
+            .and_then(|cached| Origin::new(cached, entry.version));
         let origin = origin.unwrap_or_default();
         let outlines = origin.operations.iter().flatten().map(OperationOutline::size);
         let value = entry.value.as_ref().map(|value| value.as_slice());
@@ -193,7 +196,7 @@ impl HistoryPageBuilder<'_> {
     }
 
     fn load_block(&mut self, height: Height) -> Result<(), Problem> {
-        if self.block.as_ref().is_some_and(|seen| seen.height() == height) {
+        if self.block.as_ref().is_some_and(|cached| cached.height() == height) {
             return Ok(());
         }
         self.block = match self.api.blocks.read_uncached(height) {
@@ -201,20 +204,23 @@ impl HistoryPageBuilder<'_> {
             Err(Unavailable::NotKnownHere { .. }) => None,
             read => read?,
         };
-        let size = self.block.as_ref().map_or(0, |seen| seen.block.size());
+        let size = self.block.as_ref().map_or(0, |cached| cached.block.size());
         self.bytes_read = self.bytes_read.saturating_add(size);
         Ok(())
     }
 }
 
 impl Origin {
-    fn new(seen: &CachedBlock, version: Version) -> Option<Self> {
-        let transaction = seen.block.transactions().get(usize::try_from(version.position).ok()?)?;
+    fn new(cached: &CachedBlock, version: Version) -> Option<Self> {
+        let transaction = cached
+            .block
+            .transactions()
+            .get(usize::try_from(version.position).ok()?)?;
         let body = transaction.body();
         Some(Self {
-            time: Some(seen.block.header().time.into()),
+            time: Some(cached.block.header().time.into()),
             sender: Some(body.sender.into()),
-            names: seen.sender_names(transaction),
+            names: cached.sender_names(transaction),
             operations: Some(operation::outlines(&body.operations)),
             operation_count: Some(body.operations.len().into()),
         })

@@ -42,19 +42,19 @@ pub(in crate::api::http) struct Login {
 )]
 pub(in crate::api::http) async fn log_in(
     State(api): State<Api>,
-    mut room: MemoryReservation,
-    asked: Params,
+    mut memory: MemoryReservation,
+    params: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     if body::body_format(&headers)? != BodyFormat::Json {
         return Err(Problem::new(
             WRONG_MEDIA_TYPE,
             "send the token as JSON: {\"token\": \"...\"}",
         ));
     }
-    let Login { token } = body::json(&body::read(body, MAX_BODY_BYTES, &mut room).await?)?;
+    let Login { token } = body::json(&body::read(body, MAX_BODY_BYTES, &mut memory).await?)?;
     Ok(match api.access.log_in(token.as_bytes(), &headers)? {
         Some(cookie) => (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response(),
         None => StatusCode::NO_CONTENT.into_response(),
@@ -72,10 +72,10 @@ pub(in crate::api::http) async fn log_in(
 )]
 pub(in crate::api::http) async fn log_out(
     State(api): State<Api>,
-    asked: Params,
+    params: Params,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let cookie = api.access.log_out(&headers);
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }

@@ -169,10 +169,10 @@ pub(in crate::api::http) struct AccusedView {
 )]
 pub(in crate::api::http) async fn network(
     State(api): State<Api>,
-    room: MemoryReservation,
-    asked: Params,
+    memory: MemoryReservation,
+    params: Params,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let ResponseBody::Block { block: Some(block), .. } = api.call(RequestBody::Membership).await? else {
         return Err(Problem::new(
             INTERNAL,
@@ -199,7 +199,7 @@ pub(in crate::api::http) async fn network(
         },
         leader: leader == Some(node.slot),
     };
-    room.json(&NetworkView {
+    memory.json(&NetworkView {
         network: api.about.network.into(),
         name: api.about.name.clone(),
         engine: "raft",
@@ -222,12 +222,12 @@ pub(in crate::api::http) async fn network(
 )]
 pub(in crate::api::http) async fn status(
     State(api): State<Api>,
-    room: MemoryReservation,
-    asked: Params,
+    memory: MemoryReservation,
+    params: Params,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
-    room.json(&StatusView::new(&status, &members))
+    memory.json(&StatusView::new(&status, &members))
 }
 
 /// Get the status of all nodes
@@ -240,10 +240,10 @@ pub(in crate::api::http) async fn status(
 )]
 pub(in crate::api::http) async fn nodes(
     State(api): State<Api>,
-    room: MemoryReservation,
-    asked: Params,
+    memory: MemoryReservation,
+    params: Params,
 ) -> Result<Response, Problem> {
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api
         .peer_statuses
@@ -258,7 +258,7 @@ pub(in crate::api::http) async fn nodes(
         )
     };
     let nodes = members.nodes.iter().map(status).collect();
-    room.json(&NodesView { nodes })
+    memory.json(&NodesView { nodes })
 }
 
 /// Fetches and caches the statuses of the other nodes. It authenticates with this node's key.
@@ -269,24 +269,27 @@ pub(in crate::api::http) struct PeerStatusCache {
 
 impl PeerStatusCache {
     pub(in crate::api::http) fn new(key: SecretKey) -> Self {
-        let told = Mutex::default();
-        Self { key, cached: told }
+        let cached = Mutex::default();
+        Self { key, cached }
     }
 
     /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
-    async fn get_or_fetch(&self, members: &Membership, contacts: &[SeedNode], own: u32) -> Arc<[NodeStatus]> {
-        let mut told = self.cached.lock().await;
-        if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < STATUS_CACHE_TTL) {
+    async fn get_or_fetch(&self, members: &Membership, contacts: &[SeedNode], own_slot: u32) -> Arc<[NodeStatus]> {
+        let mut cached = self.cached.lock().await;
+        if let Some((_, statuses)) = cached
+            .as_ref()
+            .filter(|(fetched_at, _)| fetched_at.elapsed() < STATUS_CACHE_TTL)
+        {
             return Arc::clone(statuses);
         }
         let others: Vec<Endpoint> = members
             .nodes
             .iter()
-            .filter(|node| node.slot.get() != own)
+            .filter(|node| node.slot.get() != own_slot)
             .map(Into::into)
             .collect();
         let statuses: Arc<[NodeStatus]> = self.fetch_statuses(others, contacts).await.into();
-        *told = Some((Instant::now(), Arc::clone(&statuses)));
+        *cached = Some((Instant::now(), Arc::clone(&statuses)));
         statuses
     }
 
@@ -295,18 +298,18 @@ impl PeerStatusCache {
         let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
             return Vec::new();
         };
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         for slot in slots {
             let client = client.clone();
-            asked.spawn(async move { client.call_node(slot, RequestBody::Status, STATUS_TIMEOUT).await });
+            requests.spawn(async move { client.call_node(slot, RequestBody::Status, STATUS_TIMEOUT).await });
         }
-        let answers = asked.join_all().await;
+        let responses = requests.join_all().await;
         client.close().await;
-        let status = |answer| match answer {
+        let status = |response| match response {
             Ok(ResponseBody::Status(status)) => Some(*status),
             _ => None,
         };
-        answers.into_iter().filter_map(status).collect()
+        responses.into_iter().filter_map(status).collect()
     }
 }
 

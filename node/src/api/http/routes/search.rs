@@ -64,14 +64,14 @@ impl FromStr for IdRange {
 )]
 pub(in crate::api::http) async fn by_id_prefix(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let (range, limit) = (asked.take_parsed::<IdRange>("prefix")?, asked.take_limit()?);
-    asked.reject_unknown()?;
+    let (range, limit) = (params.take_parsed::<IdRange>("prefix")?, params.take_limit()?);
+    params.reject_unknown()?;
     let range = range.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    room.json(&api.service.read_store(|| find(&api.service.store, &range, limit))?)
+    memory.json(&api.service.read_store(|| find(&api.service.store, &range, limit))?)
 }
 
 fn find(store: &Store, IdRange(range): &IdRange, limit: usize) -> Result<IdPage, StoreError> {

@@ -78,30 +78,30 @@ pub(in crate::api::http) struct EntryPage {
 )]
 pub(in crate::api::http) async fn list(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let namespace = asked.namespace(2)?;
-    let cursor = PageCursor::from_params(&mut asked, |key| hex::decode(key).ok())?;
-    let mut range = KeyRange::new(namespace.clone(), asked.take_bytes("prefix")?.unwrap_or_default());
-    range.end = asked.take_bytes("end")?;
-    range.reverse = asked.take_parsed("reverse")?.unwrap_or_default();
-    let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
-    asked.reject_unknown()?;
-    let call = ExtendedRequestBody::ScanRange {
+    let namespace = params.namespace(2)?;
+    let cursor = PageCursor::from_params(&mut params, |key| hex::decode(key).ok())?;
+    let mut range = KeyRange::new(namespace.clone(), params.take_bytes("prefix")?.unwrap_or_default());
+    range.end = params.take_bytes("end")?;
+    range.reverse = params.take_parsed("reverse")?.unwrap_or_default();
+    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    params.reject_unknown()?;
+    let request = ExtendedRequestBody::ScanRange {
         range,
         after: cursor.after.clone().map(Into::into),
         at: cursor.at,
         limit,
         consistency: cursor.consistency(&api, consistency),
     };
-    let (entries, next, height) = match api.service.handle_extended_request(call).await {
+    let (entries, next, height) = match api.service.handle_extended_request(request).await {
         ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
         ResponseBody::Entries { entries, next, height } => (entries, next, height),
         ResponseBody::NotFound { height } => return Err(not_executed(height)),
         _ => return Err(unexpected_response()),
     };
-    room.json(&EntryPage {
+    memory.json(&EntryPage {
         entries: entries
             .into_iter()
             .map(|entry| EntryView::new(&namespace, &entry))
@@ -135,19 +135,19 @@ pub(in crate::api::http) async fn list(
 )]
 pub(in crate::api::http) async fn get(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
-    let (at, consistency) = (asked.take_parsed("at")?, asked.take_consistency()?);
-    asked.reject_unknown()?;
-    let call = RequestBody::Get {
+    let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
+    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    params.reject_unknown()?;
+    let request = RequestBody::Get {
         namespace: namespace.clone(),
         key,
         at,
         consistency,
     };
-    let ResponseBody::Value { entry, height } = api.call(call).await? else {
+    let ResponseBody::Value { entry, height } = api.call(request).await? else {
         return Err(unexpected_response());
     };
     let Some(entry) = entry else {
@@ -157,14 +157,14 @@ pub(in crate::api::http) async fn get(
         }
         return Err(Problem::new(NOT_FOUND, detail));
     };
-    if asked.raw {
-        let notes = [
+    if params.raw {
+        let headers = [
             ("quipu-height", height.to_string()),
             ("quipu-version", entry.version.to_string()),
         ];
-        return room.raw(entry.value, notes);
+        return memory.raw(entry.value, headers);
     }
-    room.json(&ValueView {
+    memory.json(&ValueView {
         entry: EntryView::new(&namespace, &entry),
         height: height.into(),
     })
@@ -194,13 +194,13 @@ pub(in crate::api::http) async fn get(
 )]
 pub(in crate::api::http) async fn proof(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let key = StateKey::new(&asked.namespace(2)?, asked.segment(3, "key")?);
-    let at: Option<Height> = asked.take_parsed("at")?;
-    let max_age = freshness::take_max_age(&mut asked)?;
-    asked.reject_unknown()?;
+    let key = StateKey::new(&params.namespace(2)?, params.segment(3, "key")?);
+    let at: Option<Height> = params.take_parsed("at")?;
+    let max_age = freshness::take_max_age(&mut params)?;
+    params.reject_unknown()?;
     if let Some(max_age) = max_age {
         if at.is_some() {
             return Err(Problem::invalid(
@@ -209,15 +209,15 @@ pub(in crate::api::http) async fn proof(
         }
         api.await_fresh_block(max_age).await?;
     }
-    let call = RequestBody::ProveState {
+    let request = RequestBody::ProveState {
         question: StateQuery::Key(key),
         at,
         since: None,
         limit: 1,
         consistency: Consistency::Linearizable,
     };
-    match api.prove(call).await? {
-        ResponseBody::StateProof { proof } => room.raw(proof.into_vec(), []),
+    match api.prove(request).await? {
+        ResponseBody::StateProof { proof } => memory.raw(proof.into_vec(), []),
         ResponseBody::NotCertified => {
             Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").with_retry_after(100))
         }

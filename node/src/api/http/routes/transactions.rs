@@ -105,54 +105,56 @@ enum PendingStatus {
 )]
 pub(in crate::api::http) async fn submit(
     State(api): State<Api>,
-    visitor: ClientAddr,
-    mut room: MemoryReservation,
-    mut asked: Params,
+    client: ClientAddr,
+    mut memory: MemoryReservation,
+    mut params: Params,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (wait, until) = (
-        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Committed),
-        take_deadline(&mut asked)?,
+    let (wait, deadline) = (
+        params
+            .take_choice("wait", &WAIT_LEVELS)?
+            .unwrap_or(WaitLevel::Committed),
+        take_deadline(&mut params)?,
     );
-    asked.reject_unknown()?;
-    let kind = body::body_format(&headers)?;
+    params.reject_unknown()?;
+    let format = body::body_format(&headers)?;
     // The time that the body takes to arrive does not count against the wait for the result.
-    let patience = until.saturating_duration_since(Instant::now());
-    let sent = body::read(body, MAX_BODY_BYTES, &mut room).await?;
-    let transaction = match kind {
-        BodyFormat::Bytes => sent,
+    let wait_time = deadline.saturating_duration_since(Instant::now());
+    let bytes = body::read(body, MAX_BODY_BYTES, &mut memory).await?;
+    let transaction = match format {
+        BodyFormat::Bytes => bytes,
         BodyFormat::Json => {
-            let Submission { transaction } = body::json(&sent)?;
+            let Submission { transaction } = body::json(&bytes)?;
             let decoded = Base64::decode_vec(&transaction);
             decoded.map_err(|error| Problem::invalid(format!("'transaction' is not base64: {error}")))?
         }
     };
     let id = SignedTransaction::id_of(&transaction)
         .ok_or_else(|| Rejection::Malformed("it is shorter than a signature".to_owned()))?;
-    let (answer, answered) = oneshot::channel();
-    let reply = Responder::new(|with| drop(answer.send(with)));
-    api.service.submit_from(visitor.address(), transaction, reply);
+    let (sender, receiver) = oneshot::channel();
+    let reply = Responder::new(|result| drop(sender.send(result)));
+    api.service.submit_from(client.address(), transaction, reply);
     // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.
-    let until = if wait == WaitLevel::Nothing {
+    let deadline = if wait == WaitLevel::Nothing {
         deadline_after(REJECTION_WAIT)
     } else {
-        deadline_after(patience)
+        deadline_after(wait_time)
     };
-    let answer = timeout_at(until, answered).await.ok().and_then(Result::ok);
-    match answer {
+    let response = timeout_at(deadline, receiver).await.ok().and_then(Result::ok);
+    match response {
         Some(ResponseBody::Executed(receipt)) => {
             if wait == WaitLevel::Certified {
-                api.await_certified(receipt.version.height, until).await;
+                api.await_certified(receipt.version.height, deadline).await;
             }
-            room.json(&api.transaction_result(&receipt)?)
+            memory.json(&api.transaction_result(&receipt)?)
         }
         Some(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
         Some(ResponseBody::Unavailable(unavailable)) => Err(unavailable.into()),
         _ => {
             let (id, status) = (id.into(), PendingStatus::Pending);
-            let answer = room.json(&Pending { id, status })?;
-            Ok((StatusCode::ACCEPTED, answer).into_response())
+            let response = memory.json(&Pending { id, status })?;
+            Ok((StatusCode::ACCEPTED, response).into_response())
         }
     }
 }
@@ -180,30 +182,30 @@ pub(in crate::api::http) async fn submit(
 )]
 pub(in crate::api::http) async fn get(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let id = TransactionId(asked.parse_segment(2, "id")?);
-    let (wait, until) = (
-        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Nothing),
-        take_deadline(&mut asked)?,
+    let id = TransactionId(params.parse_segment(2, "id")?);
+    let (wait, deadline) = (
+        params.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Nothing),
+        take_deadline(&mut params)?,
     );
-    asked.reject_unknown()?;
+    params.reject_unknown()?;
     let receipt = api
-        .find_transaction(id, (wait != WaitLevel::Nothing).then_some(until))
+        .find_transaction(id, (wait != WaitLevel::Nothing).then_some(deadline))
         .await?;
     let (height, position) = (receipt.version.height, receipt.version.position);
     if wait == WaitLevel::Certified {
-        api.await_certified(height, until).await;
+        api.await_certified(height, deadline).await;
     }
     let seen = api.blocks.block(height)?.ok_or_else(|| not_found(id))?;
     let position = usize::try_from(position).unwrap_or(usize::MAX);
-    if asked.raw {
+    if params.raw {
         let transaction = seen.block.transactions().get(position).ok_or_else(|| not_found(id))?;
-        return room.raw(transaction.bytes().to_vec(), [("quipu-height", height.to_string())]);
+        return memory.raw(transaction.bytes().to_vec(), [("quipu-height", height.to_string())]);
     }
     let transaction = seen.transaction_with_proof(position, api.blocks.is_certified(height)?);
-    room.json(&transaction.ok_or_else(|| not_found(id))?)
+    memory.json(&transaction.ok_or_else(|| not_found(id))?)
 }
 
 /// Get the receipt of a transaction
@@ -230,13 +232,13 @@ pub(in crate::api::http) async fn get(
 )]
 pub(in crate::api::http) async fn receipt(
     State(api): State<Api>,
-    room: MemoryReservation,
-    mut asked: Params,
+    memory: MemoryReservation,
+    mut params: Params,
 ) -> Result<Response, Problem> {
-    let id = TransactionId(asked.parse_segment(2, "id")?);
-    let max_age = freshness::take_max_age(&mut asked)?;
-    let newest = asked.take_parsed("newest")?.unwrap_or(false) || max_age.is_some();
-    asked.reject_unknown()?;
+    let id = TransactionId(params.parse_segment(2, "id")?);
+    let max_age = freshness::take_max_age(&mut params)?;
+    let newest = params.take_parsed("newest")?.unwrap_or(false) || max_age.is_some();
+    params.reject_unknown()?;
     if let Some(max_age) = max_age {
         api.find_transaction(id, None).await?;
         api.await_fresh_block(max_age).await?;
@@ -249,7 +251,7 @@ pub(in crate::api::http) async fn receipt(
         })
         .await?
     {
-        ResponseBody::Proof { receipt } => room.raw(receipt.into_vec(), []),
+        ResponseBody::Proof { receipt } => memory.raw(receipt.into_vec(), []),
         ResponseBody::NotCertified => Err(Problem::new(
             NOT_CERTIFIED,
             format!("transaction {id} is executed, but not certified yet"),
@@ -260,8 +262,8 @@ pub(in crate::api::http) async fn receipt(
 }
 
 /// Removes the `timeout` parameter and converts it to a deadline.
-fn take_deadline(asked: &mut Params) -> Result<Instant, Problem> {
-    let seconds: Option<u32> = asked.take_parsed("timeout")?;
+fn take_deadline(params: &mut Params) -> Result<Instant, Problem> {
+    let seconds: Option<u32> = params.take_parsed("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
         return Err(Problem::invalid(format!(
@@ -285,10 +287,14 @@ fn not_found(id: TransactionId) -> Problem {
 }
 
 impl Api {
-    /// Looks up a transaction. If `until` is given, waits until then for it to be executed.
-    async fn find_transaction(&self, id: TransactionId, until: Option<Instant>) -> Result<TransactionStatus, Problem> {
-        let (mut executed, mut pause) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
-        while let Some(until) = until {
+    /// Looks up a transaction. If `deadline` is given, waits until then for it to be executed.
+    async fn find_transaction(
+        &self,
+        id: TransactionId,
+        deadline: Option<Instant>,
+    ) -> Result<TransactionStatus, Problem> {
+        let (mut executed, mut poll_interval) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
+        while let Some(deadline) = deadline {
             executed.mark_unchanged();
             if let Some(receipt) = self
                 .service
@@ -297,13 +303,13 @@ impl Api {
                 return Ok(receipt);
             }
             let next = async {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(poll_interval).await;
                 executed.changed().await
             };
-            if !matches!(timeout_at(until, next).await, Ok(Ok(()))) {
+            if !matches!(timeout_at(deadline, next).await, Ok(Ok(()))) {
                 break;
             }
-            pause = pause.saturating_mul(2).min(MAX_POLL_INTERVAL);
+            poll_interval = poll_interval.saturating_mul(2).min(MAX_POLL_INTERVAL);
         }
         // Report "not found" only after a linearizable lookup, because this node may lag.
         match self.call(RequestBody::Lookup { id, expires_at: None }).await? {
@@ -327,10 +333,10 @@ impl Api {
     }
 
     /// Waits until the results of the block at `height` are certified, or until the deadline.
-    async fn await_certified(&self, height: Height, until: Instant) {
+    async fn await_certified(&self, height: Height, deadline: Instant) {
         let mut certified = self.service.status.watch_certified();
         while self.blocks.is_certified(height) == Ok(false) {
-            if !matches!(timeout_at(until, certified.changed()).await, Ok(Ok(()))) {
+            if !matches!(timeout_at(deadline, certified.changed()).await, Ok(Ok(()))) {
                 return;
             }
         }

@@ -40,37 +40,37 @@ impl Create {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let identity = IdentityArgs { key: self.key.clone() };
         let session = Session::open_as(global, &identity, ADMINISTRATOR_KEY_FILE)?;
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
             let (membership, client) = FetchedMembership::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
-            let made = async {
+            let backup = async {
                 let slot = match &self.node {
                     Some(name) => find_node_slot(&membership, name)?,
                     None => choose_node(&membership, &client, &session.key.public()).await?,
                 };
-                await_backup(&client, slot, wait, output).await
+                await_backup(&client, slot, timeout, output).await
             };
-            let made = made.await;
+            let backup = backup.await;
             client.close().await;
-            print_backup(&made?, output)
+            print_backup(&backup?, output)
         })
     }
 }
 
 /// Polls the node until its backup is complete.
-async fn await_backup(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, CliError> {
-    let call = RequestBody::Backup { id: random::bytes()? };
-    let shown = Progress::new(output, "bytes", 0);
+async fn await_backup(client: &Client, slot: Slot, timeout: Duration, output: Output) -> Result<BackupState, CliError> {
+    let request = RequestBody::Backup { id: random::bytes()? };
+    let progress = Progress::new(output, "bytes", 0);
     loop {
-        match client.call_node(slot, call.clone(), wait).await? {
-            ResponseBody::Backup(BackupState::Running { done, total }) => shown.set(done, total),
+        match client.call_node(slot, request.clone(), timeout).await? {
+            ResponseBody::Backup(BackupState::Running { done, total }) => progress.set(done, total),
             ResponseBody::Backup(BackupState::Failed(reason)) => {
                 let text = format!("the backup failed: {reason}");
                 return Err(CliError::general("backup_failed", text));
             }
-            ResponseBody::Backup(made) => return Ok(made),
+            ResponseBody::Backup(state) => return Ok(state),
             ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => return Err(unexpected_response(&answer)),
+            response => return Err(unexpected_response(&response)),
         }
     }
 }
@@ -85,26 +85,30 @@ fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, CliError>
 /// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
 /// load.
 async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, CliError> {
-    let ours = |name: &str| {
+    let is_administered = |name: &str| {
         membership
             .organisations
             .iter()
-            .any(|one| one.name == name && one.key == *key)
+            .any(|organisation| organisation.name == name && organisation.key == *key)
     };
     // If the key administers no node, try them all: the node then reports the authorisation error.
-    let any = !membership.nodes.iter().any(|node| ours(&node.organisation));
-    let mut last = Err(CliError::usage("this network has no nodes"));
-    for node in membership.nodes.iter().filter(|node| any || ours(&node.organisation)) {
+    let try_all = !membership.nodes.iter().any(|node| is_administered(&node.organisation));
+    let mut fallback = Err(CliError::usage("this network has no nodes"));
+    for node in membership
+        .nodes
+        .iter()
+        .filter(|node| try_all || is_administered(&node.organisation))
+    {
         match client
             .call_node(node.slot, RequestBody::Status, NODE_PROBE_TIMEOUT)
             .await
         {
             Ok(ResponseBody::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
-            Ok(_) => last = Ok(node.slot),
-            Err(error) => last = last.map_err(|_| error.into()),
+            Ok(_) => fallback = Ok(node.slot),
+            Err(error) => fallback = fallback.map_err(|_| error.into()),
         }
     }
-    last
+    fallback
 }
 
 fn print_backup(state: &BackupState, output: Output) -> Result<(), CliError> {

@@ -56,18 +56,18 @@ impl Restore {
                     .node
             }
         };
-        let wish = InitOptions {
+        let options = InitOptions {
             dir: self.dir.clone(),
             name,
             address: self.address.clone(),
             listen,
             passphrase: self.passphrase.clone(),
         };
-        let shown = Progress::new(output, "bytes", 0);
-        let restored = restore(&self.backup, &self.genesis, &wish, &mut |done, total| {
-            shown.set(done, total);
+        let progress = Progress::new(output, "bytes", 0);
+        let restored = restore(&self.backup, &self.genesis, &options, &mut |done, total| {
+            progress.set(done, total);
         });
-        drop(shown);
+        drop(progress);
         self.print_result(&restored.map_err(restore_error)?, output)
     }
 

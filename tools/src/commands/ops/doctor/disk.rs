@@ -25,16 +25,16 @@ const LOW_SPACE_FACTOR: u64 = 8;
 
 pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosis> {
     let data = prepared.dir.join(DATA_DIR);
-    let mut findings = vec![check_store(&data, running)];
+    let mut diagnoses = vec![check_store(&data, running)];
     match statvfs(&data) {
-        Ok(answer) => {
-            let free = answer.f_bavail.saturating_mul(answer.f_frsize);
-            findings.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
+        Ok(stats) => {
+            let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+            diagnoses.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
         }
-        Err(error) => findings.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
+        Err(error) => diagnoses.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
     }
-    findings.extend(statfs(&data).ok().map(|answer| check_file_system(answer.f_type)));
-    findings.push(match measure_fsync_latency(&prepared.dir) {
+    diagnoses.extend(statfs(&data).ok().map(|stats| check_file_system(stats.f_type)));
+    diagnoses.push(match measure_fsync_latency(&prepared.dir) {
         Ok(median) => check_fsync_latency(median),
         Err(error) => {
             let text = format!("cannot write a file in the node directory: {error}");
@@ -45,7 +45,7 @@ pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosi
             )
         }
     });
-    findings
+    diagnoses
 }
 
 /// Checks that the store can be opened. Skipped for a running node, which has it open.
@@ -77,42 +77,42 @@ fn check_store(data: &Path, running: bool) -> Diagnosis {
     }
 }
 
-fn check_free_space(free: u64, floor: u64) -> Diagnosis {
+fn check_free_space(free_mib: u64, min_free_mib: u64) -> Diagnosis {
     const CHECK: &str = "room";
-    let said = format!("{free} MiB are free; below {floor} MiB the node stops accepting blocks");
-    if free < floor {
+    let detail = format!("{free_mib} MiB are free; below {min_free_mib} MiB the node stops accepting blocks");
+    if free_mib < min_free_mib {
         Diagnosis::failed(
             CHECK,
-            said,
+            detail,
             "free up space: move backups elsewhere, or enable pruning under [history] in node.toml",
         )
-    } else if free < floor.saturating_mul(LOW_SPACE_FACTOR) {
-        Diagnosis::warning(CHECK, said, "free up space, or plan for a larger disk")
+    } else if free_mib < min_free_mib.saturating_mul(LOW_SPACE_FACTOR) {
+        Diagnosis::warning(CHECK, detail, "free up space, or plan for a larger disk")
     } else {
-        Diagnosis::passed(CHECK, said)
+        Diagnosis::passed(CHECK, detail)
     }
 }
 
 /// Warns about network and in-memory file systems. `kind` is a magic number from `linux/magic.h`.
 fn check_file_system(kind: i64) -> Diagnosis {
     const CHECK: &str = "file system";
-    let doubtful = match kind {
+    let problem = match kind {
         0x6969 | 0xff53_4d42 | 0xfe53_4d42 => "is a network file system",
         0x0102_1994 | 0x8584_58f6 => "is in memory, so a reboot loses the data",
         _ => return Diagnosis::passed(CHECK, "on a local disk"),
     };
     let advice = "put the node's directory on a local disk that honours fsync";
-    Diagnosis::warning(CHECK, format!("it {doubtful}"), advice)
+    Diagnosis::warning(CHECK, format!("it {problem}"), advice)
 }
 
 fn check_fsync_latency(median: Duration) -> Diagnosis {
     const CHECK: &str = "synced write";
-    let said = format!("{:.2} ms for {WRITE_BYTES} bytes", median.as_secs_f64() * 1e3);
+    let detail = format!("{:.2} ms for {WRITE_BYTES} bytes", median.as_secs_f64() * 1e3);
     if median > SLOW_FSYNC {
         let advice = "every transaction waits for an fsync: use a disk with power-loss protection";
-        return Diagnosis::warning(CHECK, said, advice);
+        return Diagnosis::warning(CHECK, detail, advice);
     }
-    Diagnosis::passed(CHECK, said)
+    Diagnosis::passed(CHECK, detail)
 }
 
 /// Measures the median latency of a synced write, using an unnamed temporary file in `dir`.
@@ -120,10 +120,10 @@ fn measure_fsync_latency(dir: &Path) -> io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(dir)?;
     let mut times = Vec::new();
     for _ in 0..WRITES {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all(&[7; WRITE_BYTES])?;
         file.sync_data()?;
-        times.push(begun.elapsed());
+        times.push(started.elapsed());
     }
     times.sort_unstable();
     Ok(times.get(WRITES / 2).copied().unwrap_or_default())

@@ -20,27 +20,30 @@ const OVERHEAD_MIB: u64 = 600;
 /// `lock` is the file in the node's directory that a running node holds a lock on.
 pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Diagnosis> {
     let running = lock_holder(lock).and_then(|process| process.limits().ok());
-    let mut findings = vec![match running {
+    let mut diagnoses = vec![match running {
         Some(limits) => check_open_files("the running node", open_file_limit(&limits)),
         None => check_open_files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
-    if let (Some(config), Some(there)) = (config, memory_mib()) {
-        let wanted = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
-        findings.push(check_memory(there, u64::try_from(wanted).unwrap_or(u64::MAX)));
+    if let (Some(config), Some(total_mib)) = (config, memory_mib()) {
+        let configured_mib = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
+        diagnoses.push(check_memory(
+            total_mib,
+            u64::try_from(configured_mib).unwrap_or(u64::MAX),
+        ));
     }
     if let Some((config, dir)) = config.zip(lock.parent()) {
         let listeners = [
             config.http.as_ref().and_then(|http| http.tls.as_ref()),
             config.operations.tls.as_ref(),
         ];
-        findings.extend(
+        diagnoses.extend(
             listeners
                 .into_iter()
                 .flatten()
                 .filter_map(|tls| check_key_permissions(&dir.join(&tls.key))),
         );
     }
-    findings
+    diagnoses
 }
 
 /// Warns if other users have access to a TLS key. This does not stop the node from running.
@@ -48,8 +51,8 @@ fn check_key_permissions(path: &Path) -> Option<Diagnosis> {
     let mode = fs::metadata(path).ok()?.mode() & 0o7777;
     let path = path.display();
     (!key_file::is_private_mode(mode)).then(|| {
-        let said = format!("{path} is accessible to other users (mode {mode:04o})");
-        Diagnosis::warning("TLS key", said, format!("run: chmod 640 {path}"))
+        let detail = format!("{path} is accessible to other users (mode {mode:04o})");
+        Diagnosis::warning("TLS key", detail, format!("run: chmod 640 {path}"))
     })
 }
 
@@ -72,28 +75,28 @@ fn open_file_limit(limits: &Limits) -> Option<u64> {
     }
 }
 
-/// Checks the open-file limit `most` of the process `who`. `None` means unlimited.
-fn check_open_files(who: &str, most: Option<u64>) -> Diagnosis {
+/// Checks the open-file `limit` of `process`. `None` means unlimited.
+fn check_open_files(process: &str, limit: Option<u64>) -> Diagnosis {
     const CHECK: &str = "open files";
-    match most {
-        Some(most) if most < FILES => Diagnosis::warning(
+    match limit {
+        Some(limit) if limit < FILES => Diagnosis::warning(
             CHECK,
-            format!("{who} may open {most} files; a node should be allowed {FILES}"),
+            format!("{process} may open {limit} files; a node should be allowed {FILES}"),
             "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Diagnosis::passed(CHECK, format!("{who} may open at least {FILES} files")),
+        _ => Diagnosis::passed(CHECK, format!("{process} may open at least {FILES} files")),
     }
 }
 
-fn check_memory(there: u64, configured: u64) -> Diagnosis {
+fn check_memory(total_mib: u64, configured_mib: u64) -> Diagnosis {
     const CHECK: &str = "memory";
-    let wanted = configured.saturating_add(OVERHEAD_MIB);
-    let said = format!("{there} MiB; the node may use up to {wanted} MiB");
-    if there < wanted {
+    let needed_mib = configured_mib.saturating_add(OVERHEAD_MIB);
+    let detail = format!("{total_mib} MiB; the node may use up to {needed_mib} MiB");
+    if total_mib < needed_mib {
         let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or add memory";
-        return Diagnosis::warning(CHECK, said, advice);
+        return Diagnosis::warning(CHECK, detail, advice);
     }
-    Diagnosis::passed(CHECK, said)
+    Diagnosis::passed(CHECK, detail)
 }
 
 /// Total memory of the machine.

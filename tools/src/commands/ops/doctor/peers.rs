@@ -40,49 +40,49 @@ pub(super) fn run_checks(
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
-    let (told, chain_time) = block_on(async {
+    let (probes, chain_time) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
-        let any = Client::for_network(network, &key, settings())?;
-        any.resolve_names().await;
-        let (membership, client) = match FetchedMembership::read(&any, REQUEST_TIMEOUT).await {
+        let bootstrap_client = Client::for_network(network, &key, settings())?;
+        bootstrap_client.resolve_names().await;
+        let (membership, client) = match FetchedMembership::read(&bootstrap_client, REQUEST_TIMEOUT).await {
             Ok(FetchedMembership { membership, .. }) => {
                 let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
                 client.resolve_names().await;
                 (membership, client)
             }
-            Err(_) => (prepared.genesis.membership().clone(), any.clone()),
+            Err(_) => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
         };
-        let told = probe_all(&client, &membership).await;
-        let is_reachable = told.iter().any(|told| told.answer.is_ok());
+        let probes = probe_all(&client, &membership).await;
+        let is_reachable = probes.iter().any(|probe| probe.answer.is_ok());
         let chain_time = if is_reachable {
-            any.chain_time(REQUEST_TIMEOUT).await
+            bootstrap_client.chain_time(REQUEST_TIMEOUT).await
         } else {
             None
         };
         client.close().await;
-        any.close().await;
-        Ok((told, chain_time))
+        bootstrap_client.close().await;
+        Ok((probes, chain_time))
     })?;
-    let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = told
+    let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = probes
         .into_iter()
-        .partition(|told| is_own(&told.node, prepared.incarnation));
-    let mut findings: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running)).collect();
+        .partition(|probe| is_own(&probe.node, prepared.incarnation));
+    let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
-        findings.push(Diagnosis::warning(
+        diagnoses.push(Diagnosis::warning(
             "membership",
             "the network does not list this node",
             advice,
         ));
     }
-    findings.extend(others.iter().map(check_peer));
+    diagnoses.extend(others.iter().map(check_peer));
     if !others.is_empty() {
-        let ahead = others.iter().filter_map(|told| told.answer.as_ref().ok()?.2);
-        findings.push(check_clock_skew(ahead.collect()));
+        let ahead = others.iter().filter_map(|probe| probe.answer.as_ref().ok()?.2);
+        diagnoses.push(check_clock_skew(ahead.collect()));
     }
-    findings.extend(chain_time.and_then(check_chain_time));
-    findings.extend(check_versions(&own, &others));
-    Ok(findings)
+    diagnoses.extend(chain_time.and_then(check_chain_time));
+    diagnoses.extend(check_versions(&own, &others));
+    Ok(diagnoses)
 }
 
 fn is_own(node: &Node, incarnation: Incarnation) -> bool {
@@ -90,57 +90,57 @@ fn is_own(node: &Node, incarnation: Incarnation) -> bool {
 }
 
 async fn probe_all(client: &Client, membership: &Membership) -> Vec<NodeProbe> {
-    let asked = membership.nodes.iter().map(|node| {
+    let tasks = membership.nodes.iter().map(|node| {
         let (client, node) = (client.clone(), node.clone());
         tokio::spawn(async move {
             let answer = probe_node(&client, &node).await;
             NodeProbe { node, answer }
         })
     });
-    let asked: Vec<_> = asked.collect();
-    let mut told = Vec::new();
-    for answer in asked {
-        told.extend(answer.await);
+    let tasks: Vec<_> = tasks.collect();
+    let mut probes = Vec::new();
+    for task in tasks {
+        probes.extend(task.await);
     }
-    told
+    probes
 }
 
 async fn probe_node(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
-    let strange = |answer: ResponseBody| ClientError::Protocol {
+    let unexpected = |response: ResponseBody| ClientError::Protocol {
         node: node.name.clone(),
-        detail: format!("{answer:?}").chars().take(80).collect(),
+        detail: format!("{response:?}").chars().take(80).collect(),
     };
     let status = match client
         .call_node(node.slot, RequestBody::Status, REQUEST_TIMEOUT)
         .await?
     {
         ResponseBody::Status(status) => *status,
-        answer => return Err(strange(answer)),
+        response => return Err(unexpected(response)),
     };
     // The first request has opened the connection, so this measures the round trip without the handshake.
-    let (asked, before) = (Instant::now(), clock::wall());
-    let measures = client
+    let (started, before) = (Instant::now(), clock::wall());
+    let metrics = client
         .call_node(node.slot, RequestBody::Measures, REQUEST_TIMEOUT)
         .await;
-    let took = asked.elapsed();
-    let ahead = match measures {
-        Ok(ResponseBody::Measures(measures)) => ahead_ms(before.get(), took, &measures),
+    let round_trip = started.elapsed();
+    let ahead = match metrics {
+        Ok(ResponseBody::Measures(metrics)) => ahead_ms(before.get(), round_trip, &metrics),
         _ => None,
     };
-    Ok((status, took, ahead))
+    Ok((status, round_trip, ahead))
 }
 
 /// How far this machine's clock is ahead of the node's, assuming symmetric network latency.
-fn ahead_ms(before: u64, took: Duration, measures: &NodeMetrics) -> Option<i64> {
-    let half = u64::try_from(took.checked_div(2)?.as_millis()).ok()?;
-    let own = i64::try_from(before.checked_add(half)?).ok()?;
-    own.checked_sub(i64::try_from(measures.now.get()).ok()?)
+fn ahead_ms(sent_at_ms: u64, round_trip: Duration, metrics: &NodeMetrics) -> Option<i64> {
+    let half = u64::try_from(round_trip.checked_div(2)?.as_millis()).ok()?;
+    let own = i64::try_from(sent_at_ms.checked_add(half)?).ok()?;
+    own.checked_sub(i64::try_from(metrics.now.get()).ok()?)
 }
 
 /// Checks the status of the local node.
-fn check_local_node(told: &NodeProbe, running: bool) -> Diagnosis {
+fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
     const CHECK: &str = "this node";
-    match &told.answer {
+    match &probe.answer {
         Ok((status, ..)) if status.disk.full => Diagnosis::failed(
             CHECK,
             "is running, but accepts no blocks: its disk is full",
@@ -162,7 +162,7 @@ fn check_local_node(told: &NodeProbe, running: bool) -> Diagnosis {
             Diagnosis::passed(CHECK, text)
         }
         Err(error) if running => {
-            let text = format!("is running, but does not respond at {}: {error}", told.node.address);
+            let text = format!("is running, but does not respond at {}: {error}", probe.node.address);
             Diagnosis::failed(CHECK, text, "check its log; the other nodes also use this UDP address")
         }
         Err(_) => Diagnosis::warning(
@@ -173,15 +173,15 @@ fn check_local_node(told: &NodeProbe, running: bool) -> Diagnosis {
     }
 }
 
-fn check_peer(told: &NodeProbe) -> Diagnosis {
+fn check_peer(probe: &NodeProbe) -> Diagnosis {
     const CHECK: &str = "peer";
-    let Node { name, address, .. } = &told.node;
-    match &told.answer {
-        Ok((status, took, _)) => {
+    let Node { name, address, .. } = &probe.node;
+    match &probe.answer {
+        Ok((status, round_trip, _)) => {
             let text = format!(
                 "{name} at {address}: {}, {:.1} ms away",
                 status.role,
-                took.as_secs_f64() * 1e3
+                round_trip.as_secs_f64() * 1e3
             );
             Diagnosis::passed(CHECK, text)
         }
@@ -202,22 +202,22 @@ fn check_peer(told: &NodeProbe) -> Diagnosis {
 }
 
 /// Checks the median skew, so that one peer with a wrong clock does not count against this node.
-fn check_clock_skew(mut ahead: Vec<i64>) -> Diagnosis {
+fn check_clock_skew(mut offsets_ms: Vec<i64>) -> Diagnosis {
     const CHECK: &str = "clock";
-    ahead.sort_unstable();
-    let Some(off) = ahead.get(ahead.len() / 2).copied() else {
+    offsets_ms.sort_unstable();
+    let Some(median) = offsets_ms.get(offsets_ms.len() / 2).copied() else {
         let advice = "run a time synchronisation service; `timedatectl` shows whether one is active";
         return Diagnosis::warning(CHECK, "no other node reported its time", advice);
     };
-    let side = if off < 0 { "behind" } else { "ahead of" };
-    let said = format!("{} ms {side} the other nodes' clocks", off.unsigned_abs());
+    let side = if median < 0 { "behind" } else { "ahead of" };
+    let detail = format!("{} ms {side} the other nodes' clocks", median.unsigned_abs());
     let advice = "synchronise the clock with a time service (chrony, systemd-timesyncd)";
-    match off.saturating_abs() {
-        far if far >= SKEW_LIMIT_MS => {
-            Diagnosis::failed(CHECK, format!("{said}: the node does not stand for election"), advice)
+    match median.saturating_abs() {
+        skew if skew >= SKEW_LIMIT_MS => {
+            Diagnosis::failed(CHECK, format!("{detail}: the node does not stand for election"), advice)
         }
-        far if far >= SKEW_WARNING_MS => Diagnosis::warning(CHECK, said, advice),
-        _ => Diagnosis::passed(CHECK, said),
+        skew if skew >= SKEW_WARNING_MS => Diagnosis::warning(CHECK, detail, advice),
+        _ => Diagnosis::passed(CHECK, detail),
     }
 }
 
@@ -236,8 +236,8 @@ fn check_chain_time(time: TimeMs) -> Option<Diagnosis> {
 
 /// Warns if the nodes run different versions.
 fn check_versions(own: &[NodeProbe], others: &[NodeProbe]) -> Option<Diagnosis> {
-    let told = own.iter().chain(others);
-    let running = told.filter_map(|told| told.answer.as_ref().ok());
+    let probes = own.iter().chain(others);
+    let running = probes.filter_map(|probe| probe.answer.as_ref().ok());
     let mut versions: Vec<&str> = running.map(|(status, ..)| status.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();

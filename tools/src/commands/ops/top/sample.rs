@@ -84,35 +84,35 @@ impl NodeSampler {
 
     /// Polls all nodes concurrently.
     pub(super) async fn sample(&mut self) -> TopView {
-        let asked = self.membership.nodes.iter().map(|node| {
+        let requests = self.membership.nodes.iter().map(|node| {
             let (client, slot) = (self.client.clone(), node.slot);
             tokio::spawn(async move {
                 let status = client.call_node(slot, RequestBody::Status, REQUEST_TIMEOUT);
-                let measures = client.call_node(slot, RequestBody::Measures, REQUEST_TIMEOUT);
-                tokio::join!(status, measures)
+                let metrics = client.call_node(slot, RequestBody::Measures, REQUEST_TIMEOUT);
+                tokio::join!(status, metrics)
             })
         });
-        let asked: Vec<_> = asked.collect();
-        let (mut nodes, mut stages, mut leads) = (Vec::new(), Vec::new(), Term::default());
-        for (node, answers) in self.membership.nodes.iter().zip(asked) {
+        let requests: Vec<_> = requests.collect();
+        let (mut nodes, mut stages, mut leader_term) = (Vec::new(), Vec::new(), Term::default());
+        for (node, responses) in self.membership.nodes.iter().zip(requests) {
             let mut view = NodeView {
                 name: node.name.clone(),
                 ..NodeView::default()
             };
-            if let Ok((status, measures)) = answers.await {
+            if let Ok((status, metrics)) = responses.await {
                 if let Ok(ResponseBody::Status(status)) = status {
                     view.status = Some(*status);
                 }
-                if let Ok(ResponseBody::Measures(now)) = measures {
+                if let Ok(ResponseBody::Measures(now)) = metrics {
                     let then = self.previous.insert(node.slot, (Instant::now(), (*now).clone()));
                     // If CPU time has decreased, the node has restarted and its counters are not comparable.
                     let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
-                    if let Some((when, then)) = then {
-                        view.activity = Some(activity_between(&then, &now, when.elapsed()));
+                    if let Some((sampled_at, then)) = then {
+                        view.activity = Some(activity_between(&then, &now, sampled_at.elapsed()));
                         if let Some(status) = view.status.as_ref().filter(|status| status.leader == Some(status.slot))
-                            && status.term >= leads
+                            && status.term >= leader_term
                         {
-                            (stages, leads) = (stages_between(&then, &now), status.term);
+                            (stages, leader_term) = (stages_between(&then, &now), status.term);
                         }
                     }
                 }
@@ -133,8 +133,8 @@ impl NodeSampler {
     }
 }
 
-fn stage<'a>(measures: &'a NodeMetrics, name: &str) -> Option<&'a StageLatencySample> {
-    measures.stages.as_slice().iter().find(|stage| stage.name == name)
+fn stage<'a>(metrics: &'a NodeMetrics, name: &str) -> Option<&'a StageLatencySample> {
+    metrics.stages.as_slice().iter().find(|stage| stage.name == name)
 }
 
 fn quantiles(times: &LatencyHistogramSample) -> Option<(u64, u64)> {
@@ -148,7 +148,7 @@ pub(super) fn activity_between(then: &NodeMetrics, now: &NodeMetrics, elapsed: D
         Some(now.service.since(&then.service))
     };
     let executed = service("execution").map_or(0, |times| times.count);
-    let used = |measures: &NodeMetrics| measures.usage.user_ms.saturating_add(measures.usage.system_ms);
+    let used = |metrics: &NodeMetrics| metrics.usage.user_ms.saturating_add(metrics.usage.system_ms);
     NodeActivity {
         rate: executed.saturating_mul(1_000).checked_div(ms).unwrap_or(0),
         latency: service("node").and_then(|times| quantiles(&times)),
@@ -189,7 +189,7 @@ impl TopView {
         let nodes = self.nodes.iter().map(|node| {
             let status = node.status.as_ref();
             let of = |field: fn(&NodeStatus) -> String| status.map(field);
-            let latency = node.activity.and_then(|since| since.latency);
+            let latency = node.activity.and_then(|activity| activity.latency);
             json!({
                 "name": node.name,
                 "role": of(|status| status.role.clone()),
@@ -198,10 +198,10 @@ impl TopView {
                 "behind": status.map(|status| highest.saturating_sub(status.executed.height.get()).to_string()),
                 "certified": of(|status| status.certified.to_string()),
                 "waiting": of(|status| status.waiting.to_string()),
-                "rate": node.activity.map(|since| since.rate),
+                "rate": node.activity.map(|activity| activity.rate),
                 "latency_us": latency.map(|(p50, p99)| json!({"p50": p50, "p99": p99})),
-                "processor_percent": node.activity.map(|since| since.cpu_percent),
-                "memory": node.activity.map(|since| since.memory.to_string()),
+                "processor_percent": node.activity.map(|activity| activity.cpu_percent),
+                "memory": node.activity.map(|activity| activity.memory.to_string()),
             })
         });
         json!({"network": self.network, "nodes": nodes.collect::<Vec<_>>()})

@@ -105,10 +105,10 @@ fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'
 
 fn row(node: &NodeView, highest: u64) -> Row<'static> {
     let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
-    let since = |field: &dyn Fn(&super::sample::NodeActivity) -> String| {
+    let of_activity = |field: &dyn Fn(&super::sample::NodeActivity) -> String| {
         node.activity.as_ref().map_or_else(|| "-".to_owned(), field)
     };
-    let (half, most) = format_quantiles(node.activity.and_then(|since| since.latency));
+    let (p50, p99) = format_quantiles(node.activity.and_then(|activity| activity.latency));
     let role = node
         .status
         .as_ref()
@@ -127,12 +127,12 @@ fn row(node: &NodeView, highest: u64) -> Row<'static> {
         of(&|status| status.executed.height.to_string()),
         of(&|status| highest.saturating_sub(status.executed.height.get()).to_string()),
         of(&|status| status.certified.to_string()),
-        since(&|since| since.rate.to_string()),
+        of_activity(&|activity| activity.rate.to_string()),
         of(&|status| status.waiting.to_string()),
-        half,
-        most,
-        since(&|since| format!("{} %", since.cpu_percent)),
-        since(&|since| format!("{} MiB", since.memory >> 20)),
+        p50,
+        p99,
+        of_activity(&|activity| format!("{} %", activity.cpu_percent)),
+        of_activity(&|activity| format!("{} MiB", activity.memory >> 20)),
     ];
     Row::new(cells).style(Style::new().fg(colour))
 }
@@ -140,7 +140,7 @@ fn row(node: &NodeView, highest: u64) -> Row<'static> {
 fn format_quantiles(times: Option<(u64, u64)>) -> (String, String) {
     times.map_or_else(
         || ("-".to_owned(), "-".to_owned()),
-        |(half, most)| (format_micros(half), format_micros(most)),
+        |(p50, p99)| (format_micros(p50), format_micros(p99)),
     )
 }
 
