@@ -207,33 +207,33 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) fn run(self, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
         match self {
-            Self::Network(verb) => verb.run(global, *output),
-            Self::Node(verb) => verb.run(global, *output),
-            Self::Member(verb) => verb.run(global, *output),
-            Self::Organisation(verb) => verb.run(global, *output),
-            Self::Namespace(verb) => verb.run(global, *output),
-            Self::Parameter(verb) => verb.run(global, *output),
-            Self::Request(verb) => verb.run(global, *output),
-            Self::Key(verb) => verb.run(*output),
-            Self::Genesis(verb) => verb.run(*output),
-            Self::Tx(verb) => verb.run(global, *output),
-            Self::Receipt(verb) => verb.run(global, *output),
-            Self::Evidence(verb) => verb.run(*output),
-            Self::Proof(verb) => verb.run(*output),
-            Self::Get(verb) => verb.run(global, *output),
-            Self::Scan(verb) => verb.run(global, *output),
-            Self::History(verb) => verb.run(global, *output),
-            Self::Block(verb) => verb.run(global, *output),
-            Self::Watch(verb) => verb.run(global, *output),
-            Self::Top(verb) => verb.run(global, *output),
-            Self::Doctor(verb) => verb.run(*output),
-            Self::Verify(verb) => verb.run(global, *output),
-            Self::Export(verb) => verb.run(*output),
-            Self::Import(verb) => verb.run(*output),
-            Self::Backup(verb) => verb.run(global, *output),
-            Self::Bench(verb) => verb.run(global, *output),
-            Self::Completions(verb) => verb.run(Cli::command(), *output),
-            Self::Man(verb) => verb.run(Cli::command(), *output),
+            Self::Network(command) => command.run(global, *output),
+            Self::Node(command) => command.run(global, *output),
+            Self::Member(command) => command.run(global, *output),
+            Self::Organisation(command) => command.run(global, *output),
+            Self::Namespace(command) => command.run(global, *output),
+            Self::Parameter(command) => command.run(global, *output),
+            Self::Request(command) => command.run(global, *output),
+            Self::Key(command) => command.run(*output),
+            Self::Genesis(command) => command.run(*output),
+            Self::Tx(command) => command.run(global, *output),
+            Self::Receipt(command) => command.run(global, *output),
+            Self::Evidence(command) => command.run(*output),
+            Self::Proof(command) => command.run(*output),
+            Self::Get(command) => command.run(global, *output),
+            Self::Scan(command) => command.run(global, *output),
+            Self::History(command) => command.run(global, *output),
+            Self::Block(command) => command.run(global, *output),
+            Self::Watch(command) => command.run(global, *output),
+            Self::Top(command) => command.run(global, *output),
+            Self::Doctor(command) => command.run(*output),
+            Self::Verify(command) => command.run(global, *output),
+            Self::Export(command) => command.run(*output),
+            Self::Import(command) => command.run(*output),
+            Self::Backup(command) => command.run(global, *output),
+            Self::Bench(command) => command.run(global, *output),
+            Self::Completions(command) => command.run(Cli::command(), *output),
+            Self::Man(command) => command.run(Cli::command(), *output),
         }
     }
 }
@@ -243,8 +243,8 @@ impl Command {
 /// # Errors
 /// Returns the exit code after printing the help, the version or a usage error.
 pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
-    let words: Vec<OsString> = std::env::args_os().collect();
-    let error = match Cli::try_parse_from(&words) {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    let error = match Cli::try_parse_from(&args) {
         Ok(mut cli) => {
             cli.global.network = cli.global.network.filter(|path| !path.as_os_str().is_empty());
             let output = Output::new(cli.global.output);
@@ -252,7 +252,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
         }
         Err(error) => error,
     };
-    let output = Output::new(if wants_json(&words) {
+    let output = Output::new(if wants_json(&args) {
         OutputFormat::Json
     } else {
         OutputFormat::Text
@@ -282,13 +282,13 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
 }
 
 /// Whether JSON output was requested on a command line that failed to parse.
-fn wants_json(words: &[OsString]) -> bool {
-    let by_option = words
+fn wants_json(args: &[OsString]) -> bool {
+    let by_option = args
         .iter()
-        .zip(words.iter().skip(1))
+        .zip(args.iter().skip(1))
         .any(|(option, value)| option == "--output" && value == "json");
     let by_variable = || std::env::var_os("QUIPU_OUTPUT").is_some_and(|value| value == "json");
-    by_option || words.iter().any(|word| word == "--output=json") || by_variable()
+    by_option || args.iter().any(|arg| arg == "--output=json") || by_variable()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use quipu_ledger::codec::DecodeError;
 /// Clock skew up to which the network's time is not reported as being ahead.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// Advice for an error of the operating system while a store is read or written.
+/// The hint for an operating system error while reading or writing a store.
 pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not of the data; check the limit on \
                                            open files (`ulimit -n`), free memory and disk space, file permissions and \
                                            the disk, then try again";
@@ -241,9 +241,9 @@ impl From<Rejection> for CliError {
 }
 
 impl From<ChangeRejection> for CliError {
-    fn from(refusal: ChangeRejection) -> Self {
-        let (code, failure) = (refusal.code(), refusal.to_string());
-        let hint = match refusal {
+    fn from(rejection: ChangeRejection) -> Self {
+        let (code, failure) = (rejection.code(), rejection.to_string());
+        let hint = match rejection {
             ChangeRejection::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
             ChangeRejection::Invalid(_) => {
                 "check the current membership with `quipu node list` and `quipu member list`, then request the \

@@ -17,8 +17,8 @@
 //! | [`args`], [`input`], [`records`] | Shared arguments, input files, and the CSV and JSON readers |
 //! | [`output`], [`error`] | Text and JSON output, and errors |
 //!
-//! All output goes through [`output`]: data to standard output, and everything else to standard error. Every failure
-//! becomes an [`error::CliError`], which carries the exit code and a hint for the user.
+//! The [`output`] module writes data to standard output, and everything else to standard error. Every failure becomes
+//! an [`error::CliError`], which carries the exit code and a hint for the user.
 #![forbid(unsafe_code)]
 
 mod args;
@@ -33,7 +33,8 @@ mod session;
 
 use std::process::ExitCode;
 
-/// Takes a quarter off the time of `quipu verify --level replay`, where one thread frees what another has made.
+/// Cuts the run time of `quipu verify --level replay` by a quarter. That command frees memory on a different thread
+/// than the one that allocated it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,8 +1,8 @@
-//! All output of the command line: data goes to standard output as text or JSON, and everything else to standard error.
+//! Output of the command line: data goes to standard output as text or JSON, and everything else to standard error.
 //!
-//! No other module writes to either stream. In JSON, heights, terms, counts and positions are strings, while
-//! measurements (seconds, rates, latencies) and process ids are numbers. Hex has no `0x` prefix. A closed pipe never
-//! causes a panic.
+//! Subcommands write through this module, except that `export` streams to standard output directly. In JSON, heights,
+//! terms, counts and positions are strings, while measurements (seconds, rates, latencies) and process ids are numbers.
+//! Hex has no `0x` prefix. A closed pipe never causes a panic.
 
 pub(crate) mod atomic_file;
 pub(crate) mod describe;
@@ -64,11 +64,11 @@ impl Output {
         }
     }
 
-    /// Like [`Self::data`], for a subcommand with side effects. If the write fails, the error starts with `done`, so
+    /// Like [`Self::data`], for a subcommand with side effects. If the write fails, the error starts with `effect`, so
     /// that the user knows that the work succeeded.
-    pub(crate) fn done(self, json: &Value, text: impl Display, done: impl Display) -> Result<(), CliError> {
+    pub(crate) fn done(self, json: &Value, text: impl Display, effect: impl Display) -> Result<(), CliError> {
         self.data(json, text).map_err(|failure| CliError {
-            message: format!("{done}, but {}", failure.message),
+            message: format!("{effect}, but {}", failure.message),
             ..failure
         })
     }

@@ -33,15 +33,16 @@ pub(crate) use self::row::Row;
 use self::table::CsvRecords;
 use crate::error::CliError;
 
-/// Longest line or record in bytes of UTF-8. It exceeds a transaction's limit because only one field may be stored.
+/// Maximum length of a line or record, in bytes of UTF-8. It is above the transaction size limit, because `--value` can
+/// select one small field of a large record.
 const MAX_RECORD_BYTES: usize = 16 << 20;
-/// Most columns of a CSV row.
+/// Maximum number of columns in a CSV row.
 const MAX_COLUMNS: usize = 65_536;
 /// The header is searched for in this many non-blank rows at the start.
 const SAMPLE_ROWS: usize = 100;
 /// The search also ends after this many bytes.
 const SAMPLE_BYTES: usize = 1 << 20;
-/// Most bytes accepted from a pipe, which is copied to a temporary file.
+/// Maximum number of bytes accepted from a pipe, which is copied to a temporary file.
 const MAX_PIPE_BYTES: u64 = 1 << 30;
 /// Largest ratio of decompressed to compressed size.
 const MAX_GZIP_RATIO: u64 = 250;
@@ -74,7 +75,7 @@ struct DetectedFormat {
 impl Rows {
     /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
     pub(crate) fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, CliError> {
-        Self::detect(input, options, key).map_err(|problem| input.to_cli_error(problem))
+        Self::detect(input, options, key).map_err(|error| input.to_cli_error(error))
     }
 
     fn detect(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, InputError> {
@@ -148,6 +149,6 @@ impl Iterator for Rows {
             RowSource::Objects(objects) => objects.next(),
         };
         self.failed = row.is_err();
-        row.map_err(|problem| self.input.to_cli_error(problem)).transpose()
+        row.map_err(|error| self.input.to_cli_error(error)).transpose()
     }
 }

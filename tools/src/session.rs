@@ -50,21 +50,25 @@ impl Session {
         Self::open_as(global, identity, CLIENT_KEY_FILE)
     }
 
-    /// Like [`Self::open`], but in a development network the default key file is `own_key`.
-    pub(crate) fn open_as(global: &GlobalArgs, identity: &IdentityArgs, own_key: &str) -> Result<Self, CliError> {
+    /// Like [`Self::open`], but in a development network the default key file is `default_key_file`.
+    pub(crate) fn open_as(
+        global: &GlobalArgs,
+        identity: &IdentityArgs,
+        default_key_file: &str,
+    ) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
-        let key = key_of(global, identity, own_key)?.ok_or_else(missing_key_error)?;
+        let key = key_of(global, identity, default_key_file)?.ok_or_else(missing_key_error)?;
         Self::new(global, genesis, key)
     }
 
-    /// Like [`Self::open`], but uses `other` if no key was given and the network has no default key.
+    /// Like [`Self::open`], but uses `fallback_key` if no key was given and the network has no default key.
     pub(crate) fn open_or(
         global: &GlobalArgs,
         identity: &IdentityArgs,
-        other: Option<&SecretKey>,
+        fallback_key: Option<&SecretKey>,
     ) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
-        let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| other.cloned());
+        let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| fallback_key.cloned());
         Self::new(global, genesis, key.ok_or_else(missing_key_error)?)
     }
 
@@ -138,24 +142,24 @@ impl Session {
     }
 
     /// The current membership, as a node reports it. Returns `None` if no node gives it in time.
-    pub(crate) async fn membership(&self, consistency: Consistency, wait: Duration) -> Option<Membership> {
-        let block = async |call| match self.call(call, wait).await {
+    pub(crate) async fn membership(&self, consistency: Consistency, timeout: Duration) -> Option<Membership> {
+        let block = async |request| match self.call(request, timeout).await {
             Ok(ResponseBody::Block { block, .. }) => Block::decode(&block?).ok(),
             _ => None,
         };
-        let call = match consistency {
+        let request = match consistency {
             Consistency::Linearizable => RequestBody::Membership,
-            // `Call::Membership` needs a leader.
+            // `RequestBody::Membership` needs a leader, so follow the last block's reference to its membership block.
             Consistency::Local => RequestBody::Block {
                 height: Some(block(RequestBody::Block { height: None }).await?.header().membership),
             },
         };
-        block(call).await?.membership().cloned()
+        block(request).await?.membership().cloned()
     }
 
     /// Sends a request to any node. "Unavailable" and "busy" responses become errors.
-    pub(crate) async fn call(&self, call: RequestBody, wait: Duration) -> Result<ResponseBody, CliError> {
-        match self.client.call(call, wait).await? {
+    pub(crate) async fn call(&self, request: RequestBody, timeout: Duration) -> Result<ResponseBody, CliError> {
+        match self.client.call(request, timeout).await? {
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
                 let busy: CliError = Rejection::Busy { retry_after_ms }.into();
@@ -164,7 +168,7 @@ impl Session {
                     ..busy
                 })
             }
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 }
@@ -178,9 +182,9 @@ pub(crate) fn missing_key_error() -> CliError {
     CliError::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
 }
 
-/// Loads the key given on the command line, or else the file `own_key` of a development network.
-fn key_of(global: &GlobalArgs, identity: &IdentityArgs, own_key: &str) -> Result<Option<SecretKey>, CliError> {
-    let (_, default) = locate(global, own_key)?;
+/// Loads the key given on the command line, or else the file `default_key_file` of a development network.
+fn key_of(global: &GlobalArgs, identity: &IdentityArgs, default_key_file: &str) -> Result<Option<SecretKey>, CliError> {
+    let (_, default) = locate(global, default_key_file)?;
     let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
     given
         .or(default)
@@ -188,9 +192,9 @@ fn key_of(global: &GlobalArgs, identity: &IdentityArgs, own_key: &str) -> Result
         .transpose()
 }
 
-/// Returns the path of the genesis given on the command line, and the path of `own_key` if the network directory has
-/// that file.
-fn locate(global: &GlobalArgs, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), CliError> {
+/// Returns the path of the genesis given on the command line, and the path of `default_key_file` if the network
+/// directory has that file.
+fn locate(global: &GlobalArgs, default_key_file: &str) -> Result<(PathBuf, Option<PathBuf>), CliError> {
     let Some(network) = &global.network else {
         return Err(CliError::usage("no network was given")
             .hint("give --network or QUIPU_NETWORK: the directory of `quipu network up`, or a genesis file"));
@@ -209,7 +213,7 @@ fn locate(global: &GlobalArgs, own_key: &str) -> Result<(PathBuf, Option<PathBuf
             network.display()
         )));
     }
-    let key = network.join(own_key);
+    let key = network.join(default_key_file);
     Ok((genesis, key.is_file().then_some(key)))
 }
 
@@ -254,8 +258,8 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Re
 }
 
 /// The error for a response whose type does not match the request.
-pub(crate) fn unexpected_response(answer: &ResponseBody) -> CliError {
-    let mut text = format!("{answer:?}");
+pub(crate) fn unexpected_response(response: &ResponseBody) -> CliError {
+    let mut text = format!("{response:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
     CliError::general("protocol", format!("the node sent an unexpected response: {text}"))
         .hint("the node uses a different protocol version; use the quipu binary from the node's release")

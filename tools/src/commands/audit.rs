@@ -1,4 +1,4 @@
-//! Commands that verify: chains, receipts, state proofs, evidence and exports.
+//! Audit commands: verification of chains, receipts, state proofs and evidence, and the export and import of a chain.
 
 pub(crate) mod evidence;
 pub(crate) mod export;

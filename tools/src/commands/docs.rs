@@ -61,6 +61,8 @@ fn write_all(command: &clap::Command, dir: &Path) -> Result<(), CliError> {
     let path = dir.join(format!("{name}.1"));
     std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
     std::fs::write(&path, render_page(command)?).map_err(|error| CliError::file(&path, "write", &error))?;
-    let mut verbs = command.get_subcommands().filter(|verb| verb.get_name() != "help");
-    verbs.try_for_each(|verb| write_all(verb, dir))
+    let mut subcommands = command
+        .get_subcommands()
+        .filter(|subcommand| subcommand.get_name() != "help");
+    subcommands.try_for_each(|subcommand| write_all(subcommand, dir))
 }

@@ -1,4 +1,4 @@
-//! Commands that found a network and change its membership: keys, genesis, nodes, members and parameters.
+//! Commands that create a network and change its membership: keys, genesis, nodes, members and parameters.
 
 pub(crate) mod genesis;
 pub(crate) mod key;

@@ -21,7 +21,7 @@ pub(crate) struct AtomicFile {
     path: PathBuf,
     temp_path: PathBuf,
     /// Holds the lock.
-    create: File,
+    locked_file: File,
 }
 
 impl AtomicFile {
@@ -38,23 +38,23 @@ impl AtomicFile {
         let mut hidden = OsString::from(".");
         hidden.push(name);
         hidden.push(".unfinished");
-        let draft = path.with_file_name(hidden);
-        let failed = |error: io::Error| match error.kind() {
+        let temp_path = path.with_file_name(hidden);
+        let create_error = |error: io::Error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 let text = format!("another process is writing {}", path.display());
                 CliError::general("exists", text).hint("wait for it to finish, or choose another name")
             }
             _ => CliError::file(path, "create", &error),
         };
-        let file = create_locked(&draft).map_err(failed)?;
+        let file = create_locked(&temp_path).map_err(create_error)?;
         let writer = file.try_clone();
         let path = path.to_owned();
-        let begun = Self {
+        let atomic_file = Self {
             path,
-            temp_path: draft,
-            create: file,
+            temp_path,
+            locked_file: file,
         };
-        Ok((begun, writer.map_err(CliError::from)?))
+        Ok((atomic_file, writer.map_err(CliError::from)?))
     }
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
@@ -76,21 +76,21 @@ impl AtomicFile {
 /// Removes an uncommitted file. If that fails, the next run removes it.
 impl Drop for AtomicFile {
     fn drop(&mut self) {
-        if is_at(&self.create, &self.temp_path) {
-            let _left = fs::remove_file(&self.temp_path);
+        if is_at(&self.locked_file, &self.temp_path) {
+            let _best_effort = fs::remove_file(&self.temp_path);
         }
     }
 }
 
 /// Creates and locks the temporary file, replacing an abandoned one. Fails with `AlreadyExists` if another process
 /// holds its lock.
-fn create_locked(draft: &Path) -> io::Result<File> {
-    if let Ok(found) = draft.symlink_metadata() {
-        let left = found.is_file().then(|| File::open(draft).ok()).flatten();
-        let _locked = left.map(|left| lock(left, draft)).transpose()?;
-        fs::remove_file(draft)?;
+fn create_locked(temp_path: &Path) -> io::Result<File> {
+    if let Ok(metadata) = temp_path.symlink_metadata() {
+        let existing = metadata.is_file().then(|| File::open(temp_path).ok()).flatten();
+        let _locked = existing.map(|existing| lock(existing, temp_path)).transpose()?;
+        fs::remove_file(temp_path)?;
     }
-    lock(File::create_new(draft)?, draft)
+    lock(File::create_new(temp_path)?, temp_path)
 }
 
 fn lock(file: File, path: &Path) -> io::Result<File> {

@@ -60,8 +60,8 @@ pub(crate) struct Contacts(pub(crate) Vec<SeedNode>);
 /// Parses a comma-separated list of `KEY@HOST:PORT`. An empty value, such as an empty environment variable, gives an
 /// empty list.
 pub(crate) fn read_contacts(text: &str) -> Result<Contacts, String> {
-    let named = text.split(',').filter(|text| !text.trim().is_empty());
-    let contacts = named.map(|text| read_contact(text.trim()));
+    let entries = text.split(',').filter(|text| !text.trim().is_empty());
+    let contacts = entries.map(|text| read_contact(text.trim()));
     contacts.collect::<Result<_, _>>().map(Contacts)
 }
 
@@ -99,7 +99,9 @@ pub(crate) fn read_block_ref(text: &str) -> Result<(Height, Hash), String> {
 
 /// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`. A bare number is seconds.
 pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
-    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text
+        .find(|character: char| !character.is_ascii_digit())
+        .unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
     let scale = match unit.trim() {
         "ms" => Some(1),

@@ -11,15 +11,15 @@ use super::format::{bytes_json, version_json};
 pub(crate) fn membership_json(membership: &Membership) -> Value {
     let organisations = membership.organisations.iter();
     let organisations: Vec<Value> = organisations
-        .map(|one| json!({"name": one.name, "key": one.key.to_string()}))
+        .map(|entry| json!({"name": entry.name, "key": entry.key.to_string()}))
         .collect();
-    let member = |one: &quipu_ledger::membership::Member| {
-        let key = one.key.to_string();
-        json!({"name": one.name, "organisation": one.organisation, "key": key, "roles": one.roles})
+    let member = |entry: &quipu_ledger::membership::Member| {
+        let key = entry.key.to_string();
+        json!({"name": entry.name, "organisation": entry.organisation, "key": key, "roles": entry.roles})
     };
-    let namespace = |one: &quipu_ledger::membership::NamespaceRights| {
-        let writers: Vec<String> = one.writers.iter().map(text::write_grant).collect();
-        json!({"name": one.name.as_str(), "writers": writers})
+    let namespace = |entry: &quipu_ledger::membership::NamespaceRights| {
+        let writers: Vec<String> = entry.writers.iter().map(text::write_grant).collect();
+        json!({"name": entry.name.as_str(), "writers": writers})
     };
     json!({
         "organisations": organisations,

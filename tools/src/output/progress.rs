@@ -8,33 +8,33 @@ use crate::output::Output;
 pub(crate) struct Progress(Option<ProgressBar>);
 
 impl Progress {
-    /// Creates a bar for `total` steps, labelled `what`.
-    pub(crate) fn new(output: Output, what: &'static str, total: u64) -> Self {
-        let shape = "{msg:>12} [{bar:32}] {human_pos}/{human_len} {per_sec} {eta}";
+    /// Creates a bar for `total` steps, labelled `label`.
+    pub(crate) fn new(output: Output, label: &'static str, total: u64) -> Self {
+        let template = "{msg:>12} [{bar:32}] {human_pos}/{human_len} {per_sec} {eta}";
         Self::with(
             output,
-            what,
+            label,
             // A bar of length zero would be drawn as complete.
             ProgressBar::with_draw_target(Some(total.max(1)), ProgressDrawTarget::hidden()),
-            shape,
+            template,
         )
     }
 
     /// Creates a spinner for work of unknown length.
-    pub(crate) fn spinner(output: Output, what: &'static str) -> Self {
+    pub(crate) fn spinner(output: Output, label: &'static str) -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-        Self::with(output, what, bar, "{msg:>12} {spinner} {elapsed}")
+        Self::with(output, label, bar, "{msg:>12} {spinner} {elapsed}")
     }
 
-    fn with(output: Output, what: &'static str, bar: ProgressBar, shape: &str) -> Self {
+    fn with(output: Output, label: &'static str, bar: ProgressBar, template: &str) -> Self {
         if !output.is_interactive() {
             return Self(None);
         }
         bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(10));
-        if let Ok(style) = ProgressStyle::with_template(shape) {
+        if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        bar.set_message(what);
+        bar.set_message(label);
         bar.enable_steady_tick(std::time::Duration::from_millis(120));
         Self(Some(bar))
     }
@@ -52,9 +52,9 @@ impl Progress {
         }
     }
 
-    pub(crate) fn message(&self, what: &'static str) {
+    pub(crate) fn message(&self, label: &'static str) {
         if let Some(bar) = &self.0 {
-            bar.set_message(what);
+            bar.set_message(label);
         }
     }
 }

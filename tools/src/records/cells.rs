@@ -117,7 +117,7 @@ impl CellReader {
             scanner.scan(&line.text, line.number).map_err(syntax)?;
         }
         scanner.end_field();
-        // The line end in front keeps the crate from taking U+FEFF in a first field for a byte order mark.
+        // The leading newline keeps the `csv` crate from treating U+FEFF in the first field as a byte order mark.
         let queue = self.splitter.get_mut();
         queue.push_back(b'\n');
         queue.extend(&scanner.row);
@@ -154,9 +154,9 @@ struct Scanner {
     opened: u64,
     previous: u8,
     delimiters: usize,
-    /// Delimiters that a field follows without a space.
+    /// The number of delimiters that are followed by a field without a space.
     tight_after: usize,
-    /// Delimiters that follow a space.
+    /// The number of delimiters that follow a space.
     spaced_before: usize,
 }
 

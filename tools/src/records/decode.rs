@@ -127,12 +127,12 @@ impl TextDecoder {
     pub(super) fn next(&mut self, line: u64) -> Result<Option<String>, InputError> {
         if self.invalid {
             let text = format!("is not {}", self.encoding.name());
-            let advice = if self.encoding == Encoding::Standard(UTF_8) && !self.bom {
+            let hint = if self.encoding == Encoding::Standard(UTF_8) && !self.bom {
                 "try --encoding windows-1252 (Excel in Western Europe and the Americas), or name another encoding"
             } else {
                 "the file is truncated, or it is in another encoding; see --encoding"
             };
-            return Err(InputError::at(line, text).with_hint(advice));
+            return Err(InputError::at(line, text).with_hint(hint));
         }
         if self.ended {
             return Ok(None);

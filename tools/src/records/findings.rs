@@ -7,7 +7,7 @@ use quipu_ledger::display;
 
 use crate::output::Output;
 
-/// Longest piece of the user's text that a message repeats, in characters.
+/// Maximum number of characters of the user's text that a message quotes.
 const QUOTED_CHARS: usize = 60;
 
 /// Why an input is rejected. `RecordInput::to_cli_error` adds the file's name.
@@ -40,9 +40,9 @@ impl InputError {
     }
 
     /// Replaces the default hint, "correct the file".
-    pub(crate) fn with_hint(mut self, what: impl Display) -> Self {
+    pub(crate) fn with_hint(mut self, hint: impl Display) -> Self {
         if let Self::Content { advice, .. } = &mut self {
-            *advice = what.to_string();
+            *advice = hint.to_string();
         }
         self
     }
@@ -125,8 +125,8 @@ impl InputDiagnostics {
 
     /// Warns about a line. `text` continues the sentence "line N ...".
     pub(crate) fn warn_at(&mut self, line: u64, text: &'static str) {
-        match self.repeated.iter_mut().find(|known| known.text == text) {
-            Some(known) => known.more = known.more.saturating_add(1),
+        match self.repeated.iter_mut().find(|warning| warning.text == text) {
+            Some(warning) => warning.more = warning.more.saturating_add(1),
             None => self.repeated.push(RepeatedWarning {
                 text,
                 first_line: line,

@@ -93,7 +93,7 @@ fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, InputError> {
     let value = text.strip_prefix("sep=").unwrap_or_default();
     // A spreadsheet that saves the line again pads it with delimiters.
     let delimiter = value.split_at_checked(1).and_then(|(first, rest)| {
-        let is_padded = rest.trim_end().chars().all(|letter| first.starts_with(letter));
+        let is_padded = rest.trim_end().chars().all(|character| first.starts_with(character));
         is_padded.then(|| parse_delimiter(first).ok()).flatten()
     });
     Ok(delimiter.or_else(|| parse_delimiter(value).ok()))
@@ -231,8 +231,8 @@ impl CsvSample {
         if let Some(row) = above.iter().find(|row| !is_title(row)) {
             let (key, names) = (quoted(key), listed(row.cells.iter()));
             let text = format!("has no field {key}; it has {names}. Line {line} has it, but may be data");
-            let advice = format!("if line {line} is the header, pass --header-line {line}");
-            return Err(InputError::at(row.line, text).with_hint(advice));
+            let hint = format!("if line {line} is the header, pass --header-line {line}");
+            return Err(InputError::at(row.line, text).with_hint(hint));
         }
         let malformed_above = self.error.as_ref().is_some_and(|(at, _)| (1..line).contains(at));
         if last.is_some() || malformed_above {

@@ -32,7 +32,7 @@ enum InputKind {
 }
 
 struct Pipe {
-    /// `None` after the end: a terminal would otherwise be asked for more.
+    /// `None` after end of file, because reading a terminal again would wait for more input.
     source: Option<Box<dyn Read + Send>>,
     copied: u64,
     limit: u64,
@@ -44,9 +44,9 @@ impl RecordInput {
         if path == Path::new("-") {
             return Self::from_pipe(Path::new("standard input"), Box::new(io::stdin()), MAX_PIPE_BYTES);
         }
-        let failed = |error| CliError::file(path, "read", &error);
-        let file = File::open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
+        let read_error = |error| CliError::file(path, "read", &error);
+        let file = File::open(path).map_err(read_error)?;
+        let metadata = file.metadata().map_err(read_error)?;
         if !metadata.is_file() {
             return Self::from_pipe(path, Box::new(file), MAX_PIPE_BYTES);
         }
@@ -160,9 +160,9 @@ impl Pipe {
 }
 
 fn copy_failed(error: &io::Error) -> io::Error {
-    let folder = std::env::temp_dir();
+    let dir = std::env::temp_dir();
     io::Error::other(format!(
         "it must be copied to {} (set TMPDIR to change that), which failed: {error}",
-        folder.display()
+        dir.display()
     ))
 }

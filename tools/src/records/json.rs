@@ -22,11 +22,11 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<RecordFormat, 
     let (mut sample, mut first_line) = (String::new(), 1);
     for _ in 0..MAX_RECORD_BYTES {
         match lines.next_char() {
-            Ok(Some((line, letter))) if sample.is_empty() => {
+            Ok(Some((line, character))) if sample.is_empty() => {
                 first_line = line;
-                sample.extend(Some(letter).filter(|letter| !is_padding(*letter)));
+                sample.extend(Some(character).filter(|character| !is_padding(*character)));
             }
-            Ok(Some((_, letter))) if sample.len() < DETECTION_BYTES => sample.push(letter),
+            Ok(Some((_, character))) if sample.len() < DETECTION_BYTES => sample.push(character),
             Err(problem) if sample.is_empty() => return Err(problem),
             // Ignore an error here: the format's reader hits it again and reports it at the right position.
             _ => break,
@@ -37,7 +37,7 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<RecordFormat, 
     if first.starts_with("```") {
         return Err(InputError::at(first_line, "is a Markdown code fence").with_hint("remove both fences"));
     }
-    let second = sample.chars().skip(1).find(|letter| !letter.is_whitespace());
+    let second = sample.chars().skip(1).find(|character| !character.is_whitespace());
     let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= DETECTION_BYTES;
     let is_incomplete = |text| serde_json::from_str::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
     let is_record = |row: &str| row.starts_with("{\"") && members(row.trim_end_matches(',')).is_ok();
@@ -74,13 +74,13 @@ enum JsonPosition {
 
 impl JsonRecords {
     pub(super) fn new(lines: Lines, format: RecordFormat) -> Self {
-        let place = (format == RecordFormat::Json).then_some(JsonPosition::Top);
-        Self { lines, position: place }
+        let position = (format == RecordFormat::Json).then_some(JsonPosition::Top);
+        Self { lines, position }
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Row>, InputError> {
         match self.position {
-            Some(place) => self.next_in_document(place),
+            Some(position) => self.next_in_document(position),
             None => self.next_line(),
         }
     }
@@ -95,10 +95,10 @@ impl JsonRecords {
         Ok(None)
     }
 
-    fn next_in_document(&mut self, mut place: JsonPosition) -> Result<Option<Row>, InputError> {
-        while let Some((line, letter)) = self.lines.next_char()? {
-            place = match (place, letter) {
-                _ if is_padding(letter) => place,
+    fn next_in_document(&mut self, mut position: JsonPosition) -> Result<Option<Row>, InputError> {
+        while let Some((line, character)) = self.lines.next_char()? {
+            position = match (position, character) {
+                _ if is_padding(character) => position,
                 (JsonPosition::Top, '[') => JsonPosition::Bracket(line),
                 (JsonPosition::Element(opened), ',') => JsonPosition::Comma(opened),
                 (JsonPosition::Bracket(_) | JsonPosition::Element(_), ']') => JsonPosition::Top,
@@ -107,17 +107,17 @@ impl JsonRecords {
                     return self.read_object(line, JsonPosition::Element(opened));
                 }
                 _ => {
-                    let expected = match (place, letter) {
+                    let expected = match (position, character) {
                         (JsonPosition::Element(_), _) => "where a comma or ']' is expected",
                         (JsonPosition::Comma(_), ']') => "after a trailing comma",
                         _ => "where a JSON object is expected",
                     };
-                    let text = format!("has {} {expected}", quoted(&letter.to_string()));
+                    let text = format!("has {} {expected}", quoted(&character.to_string()));
                     return Err(InputError::at(line, text));
                 }
             };
         }
-        match place {
+        match position {
             JsonPosition::Top => Ok(None),
             JsonPosition::Bracket(opened) | JsonPosition::Element(opened) | JsonPosition::Comma(opened) => {
                 Err(InputError::at(opened, "opens a JSON array that is never closed")
@@ -130,14 +130,14 @@ impl JsonRecords {
     fn read_object(&mut self, line: u64, after: JsonPosition) -> Result<Option<Row>, InputError> {
         let (mut text, mut depth, mut in_string, mut escaped) = ("{".to_owned(), 1_usize, false, false);
         while depth > 0
-            && let Some((_, letter)) = self.lines.next_char()?
+            && let Some((_, character)) = self.lines.next_char()?
         {
-            text.push(letter);
+            text.push(character);
             if text.len() > MAX_RECORD_BYTES {
                 validate_start(&text, line)?;
                 return Err(too_long(line, "opens a JSON object that is not closed within"));
             }
-            match letter {
+            match character {
                 _ if escaped => escaped = false,
                 '\\' => escaped = in_string,
                 '"' => in_string = !in_string,
@@ -148,7 +148,7 @@ impl JsonRecords {
         }
         self.position = Some(after);
         validate(&text, line)?;
-        row(compact(&text).map_err(|what| InputError::at(line, what))?, line).map(Some)
+        row(compact(&text).map_err(|error| InputError::at(line, error))?, line).map(Some)
     }
 }
 
@@ -170,7 +170,7 @@ fn validate(text: &str, line: u64) -> Result<(), InputError> {
     Ok(())
 }
 
-/// The problem of the record `text`, which starts in `line`.
+/// Describes a syntax error in the record `text`, which starts in `line`.
 fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> InputError {
     let message = error.to_string();
     let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
@@ -193,7 +193,9 @@ fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> InputError 
     let cause = match text.trim() {
         text if text.starts_with("//") || text.starts_with('#') => "it is a comment".to_owned(),
         text if text.starts_with('\0') => "it contains NUL bytes".to_owned(),
-        text if text.ends_with("},") && error.is_syntax() => format!("{cause}; is the comma at its end too many?"),
+        text if text.ends_with("},") && error.is_syntax() => {
+            format!("{cause}; remove the comma at the end of the line")
+        }
         _ if error.is_eof() => "the record that starts there is incomplete".to_owned(),
         _ if at > line => format!("{cause}, in the record that starts in line {line}"),
         _ => format!("{cause}, at byte {} of the record", error.column()),
@@ -202,9 +204,9 @@ fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> InputError 
 }
 
 fn row(text: String, line: u64) -> Result<Row, InputError> {
-    let members = members(&text).map_err(|what| InputError::at(line, what))?;
-    let mut known = BTreeSet::new();
-    if let Some((twice, _)) = members.iter().find(|(name, _)| !known.insert(name)) {
+    let members = members(&text).map_err(|error| InputError::at(line, error))?;
+    let mut seen = BTreeSet::new();
+    if let Some((twice, _)) = members.iter().find(|(name, _)| !seen.insert(name)) {
         return Err(InputError::at(line, format!("has the field {} twice", quoted(twice))));
     }
     Ok(Row::from_object(line, text, members))

@@ -42,8 +42,8 @@ impl Line {
 }
 
 /// White space, the invisible characters that copying from web pages leaves, and the end-of-file mark of DOS.
-pub(super) fn is_padding(letter: char) -> bool {
-    letter.is_whitespace() || matches!(letter, BOM | '\u{200b}' | '\u{2060}' | '\u{1a}')
+pub(super) fn is_padding(character: char) -> bool {
+    character.is_whitespace() || matches!(character, BOM | '\u{200b}' | '\u{2060}' | '\u{1a}')
 }
 
 /// The error for a line or record that exceeds `MAX_RECORD_BYTES`.
@@ -92,15 +92,15 @@ impl Lines {
     }
 
     fn take_char(&mut self) -> Result<Option<char>, InputError> {
-        let Some(letter) = self.rest()?.chars().next() else {
+        let Some(character) = self.rest()?.chars().next() else {
             return Ok(None);
         };
-        self.offset = self.offset.saturating_add(letter.len_utf8());
-        if letter == '\r' || (letter == '\n' && !self.after_cr) {
+        self.offset = self.offset.saturating_add(character.len_utf8());
+        if character == '\r' || (character == '\n' && !self.after_cr) {
             self.number = self.number.saturating_add(1);
         }
-        self.after_cr = letter == '\r';
-        Ok(Some(letter))
+        self.after_cr = character == '\r';
+        Ok(Some(character))
     }
 
     /// The next character and its line. Do not mix with `next_line`.
@@ -109,7 +109,7 @@ impl Lines {
             let line = self.number;
             match self.take_char()? {
                 Some(_) if self.is_skipped(line) => {}
-                letter => return Ok(letter.map(|letter| (line, letter))),
+                character => return Ok(character.map(|character| (line, character))),
             }
         }
     }

@@ -83,17 +83,17 @@ impl Row {
         match self.content {
             RowContent::Cells(..) => Ok(written.into()),
             RowContent::Object(..) => json::bytes(written)
-                .map_err(|what| InputError::at(self.line, format!("has a field {} that {what}", quoted(name)))),
+                .map_err(|problem| InputError::at(self.line, format!("has a field {} that {problem}", quoted(name)))),
         }
     }
 
     /// The field as a key, and whether white space was removed around it. That is done only in CSV.
     pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), InputError> {
         let written = self.raw_field(name)?;
-        let refuse = |what| {
+        let refuse = |problem| {
             Err(InputError::at(
                 self.line,
-                format!("has a field {} that {what}", quoted(name)),
+                format!("has a field {} that {problem}", quoted(name)),
             ))
         };
         match &self.content {
@@ -111,7 +111,7 @@ impl Row {
     }
 
     fn raw_field(&self, name: &str) -> Result<&str, InputError> {
-        let field = self.fields().find(|(known, _)| *known == name);
+        let field = self.fields().find(|(field_name, _)| *field_name == name);
         field.map(|(_, written)| written).ok_or_else(|| {
             let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
             InputError::at(self.names_line(), text)
@@ -138,20 +138,20 @@ pub(super) fn same_name(one: &str, other: &str) -> bool {
     one == other || (!other.is_empty() && normalise_name(one) == normalise_name(other))
 }
 
-/// The index of `wanted` in `names`, which are in `line`. An exact match wins over all others.
-pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option<usize>, InputError> {
+/// The index of `target` in `names`, which are in `line`. An exact match wins over all others.
+pub(super) fn position(names: &[&str], target: &str, line: u64) -> Result<Option<usize>, InputError> {
     let matches: Vec<(usize, &str)> = names
         .iter()
         .copied()
         .enumerate()
-        .filter(|(_, name)| same_name(name, wanted))
+        .filter(|(_, name)| same_name(name, target))
         .collect();
-    match (matches.iter().find(|(_, name)| *name == wanted), matches.as_slice()) {
+    match (matches.iter().find(|(_, name)| *name == target), matches.as_slice()) {
         (Some((index, _)), _) | (None, [(index, _)]) => Ok(Some(*index)),
         (None, []) => Ok(None),
         (None, _) => {
             let names = listed(matches.iter().map(|(_, name)| *name));
-            let text = format!("has several fields that match {}: {names}", quoted(wanted));
+            let text = format!("has several fields that match {}: {names}", quoted(target));
             Err(InputError::at(line, text).with_hint("spell the name exactly as the file does"))
         }
     }

@@ -133,19 +133,19 @@ impl RowHeuristics {
         // Detect a row with a single value whose pattern differs from that of the previous key.
         let is_odd = has_gaps || (key.contains(' ') && !self.keys_have_spaces);
         let is_lone = filled == 1 && is_odd && !is_first && key_pattern(key) != key_pattern(&self.last_key);
-        let is_rule = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));
+        let is_divider = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));
         let underlines = |cell: &str| cell.is_empty() || cell.contains("--") || cell.contains("==");
         let refuse = |what| {
-            let advice = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
-            Err(InputError::at(line, format!("{what}: {}", quoted(label))).with_hint(advice))
+            let hint = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
+            Err(InputError::at(line, format!("{what}: {}", quoted(label))).with_hint(hint))
         };
         if is_total && key.is_empty() {
             return refuse("looks like a row of totals");
         } else if is_total && key == label.trim() && self.has_column_sum(row) {
             return refuse("is a row of totals");
-        } else if is_rule && is_first && filled > 1 && !has_gaps && row.cells.iter().all(underlines) {
+        } else if is_divider && is_first && filled > 1 && !has_gaps && row.cells.iter().all(underlines) {
             return refuse("looks like a dividing line");
-        } else if is_rule {
+        } else if is_divider {
             findings.warn_at(
                 line,
                 "may be a dividing line, but is read as a record; see --skip-lines",
@@ -196,18 +196,18 @@ impl RowHeuristics {
         let after_key = width.saturating_sub(self.key_column).saturating_sub(1);
         let from_start = common_key_pattern(lines().filter_map(|line| line.split(self.delimiter).nth(self.key_column)));
         let from_end = common_key_pattern(lines().filter_map(|line| line.rsplit(self.delimiter).nth(after_key)));
-        let shapes: Vec<String> = from_start.into_iter().chain(from_end).collect();
+        let patterns: Vec<String> = from_start.into_iter().chain(from_end).collect();
         // With two columns, the lines of an address or a letter have all fields by chance.
-        let is_strong = |shape: &String| match (width > 2, shape.contains('9')) {
+        let is_strong = |pattern: &String| match (width > 2, pattern.contains('9')) {
             (true, has_digits) => has_digits || (is_exact && count > 2),
-            (false, has_digits) => has_digits && is_exact && shape != "9",
+            (false, has_digits) => has_digits && is_exact && pattern != "9",
         };
-        if shapes.iter().any(is_strong) {
+        if patterns.iter().any(is_strong) {
             let text = format!("opens a quoted field that joins {count} lines, each of which looks like a record");
             return Err(InputError::at(row.line, text)
                 .with_hint("correct the stray quotes, or pass --allow-multiline if the lines are one record"));
         }
-        if is_exact || !shapes.is_empty() {
+        if is_exact || !patterns.is_empty() {
             let text = "starts a record of several lines that each have all fields; check it for stray quotes";
             findings.warn_at(row.line, text);
         }
@@ -224,17 +224,19 @@ fn number(cell: &str) -> Option<f64> {
 
 /// The pattern of the keys, if they all have the same one.
 fn common_key_pattern(keys: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
-    let mut shapes = keys.map(|key| key_pattern(key.as_ref()));
-    shapes.next().filter(|first| shapes.all(|shape| shape == *first))
+    let mut patterns = keys.map(|key| key_pattern(key.as_ref()));
+    patterns
+        .next()
+        .filter(|first| patterns.all(|pattern| pattern == *first))
 }
 
 /// The pattern of a key, with `a` for a run of letters and `9` for a run of digits: `INV-204` gives `a-9`.
 fn key_pattern(key: &str) -> String {
     let mut classes: Vec<char> = (key.trim().trim_matches('"').chars())
-        .map(|letter| match letter {
-            _ if letter.is_numeric() => '9',
-            _ if letter.is_alphabetic() => 'a',
-            _ => letter,
+        .map(|character| match character {
+            _ if character.is_numeric() => '9',
+            _ if character.is_alphabetic() => 'a',
+            _ => character,
         })
         .collect();
     classes.dedup();

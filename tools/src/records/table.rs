@@ -52,18 +52,18 @@ impl CsvRecords {
         if !options.keep_empty_columns {
             drop_empty_columns(&mut columns, open, &header, findings)?;
         }
-        let mut known = BTreeSet::new();
-        if let Some((_, twice)) = columns.iter().find(|(_, name)| !known.insert(name)) {
-            let text = match twice.as_str() {
+        let mut seen = BTreeSet::new();
+        if let Some((_, duplicate)) = columns.iter().find(|(_, name)| !seen.insert(name)) {
+            let text = match duplicate.as_str() {
                 "" => "has more than one column without a name".to_owned(),
-                _ => format!("names the field {} twice", quoted(twice)),
+                _ => format!("names the field {} twice", quoted(duplicate)),
             };
             return Err(InputError::at(line, text).with_hint("give each column a name of its own"));
         }
         let names: Vec<&str> = columns.iter().map(|(_, name)| name.as_str()).collect();
-        let found = position(&names, key, line)?;
+        let key_index = position(&names, key, line)?;
         let missing = || InputError::at(line, format!("has no field {}", quoted(key)));
-        let (key_column, _) = *found.and_then(|index| columns.get(index)).ok_or_else(missing)?;
+        let (key_column, _) = *key_index.and_then(|index| columns.get(index)).ok_or_else(missing)?;
         Ok(Self {
             reader: rows_below(open, &header)?,
             suspects: RowHeuristics::new(&header, key_column, options),
@@ -165,9 +165,9 @@ fn drop_empty_columns(
             // One unnamed column is usual: pandas and R write their index so. But if the first row has no value after
             // the last name, a later one is probably there because an unquoted delimiter has shifted its row.
             if has_unnamed_field || (index >= header.row.span() && !is_first_row) {
-                let advice = "give the column a name, or put fields that contain the delimiter in double quotes; see \
+                let hint = "give the column a name, or put fields that contain the delimiter in double quotes; see \
                               also --keep-empty-columns";
-                return Err(InputError::at(row.line, text).with_hint(advice));
+                return Err(InputError::at(row.line, text).with_hint(hint));
             }
             has_unnamed_field = true;
             findings.warn(format!("line {} {text}; the field's name is \"\"", row.line));

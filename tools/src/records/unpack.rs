@@ -59,9 +59,9 @@ pub(super) fn open(input: &RecordInput, compression: Option<Compression>) -> Res
     };
     let mut head = Vec::new();
     rest.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    for (offset, signature, kind, advice) in SIGNATURES {
+    for (offset, signature, kind, hint) in SIGNATURES {
         if head.get(*offset..).is_some_and(|bytes| bytes.starts_with(signature)) {
-            return Err(InputError::whole(format!("is {kind}, not CSV or JSON")).with_hint(advice));
+            return Err(InputError::whole(format!("is {kind}, not CSV or JSON")).with_hint(hint));
         }
     }
     let head = Cursor::new(head);

@@ -21,14 +21,14 @@ pub(crate) struct BlockWithOutcomes {
 }
 
 /// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
-pub(crate) fn decode_block_response(answer: ResponseBody) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
+pub(crate) fn decode_block_response(response: ResponseBody) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
     let ResponseBody::Block {
         block,
         outcomes,
         height,
-    } = answer
+    } = response
     else {
-        return Err(unexpected_response(&answer));
+        return Err(unexpected_response(&response));
     };
     let Some(bytes) = block else { return Ok((None, height)) };
     let block = block::Block::decode(&bytes).map_err(|error| {
@@ -44,7 +44,7 @@ impl BlockWithOutcomes {
     /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
     pub(crate) fn detailed_json(&self, origins: &[TransactionOrigin]) -> Value {
         let details = self.statuses(origins);
-        let details = details.map(|(receipt, origin)| TransactionOrigin::transaction_json(Some(origin), &receipt));
+        let details = details.map(|(status, origin)| TransactionOrigin::transaction_json(Some(origin), &status));
         with_fields(self.json(), [("transaction_details", details.collect())])
     }
 
@@ -55,13 +55,13 @@ impl BlockWithOutcomes {
         let (height, block) = (self.block.header().height, self.block.hash());
         let transactions = (0..).zip(origins).zip(&self.outcomes);
         transactions.map(move |((position, origin), outcome)| {
-            let receipt = TransactionStatus {
+            let status = TransactionStatus {
                 id: origin.transaction.id(),
                 version: Version { height, position },
                 outcome: *outcome,
                 block,
             };
-            (receipt, origin)
+            (status, origin)
         })
     }
 
@@ -110,10 +110,10 @@ impl BlockWithOutcomes {
 
     /// An indented line for each transaction. Each starts with a line break.
     pub(crate) fn transaction_lines(&self, origins: &[TransactionOrigin]) -> String {
-        let line = |(receipt, origin): (TransactionStatus, &TransactionOrigin)| {
-            let (position, outcome) = (receipt.version.position, outcome_text(receipt.outcome));
-            let (sender, summary) = (origin.sender_text(), origin.summary(receipt.outcome));
-            format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", receipt.id)
+        let line = |(status, origin): (TransactionStatus, &TransactionOrigin)| {
+            let (position, outcome) = (status.version.position, outcome_text(status.outcome));
+            let (sender, summary) = (origin.sender_text(), origin.summary(status.outcome));
+            format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", status.id)
         };
         self.statuses(origins).map(line).collect()
     }
@@ -127,20 +127,20 @@ impl BlockWithOutcomes {
             .iter()
             .filter(|outcome| **outcome != Outcome::Applied)
             .count();
-        let what = match header.kind {
+        let contents = match header.kind {
             BlockKind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
             BlockKind::Transactions => format!("{count} transactions"),
             BlockKind::Opening => format!("node {} leads term {}", header.proposer, header.term),
             BlockKind::Membership => "membership".to_owned(),
         };
         let (time, hash) = (time_text(header.time), self.block.hash());
-        let line = format!("{}\t{time}\t{hash}\t{what}", header.height);
+        let line = format!("{}\t{time}\t{hash}\t{contents}", header.height);
         let transactions: Vec<_> = self.statuses(origins).collect();
         if transactions.is_empty() {
             return line;
         }
-        let summaries = short_list(&transactions, "; ", |(receipt, origin)| {
-            format!("{}: {}", origin.sender_text(), origin.summary(receipt.outcome))
+        let summaries = short_list(&transactions, "; ", |(status, origin)| {
+            format!("{}: {}", origin.sender_text(), origin.summary(status.outcome))
         });
         format!("{line}\t{summaries}")
     }
@@ -164,21 +164,21 @@ pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
 }
 
 /// The JSON form of an executed transaction's status.
-pub(crate) fn status_json(receipt: &TransactionStatus) -> Value {
-    let reason = failure_reason(receipt).map(Reason::code);
+pub(crate) fn status_json(status: &TransactionStatus) -> Value {
+    let reason = failure_reason(status).map(Reason::code);
     json!({
-        "id": receipt.id.to_string(),
+        "id": status.id.to_string(),
         "status": if reason.is_none() { "applied" } else { "failed" },
         "reason": reason,
-        "failed_operation": failed_operation(receipt.outcome).map(|index| index.to_string()),
-        "height": receipt.version.height.to_string(),
-        "position": receipt.version.position.to_string(),
-        "block": receipt.block.to_string(),
+        "failed_operation": failed_operation(status.outcome).map(|index| index.to_string()),
+        "height": status.version.height.to_string(),
+        "position": status.version.position.to_string(),
+        "block": status.block.to_string(),
     })
 }
 
-pub(crate) const fn failure_reason(receipt: &TransactionStatus) -> Option<Reason> {
-    match receipt.outcome {
+pub(crate) const fn failure_reason(status: &TransactionStatus) -> Option<Reason> {
+    match status.outcome {
         Outcome::Applied => None,
         Outcome::Failed(reason) => Some(reason),
     }

@@ -56,114 +56,115 @@ fn ago(age: Duration) -> TimeMs {
     TimeMs(clock::wall().get().saturating_sub(age))
 }
 
-/// Repeats `call` until a quorum has certified the block that the proof needs, or `wait` elapses. `what` names the
-/// subject in the error message.
+/// Repeats `request` until a quorum has certified the block that the proof needs, or `timeout` elapses. `subject` names
+/// the subject in the error message.
 pub(crate) async fn request_certified(
     session: &Session,
-    call: RequestBody,
-    wait: Duration,
-    what: &str,
+    request: RequestBody,
+    timeout: Duration,
+    subject: &str,
 ) -> Result<ResponseBody, CliError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut is_first_attempt = true;
     loop {
-        let left = wait.saturating_sub(begun.elapsed());
-        match session.call(call.clone(), left).await? {
-            ResponseBody::NotCertified if left > POLL_INTERVAL => {
-                if std::mem::take(&mut is_first_attempt) && matches!(call, RequestBody::ProveState { .. }) {
-                    extend_new_chain(session, left.div_f32(4.0).min(REFRESH_TIMEOUT)).await;
+        let remaining = timeout.saturating_sub(started.elapsed());
+        match session.call(request.clone(), remaining).await? {
+            ResponseBody::NotCertified if remaining > POLL_INTERVAL => {
+                if std::mem::take(&mut is_first_attempt) && matches!(request, RequestBody::ProveState { .. }) {
+                    extend_new_chain(session, remaining.div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             ResponseBody::NotCertified => {
-                let text = format!("{what} is committed, but a quorum has not certified its result yet");
+                let text = format!("{subject} is committed, but a quorum has not certified its result yet");
                 return Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(
                     "try again, or increase --timeout; `quipu network status` shows each node's certified \
                          height",
                 ));
             }
-            answer => return Ok(answer),
+            response => return Ok(response),
         }
     }
 }
 
 /// Requests an empty block if no header commits to a state after the genesis yet. A new network without transactions
 /// would otherwise never produce the block that a state proof needs.
-async fn extend_new_chain(session: &Session, wait: Duration) {
-    let newest = session.call(RequestBody::Block { height: None }, wait).await;
+async fn extend_new_chain(session: &Session, timeout: Duration) {
+    let newest = session.call(RequestBody::Block { height: None }, timeout).await;
     if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::decode_block_response)
         && newest.block.header().executed.height == Height::ZERO
     {
-        request_fresh_block(session, newest.block.header().time.plus(1), wait).await;
+        request_fresh_block(session, newest.block.header().time.plus(1), timeout).await;
     }
 }
 
 /// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
-async fn request_fresh_block(session: &Session, time: TimeMs, wait: Duration) {
+async fn request_fresh_block(session: &Session, time: TimeMs, timeout: Duration) {
     // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
     // executed.
     let lookup = RequestBody::Lookup {
         id: TransactionId(Hash::ZERO),
         expires_at: Some(time),
     };
-    let _best_effort = session.call(lookup, wait).await;
+    let _best_effort = session.call(lookup, timeout).await;
 }
 
 /// The result of verifying a receipt or a proof that a node has sent.
 pub(crate) type ProofResult<T> = Result<T, StateProofError>;
 
 /// Calls `fetch` with the remaining time until its result meets `max_age`. Each time the result is too old, this asks
-/// the network for a fresh block. Returns the last result if no fresh block arrives within `wait`.
+/// the network for a fresh block. Returns the last result if no fresh block arrives within `timeout`.
 pub(crate) async fn fetch_fresh<T>(
     session: &Session,
     max_age: Option<Duration>,
-    wait: Duration,
+    timeout: Duration,
     fetch: impl AsyncFn(Duration) -> Result<ProofResult<T>, CliError>,
 ) -> Result<ProofResult<T>, CliError> {
-    let begun = Instant::now();
-    let left = || wait.saturating_sub(begun.elapsed());
+    let started = Instant::now();
+    let remaining = || timeout.saturating_sub(started.elapsed());
     // No block can be zero seconds old by the time it is verified.
     let can_refresh = max_age.is_some_and(|age| !age.is_zero());
     // A sole voter timestamps the block with the requested time, so request a recent one.
     let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
-    let mut verdict = fetch(wait).await?;
+    let mut verdict = fetch(timeout).await?;
     while let Err(StateProofError::Certification(ReceiptError::TooOld { not_before, .. })) = verdict
         && can_refresh
-        && left() > POLL_INTERVAL
+        && remaining() > POLL_INTERVAL
     {
-        request_fresh_block(session, not_before.max(recently), left().min(REFRESH_TIMEOUT)).await;
+        request_fresh_block(session, not_before.max(recently), remaining().min(REFRESH_TIMEOUT)).await;
         tokio::time::sleep(POLL_INTERVAL).await;
-        verdict = match fetch(left()).await {
-            Err(_) if left() <= POLL_INTERVAL => break,
+        verdict = match fetch(remaining()).await {
+            Err(_) if remaining() <= POLL_INTERVAL => break,
             fetched => fetched?,
         };
     }
     Ok(verdict)
 }
 
-/// The error for a failed verification. `what` is `receipt` or `proof`, and `from` names the file or node it came from.
-pub(crate) fn verification_error(from: &str, what: &str, fault: &StateProofError) -> CliError {
-    let (code, message) = if fault.is_invalid() {
+/// The error for a failed verification. `kind` is `receipt` or `proof`, and `source` names the file or node it came
+/// from.
+pub(crate) fn verification_error(source: &str, kind: &str, error: &StateProofError) -> CliError {
+    let (code, message) = if error.is_invalid() {
         (
-            format!("false_{what}"),
-            format!("{from}: the {what} is invalid: {fault}"),
+            format!("false_{kind}"),
+            format!("{source}: the {kind} is invalid: {error}"),
         )
     } else {
-        let message = format!("{from}: the {what} is insufficient: {}", describe_error(fault));
+        let message = format!("{source}: the {kind} is insufficient: {}", describe_error(error));
         ("not_proven".to_owned(), message)
     };
-    let hint = match fault {
+    let hint = match error {
         StateProofError::Certification(ReceiptError::NotShown { certified, .. }) => format!(
             "get it again with the same --trust, or compare its block {certified} with `quipu block show \
                  {certified}` on a node that you trust"
         ),
         StateProofError::Certification(ReceiptError::TooOld { .. }) => format!(
-            "get the {what} with --max-age, which asks an idle network for a fresh block; if that fails, \
+            "get the {kind} with --max-age, which asks an idle network for a fresh block; if that fails, \
                  allow a greater age, and check this machine's clock and `quipu network status`"
         ),
         StateProofError::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
         StateProofError::Certification(ReceiptError::NeedsTrust(_)) => format!(
-            "if you know that block from a trusted source, pass it with --trust; otherwise get the {what} \
+            "if you know that block from a trusted source, pass it with --trust; otherwise get the {kind} \
                  again without --trust"
         ),
         _ => "do not rely on it; ask the nodes of another organisation".to_owned(),
@@ -172,8 +173,8 @@ pub(crate) fn verification_error(from: &str, what: &str, fault: &StateProofError
 }
 
 /// Formats the error, with timestamps as dates.
-fn describe_error(fault: &StateProofError) -> String {
-    match fault {
+fn describe_error(error: &StateProofError) -> String {
+    match error {
         StateProofError::Certification(ReceiptError::TooOld { time, not_before }) => format!(
             "its certified block is dated {}, which is before {}",
             time_text(*time),

@@ -33,14 +33,14 @@ impl FetchedMembership {
     }
 
     /// Reads the active membership from any node.
-    pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, CliError> {
-        let answer = match client.call(RequestBody::Membership, wait).await? {
+    pub(crate) async fn read(client: &Client, timeout: Duration) -> Result<Self, CliError> {
+        let response = match client.call(RequestBody::Membership, timeout).await? {
             ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => answer,
+            response => response,
         };
-        let (found, _) = crate::rpc::block::decode_block_response(answer)?;
-        let found = found.ok_or_else(|| CliError::general("protocol", "the node has no membership"))?;
-        Self::from_block(found.block)
+        let (executed, _) = crate::rpc::block::decode_block_response(response)?;
+        let executed = executed.ok_or_else(|| CliError::general("protocol", "the node has no membership"))?;
+        Self::from_block(executed.block)
     }
 
     /// Connects to the network given on the command line and reads its membership.
@@ -49,11 +49,14 @@ impl FetchedMembership {
         session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
     }
 
-    /// Returns the active membership and a client for its nodes. If no node responds within `wait`, returns the genesis
-    /// membership and the session's client, which knows about rotated keys.
-    pub(crate) async fn read_or_genesis(session: &Session, wait: Duration) -> Result<(Membership, Client), CliError> {
+    /// Returns the active membership and a client for its nodes. If no node responds within `timeout`, returns the
+    /// genesis membership and the session's client, which knows about rotated keys.
+    pub(crate) async fn read_or_genesis(
+        session: &Session,
+        timeout: Duration,
+    ) -> Result<(Membership, Client), CliError> {
         session.client.resolve_names().await;
-        let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
+        let Ok(Self { membership, .. }) = Self::read(&session.client, timeout).await else {
             return Ok((session.genesis.membership().clone(), session.client.clone()));
         };
         let client = session.client_for(&membership)?;

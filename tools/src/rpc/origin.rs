@@ -98,10 +98,10 @@ impl TransactionOrigin {
 
     /// An executed transaction as `tx show`, `block show` and `watch` write it. Without an origin, the fields that come
     /// from the block are null.
-    pub(crate) fn transaction_json(origin: Option<&Self>, receipt: &TransactionStatus) -> Value {
+    pub(crate) fn transaction_json(origin: Option<&Self>, status: &TransactionStatus) -> Value {
         let operations = origin.map(|origin| operations_json(origin.operations()));
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
-        let json = with_fields(status_json(receipt), Self::fields(origin));
+        let json = with_fields(status_json(status), Self::fields(origin));
         with_fields(json, [("operations", operations.into()), ("memo", memo.into())])
     }
 

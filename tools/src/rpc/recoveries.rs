@@ -20,24 +20,26 @@ use crate::output::format::time_text;
 pub(crate) async fn fetch_recoveries(
     client: &Client,
     height: Height,
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<Vec<RecoverySummary>, CliError> {
-    let mut found = Vec::new();
+    let mut recoveries = Vec::new();
     let mut next = Some(height);
     while let Some(height) = next {
-        let answer = client.call(RequestBody::Block { height: Some(height) }, wait).await?;
-        let Some(block) = crate::rpc::block::decode_block_response(answer)?
+        let response = client
+            .call(RequestBody::Block { height: Some(height) }, timeout)
+            .await?;
+        let Some(block) = crate::rpc::block::decode_block_response(response)?
             .0
             .map(|executed| executed.block)
         else {
             break;
         };
-        found.extend(RecoverySummary::of(&block));
+        recoveries.extend(RecoverySummary::of(&block));
         // Heights must decrease, so that a faulty node cannot cause an endless loop.
         next = previous_membership_height(&block).filter(|before| *before < height);
     }
-    found.reverse();
-    Ok(found)
+    recoveries.reverse();
+    Ok(recoveries)
 }
 
 fn previous_membership_height(block: &Block) -> Option<Height> {
@@ -48,13 +50,13 @@ fn previous_membership_height(block: &Block) -> Option<Height> {
 }
 
 pub(crate) fn to_json(recoveries: &[RecoverySummary]) -> Value {
-    let recovery = |one: &RecoverySummary| {
+    let recovery = |summary: &RecoverySummary| {
         json!({
-            "height": one.height.to_string(),
-            "time": time_text(one.time),
-            "survivor": one.survivor,
-            "organisations": one.organisations,
-            "certified": one.certified.to_string(),
+            "height": summary.height.to_string(),
+            "time": time_text(summary.time),
+            "survivor": summary.survivor,
+            "organisations": summary.organisations,
+            "certified": summary.certified.to_string(),
         })
     };
     recoveries.iter().map(recovery).collect()
@@ -62,17 +64,17 @@ pub(crate) fn to_json(recoveries: &[RecoverySummary]) -> Value {
 
 /// One line per recovery, each starting with a line break.
 pub(crate) fn lines(recoveries: &[RecoverySummary]) -> String {
-    let line = |one: &RecoverySummary| {
-        let last = one.height.previous().unwrap_or_default();
+    let line = |summary: &RecoverySummary| {
+        let last = summary.height.previous().unwrap_or_default();
         format!(
             "\nrecovered     in block {}, {}: the quorum was lost, and {} continued alone from block \
                  {last}, approved by {}. A majority had signed the chain only up to block {}; anything else \
                  committed above block {last} is lost",
-            one.height,
-            time_text(one.time),
-            one.survivor,
-            one.organisations.join(", "),
-            one.certified,
+            summary.height,
+            time_text(summary.time),
+            summary.survivor,
+            summary.organisations.join(", "),
+            summary.certified,
         )
     };
     recoveries.iter().map(line).collect()

@@ -26,7 +26,8 @@ pub(crate) struct TransactionSigner {
     lifetime: Duration,
     /// Whether `lifetime` was derived from the network's maximum, and not chosen by the user.
     has_default_lifetime: bool,
-    /// The chain's time, if it is ahead of this machine's clock. Lifetimes then count from it.
+    /// The chain's time if it was ahead of this machine's clock, and zero otherwise. Lifetimes count from the later of
+    /// the two.
     chain_time: TimeMs,
 }
 
@@ -37,11 +38,11 @@ impl TransactionSigner {
     /// Half leaves a margin for block times that lag behind this machine's clock, and lets the sender find out
     /// reasonably soon that a lost transaction will never be executed.
     pub(crate) fn new(session: &Session, lifetime: Option<Duration>) -> Self {
-        let most = session.genesis.membership().parameters.max_lifetime_ms;
+        let max_lifetime_ms = session.genesis.membership().parameters.max_lifetime_ms;
         Self {
             network: session.genesis.network_id(),
             key: session.key.clone(),
-            lifetime: lifetime.unwrap_or(Duration::from_millis(most / 2)),
+            lifetime: lifetime.unwrap_or(Duration::from_millis(max_lifetime_ms / 2)),
             has_default_lifetime: lifetime.is_none(),
             chain_time: TimeMs::ZERO,
         }
@@ -50,19 +51,19 @@ impl TransactionSigner {
     /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it and returns it,
     /// with a warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
     pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
-        let wait = session.timeout.unwrap_or(chain_time::CHAIN_TIME_TIMEOUT);
+        let timeout = session.timeout.unwrap_or(chain_time::CHAIN_TIME_TIMEOUT);
         let (ahead, ()) = tokio::join!(
             chain_time::if_ahead(session, output),
-            self.follow_max_lifetime(session, wait)
+            self.follow_max_lifetime(session, timeout)
         );
         self.chain_time = ahead?;
         Some(self.chain_time)
     }
 
     /// Shortens a default lifetime if the network has lowered its maximum since the genesis.
-    pub(crate) async fn follow_max_lifetime(&mut self, session: &Session, wait: Duration) {
+    pub(crate) async fn follow_max_lifetime(&mut self, session: &Session, timeout: Duration) {
         if self.has_default_lifetime
-            && let Some(membership) = session.membership(Consistency::Local, wait).await
+            && let Some(membership) = session.membership(Consistency::Local, timeout).await
         {
             let half = Duration::from_millis(membership.parameters.max_lifetime_ms / 2);
             self.lifetime = self.lifetime.min(half);

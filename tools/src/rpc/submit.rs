@@ -28,16 +28,16 @@ pub(crate) enum FinalStatus {
     Expired,
 }
 
-/// Sends `transaction` until its final status is known, for at most `wait`.
+/// Sends `transaction` until its final status is known, for at most `timeout`.
 ///
 /// # Errors
-/// Fails if the status is still unknown after `wait`, or if no node is reachable.
+/// Fails if the status is still unknown after `timeout`, or if no node is reachable.
 pub(crate) async fn submit_until_final(
     client: &Client,
     transaction: &SignedTransaction,
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<FinalStatus, CliError> {
-    submit_until_final_with(client, transaction, wait, false).await
+    submit_until_final_with(client, transaction, timeout, false).await
 }
 
 /// Like [`submit_until_final`]. `is_new` means that the transaction has never been sent before. If the first node
@@ -46,30 +46,32 @@ pub(crate) async fn submit_until_final(
 pub(crate) async fn submit_until_final_with(
     client: &Client,
     transaction: &SignedTransaction,
-    wait: Duration,
+    timeout: Duration,
     is_new: bool,
 ) -> Result<FinalStatus, CliError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     // Whether a node may have accepted an earlier attempt.
-    let mut doubt = false;
+    let mut may_be_accepted = false;
     let has_expired = || transaction.body().expires_at <= clock::wall();
     loop {
-        let left = wait.saturating_sub(begun.elapsed());
-        if left.is_zero() {
+        let remaining = timeout.saturating_sub(started.elapsed());
+        if remaining.is_zero() {
             return Err(unresolved_error(transaction));
         }
-        match client.submit(transaction, left).await {
-            Ok(ResponseBody::Executed(receipt)) => return Ok(FinalStatus::Executed(receipt)),
+        match client.submit(transaction, remaining).await {
+            Ok(ResponseBody::Executed(status)) => return Ok(FinalStatus::Executed(status)),
             Ok(ResponseBody::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(ResponseBody::Pending | ResponseBody::Unavailable(_)) => {
-                doubt = true;
+                may_be_accepted = true;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Ok(ResponseBody::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new || has_expired() => {
+            Ok(ResponseBody::Rejected(rejection @ Rejection::Expired { .. }))
+                if may_be_accepted || !is_new || has_expired() =>
+            {
                 return poll_status(
                     client,
                     transaction,
-                    wait.saturating_sub(begun.elapsed()),
+                    timeout.saturating_sub(started.elapsed()),
                     Some(rejection),
                 )
                 .await;
@@ -84,16 +86,16 @@ pub(crate) async fn submit_until_final_with(
                 return poll_status(
                     client,
                     transaction,
-                    wait.saturating_sub(begun.elapsed()),
+                    timeout.saturating_sub(started.elapsed()),
                     Some(*rejection),
                 )
                 .await;
             }
             Err(ClientError::Unresolved { .. }) => {
-                doubt = true;
+                may_be_accepted = true;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(ClientError::Unreachable { .. }) if doubt => return Err(unresolved_error(transaction)),
+            Err(ClientError::Unreachable { .. }) if may_be_accepted => return Err(unresolved_error(transaction)),
             Err(error) => return Err(error.into()),
         }
     }
@@ -103,20 +105,20 @@ pub(crate) async fn submit_until_final_with(
 async fn poll_status(
     client: &Client,
     transaction: &SignedTransaction,
-    wait: Duration,
+    timeout: Duration,
     rejection: Option<Rejection>,
 ) -> Result<FinalStatus, CliError> {
-    let begun = Instant::now();
-    let call = RequestBody::Lookup {
+    let started = Instant::now();
+    let request = RequestBody::Lookup {
         id: transaction.id(),
         expires_at: Some(transaction.body().expires_at),
     };
     loop {
-        let left = wait.saturating_sub(begun.elapsed());
-        match client.call(call.clone(), left.max(RETRY_DELAY)).await? {
-            ResponseBody::Executed(receipt) => return Ok(FinalStatus::Executed(receipt)),
+        let remaining = timeout.saturating_sub(started.elapsed());
+        match client.call(request.clone(), remaining.max(RETRY_DELAY)).await? {
+            ResponseBody::Executed(status) => return Ok(FinalStatus::Executed(status)),
             ResponseBody::Never { .. } => return Ok(rejection.map_or(FinalStatus::Expired, FinalStatus::Rejected)),
-            ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) if left.is_zero() => {
+            ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) if remaining.is_zero() => {
                 return Err(unresolved_error(transaction));
             }
             ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) => tokio::time::sleep(RETRY_DELAY).await,

@@ -21,13 +21,13 @@ pub(crate) struct OfflineArgs {
 }
 
 impl OfflineArgs {
-    /// Returns the file's bytes and the genesis block. Reads at most `cap + 1` bytes, which is enough to detect an
-    /// oversized file.
-    pub(crate) fn read(&self, cap: usize) -> Result<(Vec<u8>, Block), CliError> {
+    /// Returns the file's bytes and the genesis block. Reads at most `max_bytes + 1` bytes, which is enough to detect
+    /// an oversized file.
+    pub(crate) fn read(&self, max_bytes: usize) -> Result<(Vec<u8>, Block), CliError> {
         let genesis = read_genesis(&self.genesis)?.block();
-        let most = u64::try_from(cap).unwrap_or(u64::MAX).saturating_add(1);
+        let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
         let mut bytes = Vec::new();
-        let read = File::open(&self.file).and_then(|file| file.take(most).read_to_end(&mut bytes));
+        let read = File::open(&self.file).and_then(|file| file.take(limit).read_to_end(&mut bytes));
         read.map_err(|error| CliError::file(&self.file, "read", &error))?;
         Ok((bytes, genesis))
     }

@@ -48,35 +48,35 @@ pub(crate) struct Verify {
 
 impl Evidence {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let Self::Verify(verb) = self;
-        verb.run(output)
+        let Self::Verify(command) = self;
+        command.run(output)
     }
 }
 
 impl Verify {
     fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_EVIDENCE_BYTES.max(MAX_SNAPSHOT_MANIFEST_BYTES))?;
-        if let Ok(overruled) = HaltProof::decode(&bytes) {
-            let ruling = overruled
+        if let Ok(halt_proof) = HaltProof::decode(&bytes) {
+            let verified = halt_proof
                 .verify(&genesis)
-                .map_err(|fault| self.invalid_evidence(&format!("the evidence proves nothing: {fault}")))?;
-            return output.data(&halt_json(&ruling), format!("proven        {ruling}"));
+                .map_err(|error| self.invalid_evidence(&format!("the evidence proves nothing: {error}")))?;
+            return output.data(&halt_json(&verified), format!("proven        {verified}"));
         }
-        let guilty = match (Proof::decode(&bytes), SignedManifest::decode(&bytes)) {
-            (Err(_), Ok(signed)) => self.verify_snapshot_evidence(signed, &genesis, output)?,
+        let misbehaviour = match (Proof::decode(&bytes), SignedManifest::decode(&bytes)) {
+            (Err(_), Ok(manifest)) => self.verify_snapshot_evidence(manifest, &genesis, output)?,
             (Err(error), Err(_)) => return Err(self.invalid_evidence(&format!("not evidence: {error}"))),
             (Ok(evidence), _) => evidence
                 .verify(&genesis)
-                .map_err(|fault| self.invalid_evidence(&format!("the evidence proves nothing: {fault}")))?,
+                .map_err(|error| self.invalid_evidence(&format!("the evidence proves nothing: {error}")))?,
         };
-        output.data(&misbehaviour_json(&guilty), misbehaviour_text(&guilty))
+        output.data(&misbehaviour_json(&misbehaviour), misbehaviour_text(&misbehaviour))
     }
 
     /// Checks a signed snapshot manifest against the `--copy` chain, and identifies its signer if the snapshot is
     /// wrong.
     fn verify_snapshot_evidence(
         &self,
-        signed: SignedManifest,
+        manifest: SignedManifest,
         genesis: &Block,
         output: Output,
     ) -> Result<VerifiedEvidence, CliError> {
@@ -86,12 +86,12 @@ impl Verify {
                 CliError::new(ExitKind::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR")
             );
         };
-        let (report, found) = with_progress(output, |progress| {
-            verify::verify_snapshot(copy, genesis, signed, progress)
+        let (report, verdict) = with_progress(output, |progress| {
+            verify::verify_snapshot(copy, genesis, manifest, progress)
         })?;
         require_no_findings(&report)?;
-        match found {
-            SnapshotVerdict::False(guilty) => Ok(*guilty),
+        match verdict {
+            SnapshotVerdict::False(misbehaviour) => Ok(*misbehaviour),
             SnapshotVerdict::True => Err(self.invalid_evidence("the snapshot matches the state of this chain")),
             SnapshotVerdict::Open => Err(self.invalid_evidence(
                 "the copy cannot confirm or refute the snapshot: it has a different block at that height, \
@@ -100,8 +100,8 @@ impl Verify {
         }
     }
 
-    fn invalid_evidence(&self, why: &str) -> CliError {
-        let message = format!("{}: {why}", self.offline.name());
+    fn invalid_evidence(&self, reason: &str) -> CliError {
+        let message = format!("{}: {reason}", self.offline.name());
         CliError::new(ExitKind::Verification, "false_evidence", message)
             .hint("do not treat this file as evidence against any node")
     }
@@ -109,34 +109,34 @@ impl Verify {
 
 /// The JSON form of a verified halt proof: what the quorum signed, what the halted node had, and any proven
 /// misbehaviour.
-fn halt_json(ruling: &VerifiedHaltProof) -> Value {
-    let result = |executed: &ExecutionCommitment| {
+fn halt_json(halt: &VerifiedHaltProof) -> Value {
+    let commitment_json = |executed: &ExecutionCommitment| {
         json!({
             "height": executed.height.to_string(),
             "state": executed.state_digest.to_string(),
             "results": executed.results_chain.to_string(),
         })
     };
-    let (naming, signed) = (&ruling.certified.naming, &ruling.certified.executed);
-    let (differs, said, held) = match &ruling.held {
-        VerifiedLocalClaim::Block(hash, own) => {
-            let held = json!({"height": naming.height.to_string(), "hash": hash.to_string()});
-            let held = match own {
-                Some(own) => with_fields(held, certification::json_fields(own)),
+    let (certified_block, signed) = (&halt.certified.naming, &halt.certified.executed);
+    let (differs, signed_json, held) = match &halt.held {
+        VerifiedLocalClaim::Block(hash, certified) => {
+            let held = json!({"height": certified_block.height.to_string(), "hash": hash.to_string()});
+            let held = match certified {
+                Some(certified) => with_fields(held, certification::json_fields(certified)),
                 None => held,
             };
-            ("block", block_json(naming), held)
+            ("block", block_json(certified_block), held)
         }
-        VerifiedLocalClaim::Result(found) => ("result", result(signed), result(found)),
+        VerifiedLocalClaim::Result(computed) => ("result", commitment_json(signed), commitment_json(computed)),
     };
     let json = json!({
         "differs": differs,
-        "signed": said,
+        "signed": signed_json,
         "held": held,
-        "guilty": ruling.guilty.iter().map(misbehaviour_json).collect::<Vec<_>>(),
-        "words": ruling.to_string(),
+        "guilty": halt.guilty.iter().map(misbehaviour_json).collect::<Vec<_>>(),
+        "words": halt.to_string(),
     });
-    with_fields(json, certification::json_fields(&ruling.certified))
+    with_fields(json, certification::json_fields(&halt.certified))
 }
 
 fn block_json(block: &BlockId) -> Value {
@@ -144,18 +144,18 @@ fn block_json(block: &BlockId) -> Value {
     json!({"height": height.to_string(), "term": term.to_string(), "hash": hash.to_string()})
 }
 
-fn misbehaviour_text(guilty: &VerifiedEvidence) -> String {
+fn misbehaviour_text(evidence: &VerifiedEvidence) -> String {
     format!(
-        "proven        {guilty}\nwhy           {}\nnode          slot {}, key {}",
-        violated_rule(&guilty.said),
-        guilty.slot,
-        guilty.key
+        "proven        {evidence}\nwhy           {}\nnode          slot {}, key {}",
+        violated_rule(&evidence.said),
+        evidence.slot,
+        evidence.key
     )
 }
 
 /// The protocol rule that the signed statements violate.
-const fn violated_rule(said: &Offence) -> &'static str {
-    match said {
+const fn violated_rule(offence: &Offence) -> &'static str {
+    match offence {
         Offence::Blocks { .. } => "a leader creates one block per height in its term, and only one opening block",
         Offence::Votes { .. } => "a voter votes for one candidate in a term",
         Offence::Stored { .. } => "a voter signs one block for each height of a term",
@@ -164,24 +164,24 @@ const fn violated_rule(said: &Offence) -> &'static str {
     }
 }
 
-fn misbehaviour_json(guilty: &VerifiedEvidence) -> Value {
+fn misbehaviour_json(evidence: &VerifiedEvidence) -> Value {
     let block = block_json;
-    let said = match &guilty.said {
+    let statements = match &evidence.said {
         Offence::Blocks { first, second } | Offence::Stored { first, second } => json!([block(first), block(second)]),
         Offence::Votes { first, second } => {
             let vote = |slot: String, term: String| json!({"candidate": slot, "term": term});
-            json!([first, second].map(|said| vote(said.candidate.to_string(), said.term.to_string())))
+            json!([first, second].map(|cast| vote(cast.candidate.to_string(), cast.term.to_string())))
         }
         Offence::Image { height, block } => json!([{"height": height.to_string(), "hash": block.to_string()}]),
         Offence::Result { block: own, executed } => json!([{"block": block(own), "executed": executed.to_string()}]),
     };
     json!({
-        "slot": guilty.slot.to_string(),
-        "node": guilty.node.node,
-        "organisation": guilty.node.organisation,
-        "key": guilty.key.to_string(),
-        "lie": guilty.said.code(),
-        "said": said,
-        "words": guilty.to_string(),
+        "slot": evidence.slot.to_string(),
+        "node": evidence.node.node,
+        "organisation": evidence.node.organisation,
+        "key": evidence.key.to_string(),
+        "lie": evidence.said.code(),
+        "said": statements,
+        "words": evidence.to_string(),
     })
 }

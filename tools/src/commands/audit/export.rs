@@ -54,21 +54,21 @@ enum ExportFileWriter {
 
 impl Export {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let target = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
+        let sink = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
         let chain = ExportSource::open(&self.dir).map_err(open_error)?;
-        let shown = Progress::new(output, "blocks", 0);
-        let transactions = self.write(&chain, target, &shown)?;
-        drop(shown);
+        let progress = Progress::new(output, "blocks", 0);
+        let transactions = self.write(&chain, sink, &progress)?;
+        drop(progress);
         self.print_summary(chain.last(), transactions, output)
     }
 
     /// Writes the chain, and counts its transactions.
-    fn write(&self, chain: &ExportSource, target: ExportSink, shown: &Progress) -> Result<u64, CliError> {
-        let unwritten = |error: io::Error| match &self.out {
+    fn write(&self, chain: &ExportSource, sink: ExportSink, progress: &Progress) -> Result<u64, CliError> {
+        let write_error = |error: io::Error| match &self.out {
             Some(file) => CliError::file(file, "write", &error),
             None => output::stdout_error(&error),
         };
-        let mut draft = ExportFileWriter::new(self.format, target).map_err(unwritten)?;
+        let mut export = ExportFileWriter::new(self.format, sink).map_err(write_error)?;
         let total = chain.last().height.next().get();
         let mut transactions = 0_u64;
         for exported in chain.blocks() {
@@ -76,18 +76,18 @@ impl Export {
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
             let done = block.header().height.next().get();
-            match &mut draft {
+            match &mut export {
                 ExportFileWriter::Blocks(writer) => writer.put(&block, certificate),
-                ExportFileWriter::Ndjson(target) => {
+                ExportFileWriter::Ndjson(sink) => {
                     let outcomes = chain.outcomes(block.header().height).map_err(read_error)?;
                     let outcomes = outcomes.unwrap_or_default();
-                    ndjson::write(&BlockWithOutcomes { block, outcomes }, target)
+                    ndjson::write(&BlockWithOutcomes { block, outcomes }, sink)
                 }
             }
-            .map_err(unwritten)?;
-            shown.set(done, total);
+            .map_err(write_error)?;
+            progress.set(done, total);
         }
-        draft.finish().map_err(unwritten)?;
+        export.finish().map_err(write_error)?;
         Ok(transactions)
     }
 
@@ -115,30 +115,30 @@ impl Export {
 }
 
 impl ExportFileWriter {
-    fn new(format: ExportFormat, target: ExportSink) -> io::Result<Self> {
+    fn new(format: ExportFormat, sink: ExportSink) -> io::Result<Self> {
         match format {
-            ExportFormat::Blocks => ExportWriter::begin(target).map(Self::Blocks),
-            ExportFormat::Ndjson => Ok(Self::Ndjson(target)),
+            ExportFormat::Blocks => ExportWriter::begin(sink).map(Self::Blocks),
+            ExportFormat::Ndjson => Ok(Self::Ndjson(sink)),
         }
     }
 
     fn finish(self) -> io::Result<()> {
         match self {
             Self::Blocks(writer) => writer.end()?.finish(),
-            Self::Ndjson(target) => target.finish(),
+            Self::Ndjson(sink) => sink.finish(),
         }
     }
 }
 
 fn open_error(error: ExportSourceError) -> CliError {
-    let elsewhere = "export from a node that has the full history; `quipu network status` shows which nodes do";
+    let full_history_hint = "export from a node that has the full history; `quipu network status` shows which nodes do";
     match error {
         ExportSourceError::Place(error @ VerifyError::InUse { .. }) => {
             CliError::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
         }
         ExportSourceError::Place(error) => error.into(),
         ExportSourceError::Pruned { .. } | ExportSourceError::Gap { .. } => {
-            CliError::general("not_whole", error).hint(elsewhere)
+            CliError::general("not_whole", error).hint(full_history_hint)
         }
         ExportSourceError::Scratch(_) | ExportSourceError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
             CliError::general("not_opened", error)

@@ -29,8 +29,8 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let failed = |error| CliError::file(&self.dir, "create", &error);
-        let exists = || {
+        let create_error = |error| CliError::file(&self.dir, "create", &error);
+        let exists_error = || {
             let text = format!(
                 "{} exists and is not an empty directory; nothing was changed",
                 self.dir.display()
@@ -38,11 +38,11 @@ impl Import {
             CliError::general("exists", text).hint("choose another directory, or empty it")
         };
         if self.dir.is_file() {
-            return Err(exists());
+            return Err(exists_error());
         }
-        let staging = Staging::begin(&self.dir).map_err(failed)?;
-        if !staging.is_vacant(&[]).map_err(failed)? {
-            return Err(exists());
+        let staging = Staging::begin(&self.dir).map_err(create_error)?;
+        if !staging.is_vacant(&[]).map_err(create_error)? {
+            return Err(exists_error());
         }
         let report = self.against.verify(output, |genesis, progress| {
             let export = open_export(&self.file)?;
@@ -63,7 +63,7 @@ impl Import {
                 ..failure
             });
         }
-        staging.publish(MANIFEST_FILE).map_err(failed)?;
+        staging.publish(MANIFEST_FILE).map_err(create_error)?;
         let dir = self.dir.display();
         let json = with_fields(report_json(&report), [("dir", json!(self.dir))]);
         let text = format!("imported      into {dir}\n{}", report_text(&report));

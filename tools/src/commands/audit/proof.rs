@@ -72,58 +72,60 @@ pub(crate) struct ProvenRead {
 
 impl Proof {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let Self::Verify(verb) = self;
-        verb.run(output)
+        let Self::Verify(command) = self;
+        command.run(output)
     }
 }
 
 impl Verify {
     fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_PROOF_BYTES)?;
-        let from = self.offline.name();
+        let source = self.offline.name();
         let proof = StateProof::decode(&bytes).map_err(|error| {
-            let text = format!("{from}: not a state proof: {error}");
+            let text = format!("{source}: not a state proof: {error}");
             CliError::new(ExitKind::Verification, "false_proof", text)
                 .hint("do not rely on it; get it again with `quipu get --proof --out`")
         })?;
         let proven = proof
             .verify(&genesis, &self.demanded.policy())
-            .map_err(|fault| verification_error(&from, "proof", &fault))?;
+            .map_err(|error| verification_error(&source, "proof", &error))?;
         output.data(&state_json(&proven), state_text(&proven))
     }
 }
 
 impl ProofArgs {
-    /// Fetches and verifies a proof for `question` at height `at`, or for the latest state. Waits for a certificate if
+    /// Fetches and verifies a proof for `query` at height `at`, or for the latest state. Waits for a certificate if
     /// necessary.
     pub(crate) async fn fetch_proof(
         &self,
-        (session, global, reading): (&Session, &GlobalArgs, &ReadArgs),
-        question: &StateQuery,
+        (session, global, read_args): (&Session, &GlobalArgs, &ReadArgs),
+        query: &StateQuery,
         at: Option<Height>,
         limit: u32,
     ) -> Result<ProvenRead, CliError> {
         session.expect_state_proofs()?;
-        let call = RequestBody::ProveState {
-            question: question.clone(),
+        let request = RequestBody::ProveState {
+            question: query.clone(),
             at,
             since: self.trust.map(|(height, _)| height),
             limit,
-            consistency: reading.consistency.into(),
+            consistency: read_args.consistency.into(),
         };
-        let what = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |wait| match certification::request_certified(session, call.clone(), wait, &what).await? {
+        let subject = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let fetch = async |timeout| match certification::request_certified(session, request.clone(), timeout, &subject)
+            .await?
+        {
             ResponseBody::StateProof { proof } => self.verify(session, proof.into_vec()),
-            ResponseBody::NotFound { height } => Err(not_executed_error(&what, height)),
+            ResponseBody::NotFound { height } => Err(not_executed_error(&subject, height)),
             other => Err(unexpected_response(&other)),
         };
         // A fresh block does not make the state at a fixed height any more recent.
         let max_age = self.max_age.filter(|_| at.is_none());
-        let (state, bytes) = certification::fetch_fresh(session, max_age, wait, fetch)
+        let (state, bytes) = certification::fetch_fresh(session, max_age, timeout, fetch)
             .await?
-            .map_err(|fault| verification_error("the node's response", "proof", &fault))?;
-        if state.question != *question || at.is_some_and(|at| at != state.height) {
+            .map_err(|error| verification_error("the node's response", "proof", &error))?;
+        if state.question != *query || at.is_some_and(|at| at != state.height) {
             return Err(invalid_response(&format!("it proves a different query: {state}")));
         }
         if let Some(path) = &self.out {
@@ -148,8 +150,8 @@ impl ProofArgs {
 }
 
 /// The error for a read at a height that has not been executed yet.
-pub(crate) fn not_executed_error(what: &str, last: Height) -> CliError {
-    let text = format!("{what} is not executed yet; the last executed block is {last}");
+pub(crate) fn not_executed_error(subject: &str, last: Height) -> CliError {
+    let text = format!("{subject} is not executed yet; the last executed block is {last}");
     CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
 }
 
@@ -179,7 +181,7 @@ fn invalid_response(text: &str) -> CliError {
 }
 
 fn state_json(proven: &VerifiedState) -> Value {
-    let (namespace, question) = match &proven.question {
+    let (namespace, query) = match &proven.question {
         StateQuery::Key(key) => (key.namespace(), json!({"key": bytes_json(key.key())})),
         StateQuery::Prefix {
             namespace,
@@ -196,7 +198,7 @@ fn state_json(proven: &VerifiedState) -> Value {
     let entries = proven.entries.iter().cloned().map(Entry::from);
     let json = json!({
         "height": proven.height.to_string(),
-        "asked": with_fields(question, [("namespace", json!(namespace))]),
+        "asked": with_fields(query, [("namespace", json!(namespace))]),
         "entries": entries.map(|entry| entry_json(namespace, &entry)).collect::<Vec<_>>(),
         "next": proven.next.as_ref().map(|next| bytes_json(next)),
     });

@@ -37,8 +37,8 @@ pub(crate) enum Receipt {
 impl Receipt {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Get(verb) => verb.run(global, output),
-            Self::Verify(verb) => verb.run(output),
+            Self::Get(command) => command.run(global, output),
+            Self::Verify(command) => command.run(output),
         }
     }
 }
@@ -75,13 +75,13 @@ fn operation_text(operation: &Operation) -> String {
             key,
             condition,
         } => {
-            let wanted = match condition {
+            let requirement = match condition {
                 Condition::Absent => "is absent".to_owned(),
                 Condition::Present => "is present".to_owned(),
                 Condition::Version(version) => format!("has version {}.{}", version.height, version.position),
                 Condition::Value(value) => format!("is {}", escape_inline(value)),
             };
-            format!("in {namespace}, only if {} {wanted}", escape_inline(key))
+            format!("in {namespace}, only if {} {requirement}", escape_inline(key))
         }
     }
 }

@@ -88,9 +88,9 @@ pub(crate) struct TrustArgs {
 impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let genesis = read_genesis(&self.check.against.genesis)?;
-        let asker = || self.remote_access(global);
-        let place = ChainLocation::resolve(&self.copy, &genesis)?;
-        if let (ChainLocation::Export(file), Some(_)) = (&place, &self.other)
+        let remote_access = || self.remote_access(global);
+        let location = ChainLocation::resolve(&self.copy, &genesis)?;
+        if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
             && !file.is_file()
         {
             let text = format!(
@@ -108,40 +108,43 @@ impl Verify {
             .as_deref()
             .map(|other| ChainLocation::resolve(other, &genesis));
         let other = other.transpose()?;
-        let compared = other.map(|other| compare::compare(&place, &other, &asker, &genesis.block(), output));
-        let compared = compared.transpose()?;
-        let report = self.check.verify(output, |genesis, options, progress| match &place {
-            ChainLocation::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
-            ChainLocation::Export(file) => Ok(quipu_ledger::transfer::verify(
-                open_export(file)?,
-                genesis,
-                options,
-                progress,
-            )?),
-            ChainLocation::Node(_) => place.read(genesis, &asker, options.level, |blocks| {
-                Ok(verify::run_source(blocks, genesis, options, progress)?)
-            }),
-        })?;
+        let comparison =
+            other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
+        let comparison = comparison.transpose()?;
+        let report = self
+            .check
+            .verify(output, |genesis, options, progress| match &location {
+                ChainLocation::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
+                ChainLocation::Export(file) => Ok(quipu_ledger::transfer::verify(
+                    open_export(file)?,
+                    genesis,
+                    options,
+                    progress,
+                )?),
+                ChainLocation::Node(_) => location.read(genesis, &remote_access, options.level, |blocks| {
+                    Ok(verify::run_source(blocks, genesis, options, progress)?)
+                }),
+            })?;
         let (json, text) = (report_json(&report), report_text(&report));
-        let Some(compared) = compared else {
+        let Some(comparison) = comparison else {
             output.data(&json, text)?;
             return self.check.check_report(&report);
         };
-        let compared = ComparisonReport::new(compared, &report, &genesis.block(), self.evidence.as_deref())?;
+        let comparison = ComparisonReport::new(comparison, &report, &genesis.block(), self.evidence.as_deref())?;
         output.data(
-            &with_fields(json, [("against", compared.json())]),
-            text + &compared.text(&report),
+            &with_fields(json, [("against", comparison.json())]),
+            text + &comparison.text(&report),
         )?;
         self.check.check_report(&report)?;
-        compared.check()
+        comparison.check()
     }
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
     fn remote_access(&self, global: &GlobalArgs) -> Result<RemoteAccess, CliError> {
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-        let own = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
+        let default_key = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
         let key = given
-            .or_else(|| own.is_file().then_some(own))
+            .or_else(|| default_key.is_file().then_some(default_key))
             .ok_or_else(missing_key_error)?;
         Ok(RemoteAccess {
             key: passphrase::load_secret_key(&key)?,
@@ -163,8 +166,8 @@ enum LevelArg {
 }
 
 impl From<LevelArg> for Level {
-    fn from(depth: LevelArg) -> Self {
-        match depth {
+    fn from(level: LevelArg) -> Self {
+        match level {
             LevelArg::Headers => Self::Headers,
             LevelArg::Bodies => Self::Bodies,
             LevelArg::Replay => Self::Replay,
@@ -255,14 +258,14 @@ impl TrustArgs {
 /// Runs a verification with a progress bar, after raising the open-file limit.
 pub(crate) fn with_progress<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::VerifyProgress)) -> T) -> T {
     raise_open_file_limit();
-    let shown = Progress::new(output, "blocks", 0);
+    let bar = Progress::new(output, "blocks", 0);
     work(&mut |progress| {
-        shown.message(match progress.step {
+        bar.message(match progress.step {
             VerifyPhase::Blocks => "blocks",
             VerifyPhase::Records => "records",
             VerifyPhase::Files => "bytes",
         });
-        shown.set(progress.done, progress.total);
+        bar.set(progress.done, progress.total);
     })
 }
 

@@ -1,4 +1,4 @@
-//! `block show`, and the text and JSON forms of a block.
+//! `block show`: prints a block and its transactions.
 
 use clap::{Args, Subcommand};
 use quipu_client::protocol::RequestBody;
@@ -42,10 +42,10 @@ impl Block {
 impl Show {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let call = RequestBody::Block { height: self.height };
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let request = RequestBody::Block { height: self.height };
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let (executed, origins, recoveries) = session.run(async {
-            let (executed, last) = decode_block_response(session.call(call, wait).await?)?;
+            let (executed, last) = decode_block_response(session.call(request, timeout).await?)?;
             let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
                 let text = format!("block {height} is not executed yet; the last executed block is {last}");
@@ -53,9 +53,9 @@ impl Show {
                     CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks")
                 );
             };
-            let origins = OriginFetcher::new(&session, wait).of_block(&executed).await?;
+            let origins = OriginFetcher::new(&session, timeout).of_block(&executed).await?;
             let recoveries =
-                recoveries::fetch_recoveries(&session.client, executed.block.header().membership, wait).await?;
+                recoveries::fetch_recoveries(&session.client, executed.block.header().membership, timeout).await?;
             Ok((executed, origins, recoveries))
         })?;
         let json = with_fields(

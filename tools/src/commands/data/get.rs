@@ -41,9 +41,9 @@ impl Get {
         let session = Session::open(global, &self.reading.identity)?;
         let (entry, height, proven) = session.run(async {
             let (entry, height, proven) = if self.proving.proof {
-                let question = StateQuery::Key(StateKey::new(namespace, &key));
-                let asking = (&session, global, &self.reading);
-                let proven = self.proving.fetch_proof(asking, &question, self.at, 1).await?;
+                let query = StateQuery::Key(StateKey::new(namespace, &key));
+                let context = (&session, global, &self.reading);
+                let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
                 let entry = proven.state.entries.first().cloned().map(Entry::from);
                 (entry, proven.state.height, Some(proven))
             } else {
@@ -57,9 +57,9 @@ impl Get {
             Ok((entry, height, proven))
         })?;
         let note = proven.as_ref().map(ProvenRead::note);
-        let tell = || note.iter().for_each(|note| output.note(note));
+        let print_note = || note.iter().for_each(|note| output.note(note));
         let Some(entry) = entry else {
-            tell();
+            print_note();
             let text = format!(
                 "there is no key '{}' in namespace '{namespace}' at height {height}",
                 display::escape_inline(self.key.as_bytes())
@@ -77,7 +77,7 @@ impl Get {
             };
             output.data(&json, display::escape_multiline(&entry.value))?;
         }
-        tell();
+        print_note();
         Ok(())
     }
 
@@ -88,13 +88,13 @@ impl Get {
         global: &GlobalArgs,
         key: Vec<u8>,
     ) -> Result<(Option<Entry>, Height), CliError> {
-        let call = RequestBody::Get {
+        let request = RequestBody::Get {
             namespace: self.reading.namespace.clone(),
             key,
             at: self.at,
             consistency: self.reading.consistency.into(),
         };
-        match session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)).await {
+        match session.call(request, global.timeout.unwrap_or(READ_TIMEOUT)).await {
             Ok(ResponseBody::Value { entry, height }) => Ok((entry, height)),
             Ok(other) => Err(unexpected_response(&other)),
             Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(future_height_error(&failure)),

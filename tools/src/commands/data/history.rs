@@ -41,10 +41,10 @@ impl History {
         let namespace = &self.reading.namespace;
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let options = read_options(&self.reading, self.after, self.at, self.limit);
         session.run(async {
-            let listing = session.client.history(namespace, &key, &options, wait).await?;
+            let listing = session.client.history(namespace, &key, &options, timeout).await?;
             let (versions, next, height) = (listing.items, listing.next, listing.height);
             if versions.is_empty() && self.after.is_none() {
                 self.reading.expect_namespace(&session, self.at).await?;
@@ -53,7 +53,7 @@ impl History {
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
                 return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
             }
-            let mut origins = OriginFetcher::new(&session, wait);
+            let mut origins = OriginFetcher::new(&session, timeout);
             if output.is_json() {
                 let entry = |version: &_, origin: Option<&_>| self.entry_json(&key, version, origin);
                 let entries = Value::Array(origins.map_versions(&versions, entry).await?);

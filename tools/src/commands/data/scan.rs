@@ -69,42 +69,41 @@ impl Scan {
         self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
-        let found = session.run(async {
-            let found = self.fetch_page(&session, global).await?;
-            if found.entries.is_empty() {
+        let page = session.run(async {
+            let page = self.fetch_page(&session, global).await?;
+            if page.entries.is_empty() {
                 let checked = self.reading.expect_namespace(&session, self.at).await;
-                checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
+                checked.inspect_err(|_| page.proven.iter().for_each(|proven| output.note(proven.note())))?;
             }
-            Ok(found)
+            Ok(page)
         })?;
         if output.is_json() {
-            let entries = found.entries.iter().map(|entry| entry_json(namespace, entry));
-            let next = found.next.as_ref().map(|key| bytes_json(key));
-            let json =
-                json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": found.height.to_string()});
-            return output.line(match found.proven {
+            let entries = page.entries.iter().map(|entry| entry_json(namespace, entry));
+            let next = page.next.as_ref().map(|key| bytes_json(key));
+            let json = json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": page.height.to_string()});
+            return output.line(match page.proven {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
             });
         }
-        for entry in &found.entries {
+        for entry in &page.entries {
             output.line(format_args!(
                 "{}\t{}",
                 escape_inline(&entry.key),
                 escape_inline(&entry.value)
             ))?;
         }
-        if let Some(proven) = &found.proven {
+        if let Some(proven) = &page.proven {
             output.note(proven.note());
-            let unlisted = proven.state.entries.len().saturating_sub(found.entries.len());
+            let unlisted = proven.state.entries.len().saturating_sub(page.entries.len());
             if unlisted > 0 {
                 output.note(format_args!(
                     "the proven keys at or after --end are not listed: {unlisted}"
                 ));
             }
         }
-        if let Some(next) = &found.next {
-            output.note(format_args!("there is more: {}", self.continuation(next, found.height)));
+        if let Some(next) = &page.next {
+            output.note(format_args!("there is more: {}", self.continuation(next, page.height)));
         }
         Ok(())
     }
@@ -153,13 +152,13 @@ impl Scan {
         if !self.proving.proof {
             return self.read(session, global, &range, after).await;
         }
-        let question = StateQuery::Prefix {
+        let query = StateQuery::Prefix {
             namespace: self.reading.namespace.clone(),
             prefix: range.prefix.clone(),
             after: after.map(ByteBuf::from),
         };
-        let asking = (session, global, &self.reading);
-        let proven = self.proving.fetch_proof(asking, &question, self.at, self.limit).await?;
+        let context = (session, global, &self.reading);
+        let proven = self.proving.fetch_proof(context, &query, self.at, self.limit).await?;
         let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
         Ok(ScanPage {
             entries: entries.cloned().map(Entry::from).collect(),
@@ -178,8 +177,8 @@ impl Scan {
         after: Option<Vec<u8>>,
     ) -> Result<ScanPage, CliError> {
         let options = read_options(&self.reading, after, self.at, self.limit);
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let scan = session.client.scan_range(range, &options, wait).await;
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let scan = session.client.scan_range(range, &options, timeout).await;
         let listing = scan.map_err(|error| match error {
             ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {
                 CliError::from(error).hint("--end and --reverse need an upgraded node; upgrade one, or omit them")
@@ -196,12 +195,17 @@ impl Scan {
 }
 
 /// Builds the options of a paged read from the command line.
-pub(crate) fn read_options<C>(reading: &ReadArgs, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
+pub(crate) fn read_options<C>(
+    read_args: &ReadArgs,
+    after: Option<C>,
+    at: Option<Height>,
+    limit: u32,
+) -> ReadOptions<C> {
     let mut options = ReadOptions::default();
     options.after = after;
     options.at = at;
     options.limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    options.consistency = reading.consistency.into();
+    options.consistency = read_args.consistency.into();
     options
 }
 

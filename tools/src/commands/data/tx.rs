@@ -71,48 +71,48 @@ pub(crate) enum Tx {
 impl Tx {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Put(verb) => verb.run(global, output),
-            Self::Delete(verb) => verb.run(global, output),
-            Self::Apply(verb) => verb.run(global, output),
-            Self::Submit(verb) => verb.run(global, output),
-            Self::Import(verb) => verb.run(global, output),
-            Self::Show(verb) => verb.run(global, output),
+            Self::Put(command) => command.run(global, output),
+            Self::Delete(command) => command.run(global, output),
+            Self::Apply(command) => command.run(global, output),
+            Self::Submit(command) => command.run(global, output),
+            Self::Import(command) => command.run(global, output),
+            Self::Show(command) => command.run(global, output),
         }
     }
 }
 
 /// The text form of an executed transaction's status.
-pub(crate) fn status_text(receipt: &TransactionStatus) -> String {
-    let status = failure_reason(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
+pub(crate) fn status_text(status: &TransactionStatus) -> String {
+    let outcome = failure_reason(status).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
     format!(
-        "{}  height {}  position {}  {status}",
-        receipt.id, receipt.version.height, receipt.version.position
+        "{}  height {}  position {}  {outcome}",
+        status.id, status.version.height, status.version.position
     )
 }
 
 /// Like [`status_text`], followed by the operation that failed.
-fn outcome_text(receipt: &TransactionStatus, operations: &[Operation]) -> String {
-    status_text(receipt)
-        + &crate::output::describe::suffix(crate::output::describe::failed_operation(receipt.outcome), operations)
+fn outcome_text(status: &TransactionStatus, operations: &[Operation]) -> String {
+    status_text(status)
+        + &crate::output::describe::suffix(crate::output::describe::failed_operation(status.outcome), operations)
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.
-fn status_sentence(receipt: &TransactionStatus) -> String {
-    let (id, height) = (receipt.id, receipt.version.height);
-    match failure_reason(receipt) {
+fn status_sentence(status: &TransactionStatus) -> String {
+    let (id, height) = (status.id, status.version.height);
+    match failure_reason(status) {
         None => format!("transaction {id} was applied at height {height}"),
         Some(reason) => format!("transaction {id} was executed at height {height} without effect ({reason})"),
     }
 }
 
 /// Fails with exit code 6 if the transaction was executed but failed.
-fn require_applied(receipt: &TransactionStatus, operations: &[Operation]) -> Result<(), CliError> {
-    let Some(reason) = failure_reason(receipt) else {
+fn require_applied(status: &TransactionStatus, operations: &[Operation]) -> Result<(), CliError> {
+    let Some(reason) = failure_reason(status) else {
         return Ok(());
     };
     let text = format!(
         "transaction {} had no effect: {}",
-        receipt.id,
+        status.id,
         crate::output::describe::reason(reason, operations)
     );
     let hint = match reason {

@@ -42,18 +42,18 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let patience = global.timeout.unwrap_or(RETRY_TIMEOUT);
-        session.run(self.follow(&session, patience, output))
+        let retry_timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);
+        session.run(self.follow(&session, retry_timeout, output))
     }
 
-    async fn follow(&self, session: &Session, patience: Duration, output: Output) -> Result<(), CliError> {
-        let (mut shown, mut fetcher) = (0, OriginFetcher::new(session, patience));
+    async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {
+        let (mut shown, mut fetcher) = (0, OriginFetcher::new(session, retry_timeout));
         let mut next = match self.from {
             Some(height) => height,
-            None => fetch_block(session, None, patience).await?.1.next(),
+            None => fetch_block(session, None, retry_timeout).await?.1.next(),
         };
         while self.limit.is_none_or(|limit| shown < limit) {
-            let (block, last) = fetch_block(session, Some(next), patience).await?;
+            let (block, last) = fetch_block(session, Some(next), retry_timeout).await?;
             if let Some(executed) = block {
                 let origins = fetcher.of_block(&executed).await?;
                 if output.is_json() {
@@ -75,20 +75,20 @@ impl Watch {
     }
 }
 
-/// Fetches a block and the last executed height, retrying for up to `patience` while the network is unavailable.
+/// Fetches a block and the last executed height, retrying for up to `retry_timeout` while the network is unavailable.
 async fn fetch_block(
     session: &Session,
     height: Option<Height>,
-    patience: Duration,
+    retry_timeout: Duration,
 ) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match session
-            .call(RequestBody::Block { height }, REQUEST_TIMEOUT.min(patience))
+            .call(RequestBody::Block { height }, REQUEST_TIMEOUT.min(retry_timeout))
             .await
         {
-            Ok(answer) => return crate::rpc::block::decode_block_response(answer),
-            Err(failure) if failure.exit == ExitKind::Unavailable && begun.elapsed() < patience => {
+            Ok(response) => return crate::rpc::block::decode_block_response(response),
+            Err(failure) if failure.exit == ExitKind::Unavailable && started.elapsed() < retry_timeout => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             Err(failure) => return Err(failure),
@@ -99,12 +99,12 @@ async fn fetch_block(
 /// Waits until a node may have executed `next`.
 async fn wait_for_block(session: &Session, next: Height) {
     let after = next.previous().unwrap_or_default();
-    let waited = session.call(RequestBody::Await { after }, REQUEST_TIMEOUT).await;
+    let response = session.call(RequestBody::Await { after }, REQUEST_TIMEOUT).await;
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
-    let behind = waited
+    let is_lagging = response
         .and_then(crate::rpc::block::decode_block_response)
         .map_or(true, |(_, last)| last < next);
-    if behind {
+    if is_lagging {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

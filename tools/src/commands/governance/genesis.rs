@@ -77,11 +77,11 @@ impl Sign {
         let mut document = GenesisDocument::read(&self.file)?;
         let key = passphrase::load_secret_key(&self.key)?;
         let organisations = &document.membership.organisations;
-        let of_key = || organisations.iter().find(|listed| listed.key == key.public());
+        let key_owner = || organisations.iter().find(|entry| entry.key == key.public());
         let Some(organisation) = self
             .organisation
             .clone()
-            .or_else(|| of_key().map(|listed| listed.name.clone()))
+            .or_else(|| key_owner().map(|entry| entry.name.clone()))
         else {
             let text = format!(
                 "not signed: no organisation in {} has the key {}",
@@ -161,7 +161,7 @@ fn missing_signers(document: &GenesisDocument) -> Vec<String> {
     let signed = |name: &str| document.approvals.iter().any(|approval| approval.organisation == name);
     let organisations = document.membership.organisations.iter();
     organisations
-        .map(|listed| listed.name.clone())
+        .map(|entry| entry.name.clone())
         .filter(|name| !signed(name))
         .collect()
 }

@@ -158,7 +158,7 @@ enum RolesError {
 
 /// Parses at most [`MAX_ROLES`] roles, separated by commas, semicolons or white space. Returns them sorted and unique.
 fn read_roles(text: &str) -> Result<Vec<String>, RolesError> {
-    let roles = text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace());
+    let roles = text.split(|character: char| matches!(character, ',' | ';') || character.is_whitespace());
     let roles: BTreeSet<&str> = roles.filter(|role| !role.is_empty()).collect();
     if roles.len() > MAX_ROLES {
         return Err(RolesError::TooMany(roles.len()));

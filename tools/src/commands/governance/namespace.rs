@@ -105,8 +105,8 @@ impl NamespaceDefinition {
                 });
                 let mut first_key = ReadOptions::default();
                 first_key.limit = 1;
-                let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-                let has_data = !client.scan(name, b"", &first_key, wait).await?.items.is_empty();
+                let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+                let has_data = !client.scan(name, b"", &first_key, timeout).await?.items.is_empty();
                 Ok(Vec::from_iter(has_data.then(|| {
                     format!("an earlier namespace '{name}' left keys in the state; the new namespace starts with them")
                 })))

@@ -104,29 +104,28 @@ impl Node {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
-            Self::Promote(named) => named.asking.request_change(global, output, |membership, _| {
-                named.names.iter().try_for_each(|name| {
+            Self::Promote(args) => args.asking.request_change(global, output, |membership, _| {
+                args.names.iter().try_for_each(|name| {
                     find(membership, name)?.role = NodeRole::Voter;
                     Ok(())
                 })
             }),
-            Self::Remove(named) => named.asking.request_change(global, output, |membership, _| {
-                named
-                    .names
+            Self::Remove(args) => args.asking.request_change(global, output, |membership, _| {
+                args.names
                     .iter()
                     .try_for_each(|name| remove_node(membership, name).map(drop))
             }),
-            Self::Replace(exchange) => exchange.asking.request_change(global, output, |membership, _| {
-                let gone = remove_node(membership, &exchange.name)?;
-                add_learner(membership, &NodeFile::read(&exchange.file)?, gone.organisation);
+            Self::Replace(node_args) => node_args.asking.request_change(global, output, |membership, _| {
+                let removed = remove_node(membership, &node_args.name)?;
+                add_learner(membership, &NodeFile::read(&node_args.file)?, removed.organisation);
                 Ok(())
             }),
-            Self::Rotate(exchange) => exchange.asking.request_change(global, output, |membership, _| {
-                let (node, file) = (find(membership, &exchange.name)?, NodeFile::read(&exchange.file)?);
+            Self::Rotate(node_args) => node_args.asking.request_change(global, output, |membership, _| {
+                let (node, file) = (find(membership, &node_args.name)?, NodeFile::read(&node_args.file)?);
                 if node.incarnation != file.incarnation {
                     let text = format!(
                         "{} belongs to a different data directory than {}",
-                        exchange.file.display(),
+                        node_args.file.display(),
                         node.name
                     );
                     return Err(CliError::general("another_directory", text).hint(
@@ -153,9 +152,9 @@ fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m mut Listed
 }
 
 fn remove_node(membership: &mut Membership, name: &str) -> Result<Listed, CliError> {
-    let gone = find(membership, name)?.clone();
-    membership.nodes.retain(|node| node.slot != gone.slot);
-    Ok(gone)
+    let removed = find(membership, name)?.clone();
+    membership.nodes.retain(|node| node.slot != removed.slot);
+    Ok(removed)
 }
 
 /// Adds the node as a learner in the next free slot.
@@ -238,20 +237,23 @@ impl Transfer {
         let key = keys.into_iter().next();
         let key = key.ok_or_else(|| CliError::usage("a leadership transfer needs an administrator's key"))?;
         let session = Session::with_key(global, key)?;
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
-            let mut now = FetchedMembership::read(&session.client, wait).await?;
+            let mut current = FetchedMembership::read(&session.client, timeout).await?;
             let to = match &self.name {
-                Some(name) => Some(find(&mut now.membership, name)?.slot),
+                Some(name) => Some(find(&mut current.membership, name)?.slot),
                 None => None,
             };
-            let client = session.client_for(&now.membership)?;
-            let answer = client.call(RequestBody::Transfer { to }, wait).await;
+            let client = session.client_for(&current.membership)?;
+            let response = client.call(RequestBody::Transfer { to }, timeout).await;
             client.close().await;
-            match answer? {
+            match response? {
                 ResponseBody::Transferring => {
-                    let whom = self.name.as_deref().unwrap_or("another node");
-                    output.data(&json!({"to": self.name}), format!("transferring leadership to {whom}"))
+                    let target = self.name.as_deref().unwrap_or("another node");
+                    output.data(
+                        &json!({"to": self.name}),
+                        format!("transferring leadership to {target}"),
+                    )
                 }
                 ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
                 other => Err(unexpected_response(&other)),

@@ -71,9 +71,9 @@ pub(crate) struct ApprovalArgs {
 impl ApprovalArgs {
     /// Loads the administrators' secret keys. Fails if there is none.
     pub(crate) fn keys(&self, global: &GlobalArgs) -> Result<Vec<SecretKey>, CliError> {
-        let own = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
-        let own = own.filter(|file| self.administrators.is_empty() && file.is_file());
-        let files = self.administrators.iter().chain(&own);
+        let default_key = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
+        let default_key = default_key.filter(|file| self.administrators.is_empty() && file.is_file());
+        let files = self.administrators.iter().chain(&default_key);
         let keys = files
             .map(|file| passphrase::load_secret_key(file))
             .collect::<Result<Vec<_>, _>>()?;
@@ -108,9 +108,9 @@ impl ChangeArgs {
     ) -> Result<(), CliError> {
         let approvers = Approvers(self.approving.keys(global)?);
         let session = Session::open_or(global, &self.identity, approvers.0.first())?;
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         session.run(async {
-            let before = await_stable_membership(&session.client, wait).await?;
+            let before = await_stable_membership(&session.client, timeout).await?;
             let mut after = before.membership.clone();
             let warnings = edit(&mut after, &approvers, &session.client).await?;
             normalise(&mut after);
@@ -131,7 +131,7 @@ impl ChangeArgs {
             summary.warnings.extend(warnings);
             let Some(file) = &self.sign else {
                 let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
-                let height = submit_change(other.as_ref().unwrap_or(&session), &before, &signed, wait).await?;
+                let height = submit_change(other.as_ref().unwrap_or(&session), &before, &signed, timeout).await?;
                 return print_completed(output, &signed, &summary, height);
             };
             let request = RequestFile::new(before.block, signed);
@@ -189,8 +189,8 @@ impl Approvers {
     /// The organisation of the first administrator.
     pub(crate) fn organisation(&self, membership: &Membership) -> Option<String> {
         let key = self.0.first()?.public();
-        let own = membership.organisations.iter().find(|listed| listed.key == key);
-        own.map(|listed| listed.name.clone())
+        let organisation = membership.organisations.iter().find(|listed| listed.key == key);
+        organisation.map(|listed| listed.name.clone())
     }
 
     /// If the change removes the key of `session`, returns a session of an approver that can still read the outcome.
@@ -224,17 +224,17 @@ impl Approvers {
 }
 
 /// Waits until no change is in progress, then returns the active membership.
-async fn await_stable_membership(client: &Client, wait: Duration) -> Result<FetchedMembership, CliError> {
-    let begun = Instant::now();
+async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<FetchedMembership, CliError> {
+    let started = Instant::now();
     loop {
-        let found = FetchedMembership::read(client, wait.min(READ_TIMEOUT)).await?;
-        if found.membership.outgoing.is_empty() {
-            return Ok(found);
+        let current = FetchedMembership::read(client, timeout.min(READ_TIMEOUT)).await?;
+        if current.membership.outgoing.is_empty() {
+            return Ok(current);
         }
-        if begun.elapsed() >= wait {
+        if started.elapsed() >= timeout {
             let text = format!(
                 "the membership change that began in block {} is still in progress",
-                found.block.header().height
+                current.block.header().height
             );
             return Err(CliError::new(ExitKind::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
@@ -249,26 +249,33 @@ pub(crate) async fn submit_change(
     session: &Session,
     before: &FetchedMembership,
     signed: &SignedRequest,
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
     let client = session.client_for(&before.membership)?;
-    let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
-    let read = async |wait| {
-        let now = FetchedMembership::read(&client, wait).await?;
-        Ok((now.block.header().height, now.request()))
+    let deadline = Instant::now().checked_add(timeout).unwrap_or_else(Instant::now);
+    let read = async |timeout| {
+        let current = FetchedMembership::read(&client, timeout).await?;
+        Ok((current.block.header().height, current.request()))
     };
     let accepted = Cell::new(false);
-    let send = async |wait| {
-        let refusal = send(&client, signed, wait).await?;
-        accepted.set(accepted.get() || refusal.is_none());
-        Ok(refusal)
+    let send = async |timeout| {
+        let rejection = send(&client, signed, timeout).await?;
+        accepted.set(accepted.get() || rejection.is_none());
+        Ok(rejection)
     };
-    let done = await_outcome(before.block.header().height, signed.request.hash(), until, read, send).await;
+    let outcome = await_outcome(
+        before.block.header().height,
+        signed.request.hash(),
+        deadline,
+        read,
+        send,
+    )
+    .await;
     client.close().await;
     let removes_own_key = key_holder(&signed.request.membership, &session.key.public()).is_none();
     let lacks_approvals =
         u32::try_from(signed.approvals.len()).is_ok_and(|have| have < before.membership.parameters.approvals);
-    match done {
+    match outcome {
         Ok(height) => Ok(Some(height)),
         Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
         Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(
@@ -284,15 +291,15 @@ pub(crate) async fn submit_change(
 async fn await_outcome(
     before: Height,
     hash: Hash,
-    until: Instant,
+    deadline: Instant,
     mut read: impl AsyncFnMut(Duration) -> Result<(Height, Option<(Hash, bool)>), CliError>,
     mut send: impl AsyncFnMut(Duration) -> Result<Option<CliError>, CliError>,
 ) -> Result<Height, CliError> {
-    let mut refused = None;
+    let mut last_rejection = None;
     loop {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(refused.unwrap_or_else(|| {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Err(last_rejection.unwrap_or_else(|| {
                 CliError::new(
                     ExitKind::Unavailable,
                     "unresolved",
@@ -305,9 +312,9 @@ async fn await_outcome(
             }));
         }
         // A timeout at the deadline is less informative than the last rejection, which the next iteration returns.
-        let is_cut_short = |refused: &Option<CliError>| refused.is_some() && Instant::now() >= until;
-        let (height, request) = match read(left).await {
-            Err(_) if is_cut_short(&refused) => continue,
+        let is_cut_short = |last_rejection: &Option<CliError>| last_rejection.is_some() && Instant::now() >= deadline;
+        let (height, request) = match read(remaining).await {
+            Err(_) if is_cut_short(&last_rejection) => continue,
             read => read?,
         };
         match request {
@@ -317,11 +324,11 @@ async fn await_outcome(
                 let text = format!("another change took effect first, in block {height}; this one was not applied");
                 return Err(CliError::new(ExitKind::Rejected, "overtaken", text).hint("request the change again"));
             }
-            _ => match send(left).await {
-                Ok(passing) => refused = passing,
-                Err(_) if is_cut_short(&refused) => {}
+            _ => match send(remaining).await {
+                Ok(temporary) => last_rejection = temporary,
+                Err(_) if is_cut_short(&last_rejection) => {}
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
-                Err(_) if read(left).await.is_ok_and(|(height, _)| height > before) => {}
+                Err(_) if read(remaining).await.is_ok_and(|(height, _)| height > before) => {}
                 Err(failure) => return Err(failure),
             },
         }
@@ -330,20 +337,20 @@ async fn await_outcome(
 }
 
 /// Sends the request to the leader. Returns `None` if it was accepted, or the rejection if that is temporary.
-async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result<Option<CliError>, CliError> {
+async fn send(client: &Client, signed: &SignedRequest, timeout: Duration) -> Result<Option<CliError>, CliError> {
     let request = codec::encode(signed);
-    match client.call(RequestBody::Change { request }, wait).await? {
+    match client.call(RequestBody::Change { request }, timeout).await? {
         ResponseBody::Changing { .. } => Ok(None),
-        ResponseBody::Refused(refusal) => {
-            let passes = matches!(
-                refusal,
+        ResponseBody::Refused(rejection) => {
+            let is_temporary = matches!(
+                rejection,
                 ChangeRejection::NotLeader
                     | ChangeRejection::NotYet
                     | ChangeRejection::UnderWay { .. }
                     | ChangeRejection::Behind { .. }
             );
-            let failure = CliError::from(refusal);
-            if passes { Ok(Some(failure)) } else { Err(failure) }
+            let failure = CliError::from(rejection);
+            if is_temporary { Ok(Some(failure)) } else { Err(failure) }
         }
         ResponseBody::Unavailable(unavailable) => Ok(Some(unavailable.into())),
         other => Err(unexpected_response(&other)),

@@ -99,8 +99,8 @@ impl Send {
         let summary = RequestSummary::of(&request.signed, request.membership());
         let before = FetchedMembership::from_block(request.before().clone())?;
         let session = Session::open(global, &self.identity)?;
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let height = session.run(reconfigure::submit_change(&session, &before, &request.signed, wait))?;
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let height = session.run(reconfigure::submit_change(&session, &before, &request.signed, timeout))?;
         reconfigure::print_completed(output, &request.signed, &summary, height)
     }
 }
@@ -109,16 +109,16 @@ fn print_request<T: DescribeRequest>(file: &Path, output: Output) -> Result<(), 
     let request = RequestFile::<T>::read(file)?;
     let (before, signed) = (request.before(), &request.signed);
     let approved = reconfigure::approving_organisations(signed);
-    let need = request.membership().parameters.approvals;
+    let needed = request.membership().parameters.approvals;
     let json = json!({
         "request": signed.hash().to_string(),
         "network": before.header().network.to_string(),
         "expires_at": time_text(signed.expires_at()),
         "approvals": approved,
-        "approvals_needed": need.to_string(),
+        "approvals_needed": needed.to_string(),
     });
     let text = format!(
-        "network      {}\nchanges      block {}\nexpires      {}\napproved by  {} ({} of {need} that are needed)",
+        "network      {}\nchanges      block {}\nexpires      {}\napproved by  {} ({} of {needed} that are needed)",
         before.header().network,
         before.header().height,
         time_text(signed.expires_at()),

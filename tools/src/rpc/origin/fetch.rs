@@ -63,14 +63,14 @@ impl<'a> OriginFetcher<'a> {
     /// The origin of one transaction, or `None` if no node has its block.
     pub(crate) async fn of_status(
         &mut self,
-        receipt: &TransactionStatus,
+        status: &TransactionStatus,
     ) -> Result<Option<TransactionOrigin>, CliError> {
-        let request = |wait| fetch(self.client.clone(), receipt.version.height, wait);
+        let request = |timeout| fetch(self.client.clone(), status.version.height, timeout);
         let fetched = match request(PROBE_TIMEOUT.min(self.wait)).await {
             Ok(fetched) => fetched,
             Err(_) => request(self.wait).await?,
         };
-        self.find(&fetched, receipt.version, receipt.id).await
+        self.find(&fetched, status.version, status.id).await
     }
 
     /// Calls `render` for each version, in order, and collects the results. `versions` must be in ascending order.
@@ -83,13 +83,13 @@ impl<'a> OriginFetcher<'a> {
     ) -> Result<Vec<T>, CliError> {
         let mut groups = versions.chunk_by(|left, right| left.version.height == right.version.height);
         let (mut requests, mut rendered) = (VecDeque::new(), Vec::with_capacity(versions.len()));
-        let (mut window, mut largest, mut known_from) = (1, 0, Height::ZERO);
+        let (mut window, mut largest, mut available_from) = (1, 0, Height::ZERO);
         loop {
             while requests.len() < window
                 && let Some(group @ [first, ..]) = groups.next()
             {
                 let height = first.version.height;
-                let request = (height >= known_from).then(|| fetch(self.client.clone(), height, self.wait));
+                let request = (height >= available_from).then(|| fetch(self.client.clone(), height, self.wait));
                 requests.push_back((group, request.map(tokio::spawn)));
             }
             let Some((group, request)) = requests.pop_front() else {
@@ -97,11 +97,11 @@ impl<'a> OriginFetcher<'a> {
             };
             let fetched = match request {
                 Some(task) => task.await.map_err(|error| CliError::general("system", error))??,
-                None => FetchedBlock::Missing(known_from),
+                None => FetchedBlock::Missing(available_from),
             };
             match &fetched {
                 FetchedBlock::Block(block) => largest = block.size().max(largest),
-                FetchedBlock::Missing(from) => known_from = known_from.max(*from),
+                FetchedBlock::Missing(from) => available_from = available_from.max(*from),
             }
             window = BYTES_IN_FLIGHT
                 .checked_div(largest)
@@ -116,11 +116,11 @@ impl<'a> OriginFetcher<'a> {
 
     async fn find(
         &mut self,
-        from: &FetchedBlock,
+        fetched: &FetchedBlock,
         version: Version,
         id: TransactionId,
     ) -> Result<Option<TransactionOrigin>, CliError> {
-        let FetchedBlock::Block(block) = from else {
+        let FetchedBlock::Block(block) = fetched else {
             return Ok(None);
         };
         let position = usize::try_from(version.position).unwrap_or(usize::MAX);
@@ -146,18 +146,18 @@ impl<'a> OriginFetcher<'a> {
 }
 
 /// Fetches a block that some node has executed. After a failover, the responding node may have to catch up first.
-async fn fetch(client: Client, height: Height, wait: Duration) -> Result<FetchedBlock, CliError> {
-    let begun = Instant::now();
+async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<FetchedBlock, CliError> {
+    let started = Instant::now();
     loop {
-        let call = RequestBody::Block { height: Some(height) };
-        let (executed, last) = match client.call(call, wait).await? {
+        let request = RequestBody::Block { height: Some(height) };
+        let (executed, last) = match client.call(request, timeout).await? {
             ResponseBody::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(FetchedBlock::Missing(from)),
             ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => crate::rpc::block::decode_block_response(answer)?,
+            response => crate::rpc::block::decode_block_response(response)?,
         };
         match executed {
             Some(executed) => return Ok(FetchedBlock::Block(executed.block)),
-            None if begun.elapsed() < wait => tokio::time::sleep(RETRY_DELAY).await,
+            None if started.elapsed() < timeout => tokio::time::sleep(RETRY_DELAY).await,
             None => {
                 let text = format!("the responding node has executed only up to block {last}, not block {height}");
                 let failure = CliError::new(ExitKind::Unavailable, "unavailable", text);
@@ -167,10 +167,10 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
     }
 }
 
-fn inconsistency_error(what: &str) -> CliError {
+fn inconsistency_error(detail: &str) -> CliError {
     let failure = CliError::general(
         "protocol",
-        format!("the nodes' responses contradict each other: {what}"),
+        format!("the nodes' responses contradict each other: {detail}"),
     );
     failure.hint("check their copies of the chain with `quipu verify`")
 }

@@ -16,29 +16,28 @@ pub(super) enum ExportSink {
 }
 
 impl ExportSink {
-    /// Opens `path`, or standard output if it is `None`. Refuses to write to a terminal unless the format is text
-    /// (`can_read`).
-    pub(super) fn open(path: Option<&Path>, can_read: bool) -> Result<Self, CliError> {
+    /// Opens `path`, or standard output if it is `None`. Refuses to write to a terminal unless `is_text` is set.
+    pub(super) fn open(path: Option<&Path>, is_text: bool) -> Result<Self, CliError> {
         let Some(path) = path else {
             let out = io::stdout();
-            if out.is_terminal() && !can_read {
+            if out.is_terminal() && !is_text {
                 return Err(CliError::usage("refusing to write a binary export to a terminal")
                     .hint("pass --out FILE or redirect the output; for readable text, use --format ndjson"));
             }
             return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, out)));
         };
-        let (draft, file) = AtomicFile::create(path)?;
-        Ok(Self::File(BufWriter::with_capacity(BUFFER_BYTES, file), draft))
+        let (temp_file, file) = AtomicFile::create(path)?;
+        Ok(Self::File(BufWriter::with_capacity(BUFFER_BYTES, file), temp_file))
     }
 
     /// Flushes the export. A file is also synced and given its final name.
     pub(super) fn finish(self) -> io::Result<()> {
         match self {
             Self::Stdout(mut out) => out.flush(),
-            Self::File(mut file, draft) => {
+            Self::File(mut file, temp_file) => {
                 file.flush()?;
                 file.get_ref().sync_all()?;
-                draft.commit()
+                temp_file.commit()
             }
         }
     }

@@ -47,11 +47,11 @@ impl Get {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         session.expect_certificates()?;
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |wait| self.verify(&session, self.fetch_receipt(&session, wait).await?);
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let fetch = async |timeout| self.verify(&session, self.fetch_receipt(&session, timeout).await?);
         let (proven, bytes) = session
-            .run(certification::fetch_fresh(&session, self.max_age, wait, fetch))?
-            .map_err(|fault| certification::verification_error("the node's response", "receipt", &fault))?;
+            .run(certification::fetch_fresh(&session, self.max_age, timeout, fetch))?
+            .map_err(|error| certification::verification_error("the node's response", "receipt", &error))?;
         let path = self
             .out
             .clone()
@@ -80,14 +80,14 @@ impl Get {
         Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
     }
 
-    async fn fetch_receipt(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, CliError> {
+    async fn fetch_receipt(&self, session: &Session, timeout: Duration) -> Result<Vec<u8>, CliError> {
         let id = TransactionId(self.id);
-        let call = RequestBody::Prove {
+        let request = RequestBody::Prove {
             id,
             newest: self.newest || self.max_age.is_some(),
             since: self.trust.map(|(height, _)| height),
         };
-        match certification::request_certified(session, call, wait, &format!("transaction {id}")).await? {
+        match certification::request_certified(session, request, timeout, &format!("transaction {id}")).await? {
             ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
             ResponseBody::NotFound { height } => {
                 let text = format!("transaction {id} is not in any block up to {height}");

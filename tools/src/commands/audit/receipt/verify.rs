@@ -45,28 +45,28 @@ pub(crate) struct Verify {
 impl Verify {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_RECEIPT_BYTES)?;
-        let from = self.offline.name();
+        let source = self.offline.name();
         let receipt = Receipt::decode(&bytes).map_err(|error| {
-            let text = format!("{from}: not a receipt: {error}");
+            let text = format!("{source}: not a receipt: {error}");
             CliError::new(ExitKind::Verification, "false_receipt", text)
                 .hint("do not rely on it; get it again with `quipu receipt get`")
         })?;
         let proven = receipt
             .verify(&genesis, &self.demanded.policy())
-            .map_err(|fault| verification_error(&from, "receipt", &fault.into()))?;
+            .map_err(|error| verification_error(&source, "receipt", &error.into()))?;
         self.check_requirements(&proven)
-            .map_err(|(code, why)| CliError::new(ExitKind::Verification, code, format!("{from}: {why}")))?;
+            .map_err(|(code, message)| CliError::new(ExitKind::Verification, code, format!("{source}: {message}")))?;
         let (json, text) = (proven_json(&proven), proven_text(&proven));
         match &self.document {
             None => output.data(&json, text),
             Some(path) => {
                 let (hash, namespace, key) = find_hash(&proven, path)?;
                 let name = input::name(path);
-                let found = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
+                let matched = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
                 let key = describe::quoted(key);
                 let text =
                     format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
-                output.data(&with_fields(json, [("matched", found)]), text)
+                output.data(&with_fields(json, [("matched", matched)]), text)
             }
         }
     }
@@ -74,7 +74,7 @@ impl Verify {
     /// Checks a valid receipt against `--id` and `--applied`. Returns the error code and message if it does not match.
     fn check_requirements(&self, proven: &VerifiedReceipt) -> Result<(), (&'static str, String)> {
         let id = proven.transaction.id();
-        if self.id.is_some_and(|wanted| wanted != id.0) {
+        if self.id.is_some_and(|expected| expected != id.0) {
             return Err((
                 "another_transaction",
                 format!("the receipt is valid, but for transaction {id}"),
@@ -82,8 +82,8 @@ impl Verify {
         }
         match proven.outcome {
             Outcome::Failed(reason) if self.applied || self.document.is_some() => {
-                let why = format!("the receipt is valid, but transaction {id} had no effect: {reason}");
-                Err(("not_applied", why))
+                let message = format!("the receipt is valid, but transaction {id} had no effect: {reason}");
+                Err(("not_applied", message))
             }
             _ => Ok(()),
         }

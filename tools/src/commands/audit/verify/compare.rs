@@ -48,7 +48,7 @@ struct Equivocator {
 pub(super) fn compare<'p>(
     ours: &'p ChainLocation,
     other: &ChainLocation,
-    asker: &dyn Fn() -> Result<RemoteAccess, CliError>,
+    remote_access: &dyn Fn() -> Result<RemoteAccess, CliError>,
     genesis: &Block,
     output: Output,
 ) -> Result<ChainPair<'p>, CliError> {
@@ -57,10 +57,10 @@ pub(super) fn compare<'p>(
         level,
         ..VerifyOptions::default()
     };
-    let (report, comparison) = ours.read(genesis, asker, level, |one| {
-        other.read(genesis, asker, level, |theirs| {
+    let (report, comparison) = ours.read(genesis, remote_access, level, |our_blocks| {
+        other.read(genesis, remote_access, level, |their_blocks| {
             Ok(with_progress(output, |progress| {
-                verify::compare(one, theirs, genesis, options, progress)
+                verify::compare(our_blocks, their_blocks, genesis, options, progress)
             })?)
         })
     })?;
@@ -81,23 +81,23 @@ impl Equivocator {
         dir: Option<&Path>,
         evidence: Option<&Path>,
     ) -> Result<Vec<Self>, CliError> {
-        let mut liars: Vec<Self> = Vec::new();
-        for lie in &comparison.lies {
-            let Some((proof, guilty)) = verify::prove(lie, genesis, dir) else {
+        let mut equivocators: Vec<Self> = Vec::new();
+        for conflict in &comparison.lies {
+            let Some((proof, guilty)) = verify::prove(conflict, genesis, dir) else {
                 continue;
             };
             let name = format!("evidence-{}-{}", guilty.slot, guilty.said.code());
-            let file = evidence.map(|into| into.join(name));
+            let file = evidence.map(|evidence_dir| evidence_dir.join(name));
             // One piece of evidence per node and kind of misbehaviour is enough.
-            if liars.iter().any(|known| known.is_same_offence(&guilty)) {
+            if equivocators.iter().any(|earlier| earlier.is_same_offence(&guilty)) {
                 continue;
             }
             if let Some(file) = &file {
                 std::fs::write(file, proof.encode()).map_err(|error| CliError::file(file, "write", &error))?;
             }
-            liars.push(Self { guilty, file });
+            equivocators.push(Self { guilty, file });
         }
-        Ok(liars)
+        Ok(equivocators)
     }
 
     fn is_same_offence(&self, other: &VerifiedEvidence) -> bool {
@@ -159,7 +159,7 @@ impl ComparisonReport {
                 return self
                     .equivocators
                     .first()
-                    .map_or(Ok(()), |liar| Err(self.misbehaviour_error(liar)));
+                    .map_or(Ok(()), |equivocator| Err(self.misbehaviour_error(equivocator)));
             }
         };
         let text = format!("comparing with {} failed: {finding}", self.name);
@@ -222,7 +222,7 @@ impl ComparisonReport {
             || "no block".to_owned(),
             |height| format!("the same up to block {height}"),
         );
-        let what = match (here, there) {
+        let relation = match (here, there) {
             (None, None) => format!("{common}, where both end"),
             (None, Some(_)) => format!(
                 "{common}, where this one ends; it goes on up to block {}",
@@ -231,7 +231,7 @@ impl ComparisonReport {
             (Some(_), None) => format!("{common}, where it ends"),
             (Some(first), Some(_)) => format!("{common}, ANOTHER CHAIN from block {} on", first.id.height),
         };
-        let mut text = format!("\nagainst       {}: {what}", self.name);
+        let mut text = format!("\nagainst       {}: {relation}", self.name);
         if let (Some(here), Some(there)) = (here, there) {
             text.push_str(&format!("\n  here        {}", describe_branch(here, ours)));
             text.push_str(&format!("\n  there       {}", describe_branch(there, &self.report)));
@@ -254,14 +254,14 @@ fn describe_branch(first: &DivergentBlock, report: &VerifyReport) -> String {
     let DivergentBlock { id, proposer, time } = first;
     let last = report.certified.max(Some(report.committed));
     let last = last.filter(|last| *last >= id.height);
-    let how = match (last, report.certified) {
+    let finality = match (last, report.certified) {
         (Some(last), Some(certified)) if certified >= last => format!("certified up to block {last}"),
         (Some(last), _) => format!("reported as final up to block {last}"),
         (None, _) => "none of these blocks is known to be final".to_owned(),
     };
     let time = time_text(*time);
     format!(
-        "block {} {} of term {}, proposed by node {proposer} at {time}; {how}",
+        "block {} {} of term {}, proposed by node {proposer} at {time}; {finality}",
         id.height, id.hash, id.term
     )
 }

@@ -49,31 +49,31 @@ impl RemoteChain {
     pub(super) fn open(
         endpoint: Endpoint,
         genesis: &Block,
-        asker: &RemoteAccess,
+        access: &RemoteAccess,
         level: Level,
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
         // A node given as KEY@HOST:PORT has no slot and must present that key. A node from the genesis may have rotated
         // its key.
         let client = if endpoint.slot == Slot::ZERO {
-            Client::new(vec![endpoint.clone()], &asker.key, ClientSettings::default())?
+            Client::new(vec![endpoint.clone()], &access.key, ClientSettings::default())?
         } else {
-            let network = known_network(genesis.clone(), &asker.contacts).only(&endpoint.name);
-            Client::for_network(network, &asker.key, ClientSettings::default())?
+            let network = known_network(genesis.clone(), &access.contacts).only(&endpoint.name);
+            Client::for_network(network, &access.key, ClientSettings::default())?
         };
         let node = QueriedNode {
             client,
             endpoint,
-            wait: asker.wait,
+            wait: access.wait,
         };
         let last = runtime.block_on(node.status())?.executed.height;
-        let (send, coming) = mpsc::channel(PREFETCH_BATCHES);
-        runtime.spawn(node.clone().fetch(last, level, send));
+        let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
+        runtime.spawn(node.clone().fetch(last, level, sender));
         Ok(Self {
             runtime,
             node,
             last,
-            batches: coming,
+            batches,
             buffered: VecDeque::new(),
             failed: None,
         })
@@ -117,8 +117,8 @@ impl BlockSource for RemoteChain {
     }
 
     fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
-        let lacks = end <= self.last && self.failed.is_none();
-        let finding = lacks.then(|| AuditFinding {
+        let is_truncated = end <= self.last && self.failed.is_none();
+        let finding = is_truncated.then(|| AuditFinding {
             place: FindingLocation::Height(end),
             kind: "truncated",
             detail: format!(
@@ -131,10 +131,10 @@ impl BlockSource for RemoteChain {
 }
 
 impl QueriedNode {
-    async fn call(&self, call: RequestBody) -> Result<ResponseBody, CliError> {
-        match self.client.call_node(self.endpoint.slot, call, self.wait).await? {
+    async fn call(&self, request: RequestBody) -> Result<ResponseBody, CliError> {
+        match self.client.call_node(self.endpoint.slot, request, self.wait).await? {
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
@@ -146,25 +146,25 @@ impl QueriedNode {
     }
 
     /// Sends all blocks up to `last` to the channel, in order. Stops on an error or if the receiver is dropped.
-    async fn fetch(self, last: Height, level: Level, send: Sender<Result<Vec<RawBlock>, CliError>>) {
+    async fn fetch(self, last: Height, level: Level, sender: Sender<Result<Vec<RawBlock>, CliError>>) {
         let mut next = Height::ZERO;
-        let mut certified = level == Level::Headers;
+        let mut use_headers = level == Level::Headers;
         while next <= last {
-            let run = if certified {
+            let headers = if use_headers {
                 self.headers(next).await
             } else {
                 Ok(Vec::new())
             };
-            let blocks = match run {
-                Ok(run) if run.is_empty() => {
-                    certified = false;
+            let blocks = match headers {
+                Ok(headers) if headers.is_empty() => {
+                    use_headers = false;
                     self.blocks(next, last).await
                 }
-                run => run,
+                headers => headers,
             };
             let count = blocks.as_ref().map_or(0, Vec::len);
             next = next.plus(u64::try_from(count).unwrap_or(u64::MAX));
-            if send.send(blocks).await.is_err() || count == 0 {
+            if sender.send(blocks).await.is_err() || count == 0 {
                 return;
             }
         }
@@ -173,11 +173,11 @@ impl QueriedNode {
     /// Fetches a batch of headers from `first` that ends in a certified one. Empty if the node has no certificate for
     /// the next headers.
     async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, CliError> {
-        let run = match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
-            ResponseBody::Supply(SyncResponse::Headers(run)) => run,
+        let batch = match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
+            ResponseBody::Supply(SyncResponse::Headers(batch)) => batch,
             other => return Err(unexpected_response(&other)),
         };
-        let Some(HeaderBatch { links, certificate }) = run.map(|run| *run) else {
+        let Some(HeaderBatch { links, certificate }) = batch.map(|batch| *batch) else {
             return Ok(Vec::new());
         };
         let mut blocks = Vec::with_capacity(links.len());
@@ -185,13 +185,13 @@ impl QueriedNode {
             let link = header_only_block(link);
             // The votes in an opening block prove the election. If the block is unavailable, the certificate has to
             // suffice.
-            let opens = link.body.is_none() && !link.is_of_transactions();
-            let voted = if opens {
+            let is_opening = link.body.is_none() && !link.is_of_transactions();
+            let with_votes = if is_opening {
                 self.block(height).await.ok().flatten()
             } else {
                 None
             };
-            blocks.push(voted.unwrap_or(link));
+            blocks.push(with_votes.unwrap_or(link));
         }
         if let Some(certified) = blocks.last_mut() {
             certified.certificate = Some(certificate);
@@ -201,14 +201,14 @@ impl QueriedNode {
 
     async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, CliError> {
         let last = last.min(first.plus(BLOCK_BATCH_SIZE.saturating_sub(1)));
-        let ask = |height| {
+        let spawn_request = |height| {
             let node = self.clone();
             tokio::spawn(async move { node.block(Height(height)).await })
         };
-        let asked: Vec<_> = (first.get()..=last.get()).map(ask).collect();
-        let mut blocks = Vec::with_capacity(asked.len());
-        for answer in asked {
-            let block = answer.await.map_err(|error| CliError::general("system", error))?;
+        let tasks: Vec<_> = (first.get()..=last.get()).map(spawn_request).collect();
+        let mut blocks = Vec::with_capacity(tasks.len());
+        for task in tasks {
+            let block = task.await.map_err(|error| CliError::general("system", error))?;
             blocks.extend(block?);
         }
         Ok(blocks)

@@ -46,8 +46,8 @@ impl ChainLocation {
             Some(node) => Self::Node(node.into()),
             None => {
                 let contact = read_contact(text).map_err(|_| {
-                    let what = format!("{text} is not a directory, a file or the name of a node in the genesis");
-                    CliError::general("no_store", what)
+                    let message = format!("{text} is not a directory, a file or the name of a node in the genesis");
+                    CliError::general("no_store", message)
                         .hint("specify a node that joined after the genesis as KEY@HOST:PORT")
                 })?;
                 Self::Node(contact.endpoint())
@@ -55,29 +55,29 @@ impl ChainLocation {
         })
     }
 
-    /// Calls `use_it` with a reader for the parts of the chain that verification at `level` needs.
+    /// Calls `consume` with a reader for the parts of the chain that verification at `level` needs.
     pub(super) fn read<T>(
         &self,
         genesis: &Block,
-        asker: &dyn Fn() -> Result<RemoteAccess, CliError>,
+        remote_access: &dyn Fn() -> Result<RemoteAccess, CliError>,
         level: Level,
-        use_it: impl FnOnce(&mut dyn BlockSource) -> Result<T, CliError>,
+        consume: impl FnOnce(&mut dyn BlockSource) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
         match self {
             Self::Copy(dir) => {
                 let chain = OpenedCopy::open(dir)?.map_err(|finding| self.corruption_error(&finding))?;
                 let mut blocks = chain.blocks(level).map_err(|finding| self.corruption_error(&finding))?;
-                let made = use_it(&mut blocks);
+                let result = consume(&mut blocks);
                 chain.check_environment()?;
-                made
+                result
             }
-            Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, use_it)?
+            Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, consume)?
                 .map_err(|finding| self.corruption_error(&finding))?,
             Self::Node(endpoint) => {
-                let mut remote = RemoteChain::open(endpoint.clone(), genesis, &asker()?, level)?;
-                let made = use_it(&mut remote);
+                let mut remote = RemoteChain::open(endpoint.clone(), genesis, &remote_access()?, level)?;
+                let result = consume(&mut remote);
                 remote.close()?;
-                made
+                result
             }
         }
     }

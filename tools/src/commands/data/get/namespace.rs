@@ -12,12 +12,12 @@ const MAX_LISTED: usize = 10;
 
 impl ReadArgs {
     /// Fails with exit code 4 if the namespace is not in the current membership and has no keys at height `at` (or
-    /// now). A removed namespace that still has keys passes, and so does any namespace if no node answers.
+    /// now). A removed namespace that still has keys passes, and so does any namespace if no node responds.
     ///
     /// Call this inside [`Session::run`], after a read has found nothing.
     pub(crate) async fn expect_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
-        let wait = session.timeout.unwrap_or(READ_TIMEOUT);
-        let Some(membership) = session.membership(self.consistency.into(), wait).await else {
+        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+        let Some(membership) = session.membership(self.consistency.into(), timeout).await else {
             return Ok(());
         };
         let existing = &membership.namespaces;
@@ -26,7 +26,7 @@ impl ReadArgs {
         }
         let mut first_key = ReadOptions::default();
         (first_key.at, first_key.limit, first_key.consistency) = (at, 1, self.consistency.into());
-        let keys = session.client.scan(&self.namespace, b"", &first_key, wait).await;
+        let keys = session.client.scan(&self.namespace, b"", &first_key, timeout).await;
         if !keys.is_ok_and(|keys| keys.items.is_empty()) {
             return Ok(());
         }

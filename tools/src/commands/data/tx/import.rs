@@ -66,8 +66,8 @@ pub(crate) struct Import {
 impl Import {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if self.dry_run {
-            let survey = self.check_input(&RecordInput::open(&self.file)?, output)?;
-            return output.data(&survey.json(), survey.text());
+            let report = self.check_input(&RecordInput::open(&self.file)?, output)?;
+            return output.data(&report.json(), report.text());
         }
         let session = Session::open(
             global,
@@ -78,35 +78,35 @@ impl Import {
         self.wait.check(&session)?;
         let mut signer = TransactionSigner::new(&session, self.expires_in);
         let input = RecordInput::open(&self.file)?;
-        let survey = self.check_input(&input, output)?;
-        let (save, kept) = self.open_save_file(&session)?;
-        let source = self.source(&input, &session, kept)?;
-        let (summary, result, waited) = session.run(async {
-            let before = if kept > 0 {
+        let report = self.check_input(&input, output)?;
+        let (save, saved_count) = self.open_save_file(&session)?;
+        let source = self.source(&input, &session, saved_count)?;
+        let (summary, result, certification) = session.run(async {
+            let before = if saved_count > 0 {
                 Some(current_executed_height(&session, global.timeout).await?)
             } else {
                 None
             };
             signer.follow_chain_time(&session, output).await;
-            let mut delivery = BulkSubmitter {
+            let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),
                 signer,
                 save,
                 before,
-                progress: Progress::new(output, "importing", survey.records),
+                progress: Progress::new(output, "importing", report.records),
             };
-            let (summary, result) = delivery.run(source).await;
+            let (summary, result) = submitter.run(source).await;
             Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
         })?;
         output.done(
-            &survey.add_to(waited.add_to(summary.json())),
-            waited.text(summary.text()),
+            &report.add_to(certification.add_to(summary.json())),
+            certification.text(summary.text()),
             summary.text(),
         )?;
         result.map_err(|failure| self.add_resume_hint(failure))?;
         summary.check()?;
-        waited.check()
+        certification.check()
     }
 
     fn entries(&self, input: &RecordInput) -> Result<ImportEntries, CliError> {
@@ -116,10 +116,10 @@ impl Import {
     /// Checks the whole input, and prints the notes and warnings about it.
     fn check_input(&self, input: &RecordInput, output: Output) -> Result<ImportReport, CliError> {
         let spinner = Progress::spinner(output, "checking");
-        let survey = ImportReport::run(input, self.entries(input)?, &self.namespace)?;
+        let report = ImportReport::run(input, self.entries(input)?, &self.namespace)?;
         drop(spinner);
-        survey.findings.show(output);
-        Ok(survey)
+        report.findings.show(output);
+        Ok(report)
     }
 
     /// Opens the `--save` file, if any, and returns it with the number of transactions that it already has.
@@ -127,39 +127,40 @@ impl Import {
         let network = session.genesis.network_id();
         match &self.save {
             Some(path) if self.resume && path.exists() => {
-                let (writer, kept) = SignedFileWriter::resume(path, network)?;
-                Ok((Some(writer), kept))
+                let (writer, saved_count) = SignedFileWriter::resume(path, network)?;
+                Ok((Some(writer), saved_count))
             }
             Some(path) => SignedFileWriter::create(path, network).map(|writer| (Some(writer), 0)),
             None => Ok((None, 0)),
         }
     }
 
-    /// The transactions to send: the `kept` saved ones, checked against the input, then the remaining records.
+    /// The transactions to send: the first `saved_count` come from the `--save` file and are checked against the input,
+    /// and the rest are the remaining records.
     fn source(
         &self,
         input: &RecordInput,
         session: &Session,
-        kept: u64,
+        saved_count: u64,
     ) -> Result<Box<dyn Iterator<Item = Result<BulkItem, CliError>> + Send>, CliError> {
         let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
         let mut saved = match &self.save {
-            Some(path) if kept > 0 => Some(SignedFileReader::open(path, session.genesis.network_id())?),
+            Some(path) if saved_count > 0 => Some(SignedFileReader::open(path, session.genesis.network_id())?),
             _ => None,
         };
-        let mut left = kept;
-        let parcels = self.entries(input)?.map(move |record| {
+        let mut remaining = saved_count;
+        let items = self.entries(input)?.map(move |record| {
             let record = record?;
             let line = record.line;
             let label = format!("line {line}");
-            let wish = record.into_operations(&namespace);
-            let Some(reader) = saved.as_mut().filter(|_| left > 0) else {
+            let operations = record.into_operations(&namespace);
+            let Some(reader) = saved.as_mut().filter(|_| remaining > 0) else {
                 return Ok(BulkItem {
                     label,
-                    content: BulkPayload::Unsigned(wish),
+                    content: BulkPayload::Unsigned(operations),
                 });
             };
-            left = left.saturating_sub(1);
+            remaining = remaining.saturating_sub(1);
             let missing = || {
                 Err(CliError::general(
                     "resume",
@@ -167,7 +168,7 @@ impl Import {
                 ))
             };
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
-            if transaction.body().operations != wish {
+            if transaction.body().operations != operations {
                 let text = format!(
                     "{}: line {line} differs from the transaction that was saved for it",
                     file.display()
@@ -180,7 +181,7 @@ impl Import {
                 content: BulkPayload::Signed(transaction),
             })
         });
-        Ok(Box::new(parcels))
+        Ok(Box::new(items))
     }
 
     /// Adds a hint on how to resume an interrupted import.
@@ -198,9 +199,9 @@ impl Import {
                 failure.hint(hint)
             }
             None => {
-                let first = failure.hint.clone();
+                let original_hint = failure.hint.clone();
                 failure.hint(format!(
-                    "{first}; with --save FILE, an interrupted import can be continued with --resume"
+                    "{original_hint}; with --save FILE, an interrupted import can be continued with --resume"
                 ))
             }
         }

@@ -45,17 +45,17 @@ impl<K: Clone + Eq + Hash, T> KeyOrderQueue<K, T> {
         keys.dedup();
         let ticket = self.next;
         self.next = self.next.saturating_add(1);
-        let mut behind = 0_usize;
+        let mut blocked_keys = 0_usize;
         for key in &keys {
             let queue = self.queues.entry(key.clone()).or_default();
-            behind = behind.saturating_add(usize::from(!queue.is_empty()));
+            blocked_keys = blocked_keys.saturating_add(usize::from(!queue.is_empty()));
             queue.push_back(ticket);
         }
         self.keys.insert(ticket, keys);
-        if behind == 0 {
+        if blocked_keys == 0 {
             self.ready.push_back((ticket, item));
         } else {
-            self.waiting.insert(ticket, (behind, item));
+            self.waiting.insert(ticket, (blocked_keys, item));
         }
     }
 
@@ -75,9 +75,9 @@ impl<K: Clone + Eq + Hash, T> KeyOrderQueue<K, T> {
                 self.queues.remove(&key);
                 continue;
             };
-            if let Some((behind, _)) = self.waiting.get_mut(&head) {
-                *behind = behind.saturating_sub(1);
-                if *behind == 0
+            if let Some((blocked_keys, _)) = self.waiting.get_mut(&head) {
+                *blocked_keys = blocked_keys.saturating_sub(1);
+                if *blocked_keys == 0
                     && let Some((_, item)) = self.waiting.remove(&head)
                 {
                     self.ready.push_back((head, item));

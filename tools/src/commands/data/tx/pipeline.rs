@@ -96,12 +96,12 @@ impl BulkSubmitter {
     where
         S: Iterator<Item = Result<BulkItem, CliError>> + Send + 'static,
     {
-        let begun = Instant::now();
-        let (parcels, mut incoming) = mpsc::channel(SIGN_BATCH_SIZE);
+        let started = Instant::now();
+        let (sender, mut incoming) = mpsc::channel(SIGN_BATCH_SIZE);
         let reader = tokio::task::spawn_blocking(move || {
-            for parcel in source {
-                let last = parcel.is_err();
-                if parcels.blocking_send(parcel).is_err() || last {
+            for item in source {
+                let last = item.is_err();
+                if sender.blocking_send(item).is_err() || last {
                     return;
                 }
             }
@@ -117,25 +117,25 @@ impl BulkSubmitter {
         let (mut summary, failure) = (run.summary, run.failure);
         drop(incoming);
         let _ended = reader.await;
-        summary.seconds = begun.elapsed().as_secs_f64();
+        summary.seconds = started.elapsed().as_secs_f64();
         (summary, failure.map_or(Ok(()), Err))
     }
 }
 
 impl BulkRun<'_> {
     async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<BulkItem, CliError>>) {
-        let mut more = true;
-        while (self.failure.is_none() && (more || self.order.len() > 0)) || !self.in_flight.is_empty() {
-            let hungry = more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
+        let mut has_more = true;
+        while (self.failure.is_none() && (has_more || self.order.len() > 0)) || !self.in_flight.is_empty() {
+            let can_receive = has_more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
             let mut batch = Vec::new();
             tokio::select! {
-                Some(landed) = self.in_flight.join_next(), if !self.in_flight.is_empty() => {
-                    self.on_task_finished(landed);
-                    while let Some(landed) = self.in_flight.try_join_next() {
-                        self.on_task_finished(landed);
+                Some(joined) = self.in_flight.join_next(), if !self.in_flight.is_empty() => {
+                    self.on_task_finished(joined);
+                    while let Some(joined) = self.in_flight.try_join_next() {
+                        self.on_task_finished(joined);
                     }
                 }
-                count = incoming.recv_many(&mut batch, SIGN_BATCH_SIZE), if hungry => more = count > 0,
+                count = incoming.recv_many(&mut batch, SIGN_BATCH_SIZE), if can_receive => has_more = count > 0,
                 else => {}
             }
             if let Err(failure) = self.enqueue_batch(batch) {
@@ -148,11 +148,11 @@ impl BulkRun<'_> {
     /// Signs and saves a batch in source order, and queues it for sending.
     fn enqueue_batch(&mut self, batch: Vec<Result<BulkItem, CliError>>) -> Result<(), CliError> {
         let mut signed: Vec<LabelledTransaction> = Vec::with_capacity(batch.len());
-        let mut made = Vec::new();
-        let mut broken = None;
-        for parcel in batch {
-            match parcel {
-                Err(failure) => broken = Some(failure),
+        let mut newly_signed = Vec::new();
+        let mut source_error = None;
+        for item in batch {
+            match item {
+                Err(failure) => source_error = Some(failure),
                 Ok(BulkItem {
                     label,
                     content: BulkPayload::Signed(transaction),
@@ -162,15 +162,15 @@ impl BulkRun<'_> {
                     content: BulkPayload::Unsigned(operations),
                 }) => {
                     let transaction = self.delivery.signer.sign(operations, Vec::new())?;
-                    made.push(transaction.clone());
+                    newly_signed.push(transaction.clone());
                     signed.push((label, transaction, true));
                 }
             }
         }
         if let Some(writer) = &mut self.delivery.save
-            && !made.is_empty()
+            && !newly_signed.is_empty()
         {
-            writer.append(&made)?;
+            writer.append(&newly_signed)?;
         }
         for (label, transaction, is_new) in signed {
             let operations = transaction.body().operations.iter();
@@ -179,7 +179,7 @@ impl BulkRun<'_> {
                 .collect();
             self.order.push(keys, (label, transaction, is_new));
         }
-        broken.map_or(Ok(()), Err)
+        source_error.map_or(Ok(()), Err)
     }
 
     /// Sends the transactions that are not blocked by an earlier one, up to [`MAX_IN_FLIGHT`].
@@ -189,29 +189,29 @@ impl BulkRun<'_> {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
-            let (client, wait) = (self.delivery.client.clone(), self.delivery.wait);
+            let (client, timeout) = (self.delivery.client.clone(), self.delivery.wait);
             self.in_flight.spawn(async move {
-                let fate = submit_until_final_with(&client, &transaction, wait, is_new).await;
-                (ticket, (label, transaction, is_new), fate)
+                let final_status = submit_until_final_with(&client, &transaction, timeout, is_new).await;
+                (ticket, (label, transaction, is_new), final_status)
             });
         }
     }
 
     fn on_task_finished(
         &mut self,
-        landed: Result<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>), tokio::task::JoinError>,
+        joined: Result<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>), tokio::task::JoinError>,
     ) {
-        let (ticket, (label, transaction, _), fate) = match landed {
-            Ok(landed) => landed,
+        let (ticket, (label, transaction, _), final_status) = match joined {
+            Ok(joined) => joined,
             Err(error) => {
                 let failure = CliError::general("internal", format!("an internal task failed: {error}"));
                 self.failure.get_or_insert(failure);
                 return;
             }
         };
-        match fate {
-            Ok(fate) => {
-                self.record_outcome(&label, &transaction.body().operations, &fate);
+        match final_status {
+            Ok(final_status) => {
+                self.record_outcome(&label, &transaction.body().operations, &final_status);
                 self.order.done(ticket);
                 self.delivery.progress.advance(1);
             }
@@ -222,16 +222,16 @@ impl BulkRun<'_> {
         }
     }
 
-    fn record_outcome(&mut self, label: &str, operations: &[Operation], fate: &FinalStatus) {
+    fn record_outcome(&mut self, label: &str, operations: &[Operation], final_status: &FinalStatus) {
         let summary = &mut self.summary;
-        let (counter, reason) = match fate {
-            FinalStatus::Executed(receipt) => {
-                summary.last = Some(*receipt);
-                match receipt.outcome {
+        let (counter, reason) = match final_status {
+            FinalStatus::Executed(status) => {
+                summary.last = Some(*status);
+                match status.outcome {
                     _ if self
                         .delivery
                         .before
-                        .is_some_and(|before| receipt.version.height <= before) =>
+                        .is_some_and(|before| status.version.height <= before) =>
                     {
                         (&mut summary.already, None)
                     }

@@ -50,30 +50,34 @@ pub(super) struct SendArgs {
 
 impl SendArgs {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output, operations: &[Operation]) -> Result<(), CliError> {
-        // Opening a session only reads files. It connects at its first call.
+        // Opening a session only reads files. It connects on its first request.
         let session = Session::open(global, &self.identity)?;
         if let (true, Some(path)) = (self.offline, &self.save) {
             return self.sign_offline(&session, output, operations, path);
         }
         self.wait.check(&session)?;
-        let (id, fate, waited) = session.run(async {
-            let (id, fate) = self.send(&session, global, output, operations).await?;
-            let waited = match &fate {
-                FinalStatus::Executed(receipt) => {
+        let (id, final_status, certification) = session.run(async {
+            let (id, final_status) = self.send(&session, global, output, operations).await?;
+            let certification = match &final_status {
+                FinalStatus::Executed(status) => {
                     self.wait
-                        .wait_for_block(&session, global, receipt.version.height)
+                        .wait_for_block(&session, global, status.version.height)
                         .await?
                 }
                 FinalStatus::Rejected(_) | FinalStatus::Expired => CertificationStatus::NotRequested,
             };
-            Ok((id, fate, waited))
+            Ok((id, final_status, certification))
         })?;
-        match fate {
-            FinalStatus::Executed(receipt) => {
-                let (json, text) = (status_json(&receipt), outcome_text(&receipt, operations));
-                output.done(&waited.add_to(json), waited.text(text), status_sentence(&receipt))?;
-                require_applied(&receipt, operations)?;
-                waited.check()
+        match final_status {
+            FinalStatus::Executed(status) => {
+                let (json, text) = (status_json(&status), outcome_text(&status, operations));
+                output.done(
+                    &certification.add_to(json),
+                    certification.text(text),
+                    status_sentence(&status),
+                )?;
+                require_applied(&status, operations)?;
+                certification.check()
             }
             FinalStatus::Rejected(rejection) => Err(CliError {
                 message: describe::rejection(&rejection, operations),
@@ -138,9 +142,11 @@ impl SendArgs {
         Ok(())
     }
 
-    /// Signs, saves and sends the transaction. It is signed a second time only if the first can never be executed,
-    /// because a certified block is past its expiry. One whose expiry is too far ahead becomes valid later, so the
-    /// maximum lifetime is looked up before signing.
+    /// Signs, saves and sends the transaction.
+    ///
+    /// It is signed a second time only if the first can never be executed, because a certified block is past its
+    /// expiry. A transaction that is rejected for expiring too far ahead becomes valid later, so signing it again could
+    /// apply the operations twice. To avoid that rejection, the maximum lifetime is looked up before signing.
     async fn send(
         &self,
         session: &Session,
@@ -150,28 +156,28 @@ impl SendArgs {
     ) -> Result<(TransactionId, FinalStatus), CliError> {
         let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let mut signer = TransactionSigner::new(session, self.expires_in);
-        let lookup_wait = timeout
+        let lookup_timeout = timeout
             .checked_div(4)
             .unwrap_or_default()
             .min(chain_time::CHAIN_TIME_TIMEOUT);
-        signer.follow_max_lifetime(session, lookup_wait).await;
-        let wait = timeout.saturating_sub(started.elapsed());
+        signer.follow_max_lifetime(session, lookup_timeout).await;
+        let remaining = timeout.saturating_sub(started.elapsed());
         let send = async |signer: &TransactionSigner| {
             let transaction = self.sign(session, signer, operations)?;
-            let fate = submit_until_final_with(&session.client, &transaction, wait, true).await?;
-            Ok::<_, CliError>((transaction, fate))
+            let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
+            Ok::<_, CliError>((transaction, final_status))
         };
-        let (mut transaction, mut fate) = send(&signer).await?;
+        let (mut transaction, mut final_status) = send(&signer).await?;
         let expires_at = transaction.body().expires_at;
-        if matches!(fate, FinalStatus::Rejected(Rejection::Expired { .. }))
+        if matches!(final_status, FinalStatus::Rejected(Rejection::Expired { .. }))
             && clock::wall() < expires_at
             && signer.follow_chain_time(session, output).await >= Some(expires_at)
         {
             if let Some(path) = &self.save {
                 std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error))?;
             }
-            (transaction, fate) = send(&signer).await?;
+            (transaction, final_status) = send(&signer).await?;
         }
-        Ok((transaction.id(), fate))
+        Ok((transaction.id(), final_status))
     }
 }

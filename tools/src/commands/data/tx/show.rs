@@ -39,18 +39,18 @@ impl Show {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         let (id, expires_at) = self.id_and_expiry(&session)?;
-        let call = RequestBody::Lookup { id, expires_at };
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let (answer, origin) = session.run(async {
-            let answer = session.call(call, wait).await?;
-            let origin = match &answer {
-                ResponseBody::Executed(receipt) => OriginFetcher::new(&session, wait).of_status(receipt).await?,
+        let request = RequestBody::Lookup { id, expires_at };
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let (response, origin) = session.run(async {
+            let response = session.call(request, timeout).await?;
+            let origin = match &response {
+                ResponseBody::Executed(status) => OriginFetcher::new(&session, timeout).of_status(status).await?,
                 _ => None,
             };
-            Ok((answer, origin))
+            Ok((response, origin))
         })?;
-        let (status, text) = match answer {
-            ResponseBody::Executed(receipt) => return show_executed(&receipt, origin.as_ref(), output),
+        let (code, text) = match response {
+            ResponseBody::Executed(status) => return show_executed(&status, origin.as_ref(), output),
             ResponseBody::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
@@ -69,16 +69,16 @@ impl Show {
         if output.is_json() {
             let none = serde_json::Value::Null;
             output.line(json!({
-                "id": id.to_string(), "status": status, "reason": none, "height": none, "position": none,
+                "id": id.to_string(), "status": code, "reason": none, "height": none, "position": none,
                 "failed_operation": none, "expires_at": expires_at.map(|until| until.to_string()),
             }))?;
         }
-        let hint = match status {
+        let hint = match code {
             "possible" => "check again later, or resend it with `quipu tx submit FILE`: it is executed at most once",
             "never" => "create a new transaction if you still want the change",
             _ => "to find out whether it can still be executed, pass the file written by --save, or --expires-at",
         };
-        Err(CliError::new(ExitKind::NotFound, status, format!("transaction {id} {text}")).hint(hint))
+        Err(CliError::new(ExitKind::NotFound, code, format!("transaction {id} {text}")).hint(hint))
     }
 
     fn id_and_expiry(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), CliError> {
@@ -96,7 +96,7 @@ impl Show {
         let mut reader = SignedFileReader::open(path, session.genesis.network_id())?;
         let first = reader.next().transpose()?;
         match (first, reader.next().transpose()?) {
-            (Some(one), None) => Ok((one.id(), Some(one.body().expires_at))),
+            (Some(transaction), None) => Ok((transaction.id(), Some(transaction.body().expires_at))),
             (Some(_), Some(_)) => Err(
                 CliError::usage(format!("{}: holds several transactions", path.display())).hint(
                     "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
@@ -109,20 +109,20 @@ impl Show {
 }
 
 fn show_executed(
-    receipt: &TransactionStatus,
+    status: &TransactionStatus,
     origin: Option<&TransactionOrigin>,
     output: Output,
 ) -> Result<(), CliError> {
-    let details = origin.map(|origin| origin.lines(receipt.outcome)).unwrap_or_default();
+    let details = origin.map(|origin| origin.lines(status.outcome)).unwrap_or_default();
     output.data(
-        &TransactionOrigin::transaction_json(origin, receipt),
-        status_text(receipt) + &details,
+        &TransactionOrigin::transaction_json(origin, status),
+        status_text(status) + &details,
     )?;
     if origin.is_none() {
         output.note(format_args!(
             "the time, sender and operations are not known: block {} is pruned, or not fetched yet, on every node that \
              answered",
-            receipt.version.height
+            status.version.height
         ));
     }
     Ok(())

@@ -22,7 +22,7 @@ const VERSION: &str = "1";
 /// Maximum line length in bytes: the decimal length, a space, two hex digits per byte, and the newline.
 const MAX_LINE: usize = 2 * MAX_TRANSACTION_BYTES + 16;
 
-/// Appends transactions to a new file.
+/// Appends transactions to a new or resumed file.
 #[derive(Debug)]
 pub(super) struct SignedFileWriter {
     file: File,
@@ -32,8 +32,8 @@ pub(super) struct SignedFileWriter {
 impl SignedFileWriter {
     /// Creates a file for transactions of `network`. Fails if it exists.
     pub(super) fn create(path: &Path, network: NetworkId) -> Result<Self, CliError> {
-        let made = OpenOptions::new().write(true).create_new(true).open(path);
-        let file = made.map_err(|error| match error.kind() {
+        let created = OpenOptions::new().write(true).create_new(true).open(path);
+        let file = created.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => CliError::general(
                 "exists",
                 format!("{}: already exists and will not be overwritten", path.display()),
@@ -49,30 +49,30 @@ impl SignedFileWriter {
             path: path.to_owned(),
         };
         writer.write(format!("{MAGIC} {VERSION} {network}\n").as_bytes())?;
-        let folder = path
+        let dir = path
             .parent()
-            .filter(|folder| !folder.as_os_str().is_empty())
+            .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
-        let synced = File::open(folder).and_then(|folder| folder.sync_all());
-        synced.map_err(|error| CliError::file(folder, "sync", &error))?;
+        let synced = File::open(dir).and_then(|dir| dir.sync_all());
+        synced.map_err(|error| CliError::file(dir, "sync", &error))?;
         Ok(writer)
     }
 
     /// Opens an existing file for appending, and truncates a torn last line. Also returns the number of transactions in
     /// it.
     pub(super) fn resume(path: &Path, network: NetworkId) -> Result<(Self, u64), CliError> {
-        let failed = |error: io::Error| CliError::file(path, "write", &error);
+        let write_error = |error: io::Error| CliError::file(path, "write", &error);
         let mut reader = SignedFileReader::open(path, network)?;
         let mut count = 0_u64;
-        let mut whole = reader.bytes;
+        let mut valid_bytes = reader.bytes;
         while let Some(transaction) = reader.next() {
             transaction?;
             count = count.saturating_add(1);
-            whole = reader.bytes;
+            valid_bytes = reader.bytes;
         }
-        let mut file = OpenOptions::new().write(true).open(path).map_err(failed)?;
-        file.set_len(whole).map_err(failed)?;
-        file.seek(SeekFrom::End(0)).map_err(failed)?;
+        let mut file = OpenOptions::new().write(true).open(path).map_err(write_error)?;
+        file.set_len(valid_bytes).map_err(write_error)?;
+        file.seek(SeekFrom::End(0)).map_err(write_error)?;
         let mut writer = Self {
             file,
             path: path.to_owned(),
@@ -130,10 +130,10 @@ impl SignedFileReader {
         let header = reader.next_line()?.unwrap_or_default();
         let words: Vec<&str> = header.split(' ').collect();
         match words.as_slice() {
-            [MAGIC, VERSION, of] if *of == network.to_string() => Ok(reader),
-            [MAGIC, VERSION, of] => {
+            [MAGIC, VERSION, file_network] if *file_network == network.to_string() => Ok(reader),
+            [MAGIC, VERSION, file_network] => {
                 let text = format!(
-                    "{}: its transactions are for network {of}, but this network is {network}",
+                    "{}: its transactions are for network {file_network}, but this network is {network}",
                     path.display()
                 );
                 Err(CliError::general("wrong_network", text).hint("choose the network with --network"))

@@ -53,9 +53,9 @@ impl Submit {
             return Err(CliError::general("empty", text));
         };
         let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
-        let (summary, result, waited) = session.run(async {
+        let (summary, result, certification) = session.run(async {
             let before = current_executed_height(&session, global.timeout).await?;
-            let mut delivery = BulkSubmitter {
+            let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),
                 signer: TransactionSigner::new(&session, None),
@@ -63,19 +63,19 @@ impl Submit {
                 before: Some(before),
                 progress: Progress::new(output, "submitting", count),
             };
-            let (summary, result) = delivery.run(source).await;
+            let (summary, result) = submitter.run(source).await;
             Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
         })?;
-        if let (1, Some(receipt), Ok(())) = (count, summary.last, &result) {
-            let json = with_fields(status_json(&receipt), [("already", (summary.already == 1).into())]);
-            let text = waited.text(outcome_text(&receipt, &last.body().operations));
-            output.done(&waited.add_to(json), text, status_sentence(&receipt))?;
-            require_applied(&receipt, &last.body().operations)?;
-            return waited.check();
+        if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
+            let json = with_fields(status_json(&status), [("already", (summary.already == 1).into())]);
+            let text = certification.text(outcome_text(&status, &last.body().operations));
+            output.done(&certification.add_to(json), text, status_sentence(&status))?;
+            require_applied(&status, &last.body().operations)?;
+            return certification.check();
         }
         output.done(
-            &waited.add_to(summary.json()),
-            waited.text(summary.text()),
+            &certification.add_to(summary.json()),
+            certification.text(summary.text()),
             summary.text(),
         )?;
         result.map_err(|failure| {
@@ -85,7 +85,7 @@ impl Submit {
             ))
         })?;
         summary.check()?;
-        waited.check()
+        certification.check()
     }
 }
 
@@ -101,14 +101,14 @@ fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> Bul
 pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, CliError> {
     // The key is arbitrary: only the height in the response is used.
     let namespace = Namespace::new("default")?;
-    let call = RequestBody::Get {
+    let request = RequestBody::Get {
         namespace,
         key: vec![0],
         at: None,
         consistency: Consistency::Linearizable,
     };
     match session
-        .call(call, timeout.unwrap_or(READ_TIMEOUT.saturating_mul(3)))
+        .call(request, timeout.unwrap_or(READ_TIMEOUT.saturating_mul(3)))
         .await?
     {
         ResponseBody::Value { height, .. } => Ok(height),

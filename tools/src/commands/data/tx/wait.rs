@@ -73,15 +73,15 @@ impl WaitArgs {
         if self.level == ConfirmationLevel::Committed {
             return Ok(CertificationStatus::NotRequested);
         }
-        let (begun, wait) = (Instant::now(), global.timeout.unwrap_or(READ_TIMEOUT));
+        let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(READ_TIMEOUT));
         loop {
-            let left = wait.saturating_sub(begun.elapsed());
-            if left.is_zero() {
+            let remaining = timeout.saturating_sub(started.elapsed());
+            if remaining.is_zero() {
                 return Ok(CertificationStatus::TimedOut(height));
             }
-            match session.call(RequestBody::AwaitCertified { height }, left).await {
+            match session.call(RequestBody::AwaitCertified { height }, remaining).await {
                 Ok(ResponseBody::Certified { height: newest }) if newest >= height => {
-                    let recovered = last_recovery(session, height, left).await?;
+                    let recovered = last_recovery(session, height, remaining).await?;
                     let height = newest;
                     return Ok(CertificationStatus::Certified { height, recovered });
                 }
@@ -109,12 +109,12 @@ impl WaitArgs {
 }
 
 /// The height of the last forced recovery up to the block at `height`.
-async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, CliError> {
+async fn last_recovery(session: &Session, height: Height, timeout: Duration) -> Result<Option<Height>, CliError> {
     let height = Some(height);
-    let (found, _) =
-        crate::rpc::block::decode_block_response(session.call(RequestBody::Block { height }, wait).await?)?;
-    let Some(found) = found else { return Ok(None) };
-    let recoveries = recoveries::fetch_recoveries(&session.client, found.block.header().membership, wait).await?;
+    let (executed, _) =
+        crate::rpc::block::decode_block_response(session.call(RequestBody::Block { height }, timeout).await?)?;
+    let Some(executed) = executed else { return Ok(None) };
+    let recoveries = recoveries::fetch_recoveries(&session.client, executed.block.header().membership, timeout).await?;
     Ok(recoveries.last().map(|last| last.height))
 }
 
@@ -123,29 +123,29 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl CertificationStatus {
     /// Adds the certified height to the JSON output, if certification was requested.
-    pub(super) fn add_to(self, answer: Value) -> Value {
+    pub(super) fn add_to(self, object: Value) -> Value {
         let (certified, recovered) = match self {
-            Self::NotRequested => return answer,
+            Self::NotRequested => return object,
             Self::Certified { height, recovered } => (Some(height), recovered),
             Self::TimedOut(_) => (None, None),
         };
-        let answer = with_fields(
-            answer,
+        let object = with_fields(
+            object,
             [("certified", json!(certified.map(|height| height.to_string())))],
         );
         match recovered {
-            Some(height) => with_fields(answer, [("recovered", json!(height.to_string()))]),
-            None => answer,
+            Some(height) => with_fields(object, [("recovered", json!(height.to_string()))]),
+            None => object,
         }
     }
 
     /// Appends the certified height to the text output, if there is one.
-    pub(super) fn text(self, answer: String) -> String {
+    pub(super) fn text(self, line: String) -> String {
         match self {
-            Self::NotRequested | Self::TimedOut(_) => answer,
+            Self::NotRequested | Self::TimedOut(_) => line,
             Self::Certified { height, recovered } => {
                 let since = recovered.map(|height| format!(" (since the recovery in block {height})"));
-                format!("{answer}  certified up to {height}{}", since.unwrap_or_default())
+                format!("{line}  certified up to {height}{}", since.unwrap_or_default())
             }
         }
     }

@@ -89,18 +89,18 @@ impl New {
 }
 
 fn parse_namespace_option(option: &str) -> Result<NamespaceRights, CliError> {
-    let wrong = |problem: &dyn std::fmt::Display| {
+    let usage_error = |problem: &dyn std::fmt::Display| {
         CliError::usage(format!("--namespace '{option}': {problem}")).hint("for example --namespace prices=role:writer")
     };
     let (name, grants) = option
         .split_once('=')
-        .ok_or_else(|| wrong(&"expected NAME=GRANT,GRANT"))?;
+        .ok_or_else(|| usage_error(&"expected NAME=GRANT,GRANT"))?;
     let grants = grants.split(',').filter(|grant| !grant.is_empty());
     Ok(NamespaceRights {
-        name: read_namespace(name).map_err(|problem| wrong(&problem))?,
+        name: read_namespace(name).map_err(|problem| usage_error(&problem))?,
         writers: grants
             .map(text::read_grant)
             .collect::<Result<_, _>>()
-            .map_err(|problem| wrong(&problem))?,
+            .map_err(|problem| usage_error(&problem))?,
     })
 }

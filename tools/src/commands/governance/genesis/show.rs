@@ -70,32 +70,32 @@ impl Show {
 
 fn tables(membership: &Membership) -> [Table; 4] {
     let mut organisations = table(&["organisation", "administrator"]);
-    for one in &membership.organisations {
-        organisations.add_row([one.name.clone(), one.key.to_string()]);
+    for entry in &membership.organisations {
+        organisations.add_row([entry.name.clone(), entry.key.to_string()]);
     }
     let mut members = table(&["member", "organisation", "roles", "key"]);
-    for one in &membership.members {
+    for entry in &membership.members {
         members.add_row([
-            one.name.clone(),
-            one.organisation.clone(),
-            one.roles.join(","),
-            one.key.to_string(),
+            entry.name.clone(),
+            entry.organisation.clone(),
+            entry.roles.join(","),
+            entry.key.to_string(),
         ]);
     }
     let mut namespaces = table(&["namespace", "who may write"]);
-    for one in &membership.namespaces {
-        let writers: Vec<String> = one.writers.iter().map(text::write_grant).collect();
-        namespaces.add_row([one.name.to_string(), writers.join(", ")]);
+    for entry in &membership.namespaces {
+        let writers: Vec<String> = entry.writers.iter().map(text::write_grant).collect();
+        namespaces.add_row([entry.name.to_string(), writers.join(", ")]);
     }
     let mut nodes = table(&["slot", "node", "organisation", "address", "role", "key"]);
-    for one in &membership.nodes {
-        let role = text::write_node_role(one.role).to_owned();
-        let (slot, key) = (one.slot.to_string(), one.key.to_string());
+    for entry in &membership.nodes {
+        let role = text::write_node_role(entry.role).to_owned();
+        let (slot, key) = (entry.slot.to_string(), entry.key.to_string());
         nodes.add_row([
             slot,
-            one.name.clone(),
-            one.organisation.clone(),
-            one.address.clone(),
+            entry.name.clone(),
+            entry.organisation.clone(),
+            entry.address.clone(),
             role,
             key,
         ]);

@@ -16,7 +16,7 @@ use crate::commands::governance::reconfigure::{key_holder, printable};
 use crate::error::CliError;
 use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 
-/// Longest value of a field, in bytes. It is enough for the most roles that a member can have, and for any path.
+/// Maximum length of a field's value, in bytes. It is enough for a member's maximum number of roles, and for any path.
 const MAX_FIELD_BYTES: usize = 8 * 1024;
 
 /// The rows of a members file, each valid by itself.
@@ -31,24 +31,24 @@ impl MembersFile {
     /// Reads from 1 to [`MAX_MEMBERS`] rows.
     pub(super) fn read(path: &Path, options: &RecordFileArgs) -> Result<Self, CliError> {
         let input = RecordInput::open(path)?;
-        let folder = path.parent().unwrap_or(path);
+        let dir = path.parent().unwrap_or(path);
         let mut reader = Rows::open(&input, options, "name")?;
         let mut rows = Vec::new();
         for row in &mut reader {
             let row = row?;
             let line = row.line;
-            let refuse = |text: String| input.to_cli_error(InputError::at(line, printable(&text)));
+            let row_error = |text: String| input.to_cli_error(InputError::at(line, printable(&text)));
             if rows.len() == MAX_MEMBERS {
-                return Err(refuse(format!("is one member too many: the limit is {MAX_MEMBERS}")));
+                return Err(row_error(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
             rows.push((
                 line,
-                read_member(row, folder).map_err(|error| refuse(error.to_string()))?,
+                read_member(row, dir).map_err(|error| row_error(error.to_string()))?,
             ));
         }
         if rows.is_empty() {
-            let advice = "write a header such as name,key,roles and one row for each member";
-            return Err(input.to_cli_error(InputError::whole("has no members").with_hint(advice)));
+            let hint = "write a header such as name,key,roles and one row for each member";
+            return Err(input.to_cli_error(InputError::whole("has no members").with_hint(hint)));
         }
         let findings = reader.findings().clone();
         Ok(Self { input, rows, findings })
@@ -87,19 +87,19 @@ impl MembersFile {
 
 /// Why `member` cannot be added, as the rest of the sentence "line N ...".
 fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &Member) -> Option<String> {
-    let place = |key| {
+    let location = |key| {
         lines
             .get(key)
             .map_or("the network".to_owned(), |line| format!("line {line}"))
     };
     if let Some(other) = membership.members.iter().find(|other| other.name == member.name) {
-        let (name, place) = (&member.name, place(&other.key));
+        let (name, location) = (&member.name, location(&other.key));
         return Some(format!(
-            "names '{name}', who is in {place} with another key, organisation or roles"
+            "names '{name}', who is in {location} with another key, organisation or roles"
         ));
     }
     if let Some(holder) = key_holder(membership, &member.key) {
-        return Some(format!("has the key of {holder} in {}", place(&member.key)));
+        return Some(format!("has the key of {holder} in {}", location(&member.key)));
     }
     let is_known = membership
         .organisations
@@ -141,14 +141,14 @@ enum RowError {
 }
 
 /// Parses one row.
-fn read_member(row: Row, folder: &Path) -> Result<Member, RowError> {
+fn read_member(row: Row, dir: &Path) -> Result<Member, RowError> {
     let mut fields = read_fields(row)?;
     let mut take = |field| fields.remove(field).unwrap_or_default();
     let name = take("name");
     check_name(&name).map_err(RowError::Name)?;
     Ok(Member {
         name,
-        key: read_key(&take("key"), folder)?,
+        key: read_key(&take("key"), dir)?,
         organisation: take("organisation"),
         roles: read_roles(&take("roles")).map_err(RowError::Roles)?,
     })
@@ -186,8 +186,8 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
 
 /// Reads hex digits or a public key file. The members file may come from another party, so it is not allowed to refer
 /// to a private key.
-fn read_key(text: &str, folder: &Path) -> Result<PublicKey, RowError> {
-    let path = folder.join(text);
+fn read_key(text: &str, dir: &Path) -> Result<PublicKey, RowError> {
+    let path = dir.join(text);
     let key = match text.to_ascii_lowercase().parse::<PublicKey>() {
         Ok(key) => key,
         Err(_) if text.is_empty() => return Err(RowError::NoKey),

@@ -25,8 +25,13 @@ pub(crate) fn diff_memberships(before: &Membership, after: &Membership) -> Vec<S
         &mut lines,
         "organisation",
         (&before.organisations, &after.organisations),
-        |one: &Organisation| one.name.clone(),
-        |one| format!("{} with the administrator's key {}", one.name, one.key),
+        |organisation: &Organisation| organisation.name.clone(),
+        |organisation| {
+            format!(
+                "{} with the administrator's key {}",
+                organisation.name, organisation.key
+            )
+        },
         |old, new| {
             vec![format!(
                 "the administrator's key of organisation {} becomes {}, was {}",
@@ -85,20 +90,20 @@ fn changed_parameters(old: Parameters, new: Parameters) -> impl Iterator<Item = 
 
 /// Escapes control characters. The requester chooses the names in a request, so they are untrusted.
 pub(crate) fn printable(line: &str) -> String {
-    let mut shown = String::new();
-    for letter in line.chars() {
-        match letter {
-            '\'' | '"' | '\\' => shown.push(letter),
-            _ => shown.extend(letter.escape_debug()),
+    let mut escaped = String::new();
+    for character in line.chars() {
+        match character {
+            '\'' | '"' | '\\' => escaped.push(character),
+            _ => escaped.extend(character.escape_debug()),
         }
     }
-    shown
+    escaped
 }
 
 /// Appends a line for each added, changed or removed entry.
 fn compare<T: PartialEq, K: Ord + Debug>(
     lines: &mut Vec<String>,
-    what: &str,
+    kind: &str,
     (before, after): (&[T], &[T]),
     key: impl Fn(&T) -> K,
     describe: impl Fn(&T) -> String,
@@ -107,12 +112,12 @@ fn compare<T: PartialEq, K: Ord + Debug>(
     let mut old: BTreeMap<K, &T> = before.iter().map(|entry| (key(entry), entry)).collect();
     for entry in after {
         match old.remove(&key(entry)) {
-            None => lines.push(format!("adds {what} {}", describe(entry))),
-            Some(known) if known != entry => lines.extend(changed(known, entry)),
+            None => lines.push(format!("adds {kind} {}", describe(entry))),
+            Some(previous) if previous != entry => lines.extend(changed(previous, entry)),
             Some(_) => {}
         }
     }
-    lines.extend(old.values().map(|entry| format!("removes {what} {}", describe(entry))));
+    lines.extend(old.values().map(|entry| format!("removes {kind} {}", describe(entry))));
 }
 
 fn describe_node(node: &Node) -> String {

@@ -81,8 +81,8 @@ impl DescribeRequest for SignedRequest {
 
 impl DescribeRequest for SignedRecovery {
     fn changes(&self, before: &Membership) -> Vec<String> {
-        let asked = &self.request;
-        let Some(after) = before.recovered(asked.survivor, &asked.learners) else {
+        let request = &self.request;
+        let Some(after) = before.recovered(request.survivor, &request.learners) else {
             return vec!["refers to a node that is not in this network: no node will execute it".to_owned()];
         };
         let survivor = after.voters().map(|node| printable(&node.name)).collect::<String>();
@@ -90,12 +90,12 @@ impl DescribeRequest for SignedRecovery {
             format!(
                 "abandons the quorum: {survivor} becomes the only voter, and the chain continues from its \
                      block {} ({})",
-                asked.tip.height, asked.tip.hash
+                request.tip.height, request.tip.hash
             ),
             format!(
                 "discards everything committed above block {}; a majority is known to have stored the chain \
                      up to block {}",
-                asked.tip.height, asked.certified
+                request.tip.height, request.certified
             ),
         ];
         lines.extend(diff_memberships(before, &after));

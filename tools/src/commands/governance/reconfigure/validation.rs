@@ -52,7 +52,7 @@ pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Cl
             "the change skips node slots; slots are never reused, so no node can join once they run out",
         ));
     }
-    rules::check_membership(after).map_err(|fault| explain(&fault, after))?;
+    rules::check_membership(after).map_err(|error| explain(&error, after))?;
     addresses::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
     check_size(before, after)
 }
@@ -67,8 +67,8 @@ fn invalid(message: &str) -> CliError {
     CliError::general("invalid_change", printable(message))
 }
 
-fn explain(fault: &MembershipError, after: &Membership) -> CliError {
-    match fault {
+fn explain(error: &MembershipError, after: &Membership) -> CliError {
+    match error {
         MembershipError::Parameter("approvals") => {
             let (approvals, organisations) = (after.parameters.approvals, after.organisations.len());
             let problem = if approvals == 0 {
@@ -83,8 +83,11 @@ fn explain(fault: &MembershipError, after: &Membership) -> CliError {
         }
         MembershipError::Parameter("max_lifetime_ms") => {
             let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
-            let [asked, shortest, longest] = [after.parameters.max_lifetime_ms, shortest, longest].map(write_lifetime);
-            invalid(&format!("max_lifetime = {asked} is not from {shortest} to {longest}"))
+            let [requested, shortest, longest] =
+                [after.parameters.max_lifetime_ms, shortest, longest].map(write_lifetime);
+            invalid(&format!(
+                "max_lifetime = {requested} is not from {shortest} to {longest}"
+            ))
         }
         MembershipError::NoVoter => invalid("there is no voter left after this change")
             .hint("first add another node with `quipu node add`, and promote it with `quipu node promote`"),
@@ -96,9 +99,9 @@ fn explain(fault: &MembershipError, after: &Membership) -> CliError {
             invalid(&format!("member '{at}' has the same key as another member")).hint("give each member its own key")
         }
         MembershipError::UnknownOrganisation { .. } => {
-            invalid(&fault.to_string()).hint("`quipu organisation list` lists the organisations")
+            invalid(&error.to_string()).hint("`quipu organisation list` lists the organisations")
         }
-        _ => invalid(&fault.to_string()),
+        _ => invalid(&error.to_string()),
     }
 }
 

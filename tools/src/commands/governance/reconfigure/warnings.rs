@@ -37,7 +37,7 @@ pub(super) fn warnings(before: &Membership, after: &Membership) -> Vec<String> {
 /// Roles that members receive and that no namespace grants. These are usually misspelt.
 fn unknown_roles(before: &Membership, after: &Membership) -> Vec<String> {
     let grants = after.namespaces.iter().flat_map(|namespace| &namespace.writers);
-    let known: BTreeSet<&str> = grants
+    let granted: BTreeSet<&str> = grants
         .filter_map(|grant| match grant {
             Grant::Role(role) => Some(role.as_str()),
             _ => None,
@@ -45,17 +45,17 @@ fn unknown_roles(before: &Membership, after: &Membership) -> Vec<String> {
         .collect();
     let held: BTreeSet<_> = role_holders(before).collect();
     let mut unknown: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (role, member) in role_holders(after).filter(|pair| !known.contains(pair.0) && !held.contains(pair)) {
+    for (role, member) in role_holders(after).filter(|pair| !granted.contains(pair.0) && !held.contains(pair)) {
         unknown.entry(role).or_default().insert(member);
     }
-    let known = if known.is_empty() {
+    let granted = if granted.is_empty() {
         "none".to_owned()
     } else {
-        first_few(&known)
+        first_few(&granted)
     };
     let warning = |(role, members)| {
         let members = first_few(&members);
-        format!("no namespace grants the role '{role}' (given to {members}); roles with write access: {known}")
+        format!("no namespace grants the role '{role}' (given to {members}); roles with write access: {granted}")
     };
     unknown.into_iter().map(warning).collect()
 }

@@ -94,10 +94,10 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<ch
     let operation = operation
         .map(|index| format!("operation {index}, "))
         .unwrap_or_default();
-    let place = format!("{operation}line {line}, column {}", column.max(1));
+    let location = format!("{operation}line {line}, column {}", column.max(1));
     let problem = escape_inline(problem.as_bytes());
     if error.classify() == Category::Data {
-        return format!("{place}: {problem}");
+        return format!("{location}: {problem}");
     }
     let cause = match found {
         Some('/' | '#') => "; JSON has no comments",
@@ -105,7 +105,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<ch
         Some('\'' | '\u{2018}' | '\u{201c}' | '\u{201e}') => "; strings need straight double quotes",
         _ => "",
     };
-    format!("{place}: invalid JSON: {problem}{cause}")
+    format!("{location}: invalid JSON: {problem}{cause}")
 }
 
 /// Reads the list of operations.
