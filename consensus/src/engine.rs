@@ -38,7 +38,7 @@ pub trait Engine {
     /// The block at `height`, if it is still in memory.
     fn block(&self, height: Height) -> Option<&Self::Block>;
 
-    /// A hint that the link to `peer` is still transmitting earlier messages, so their answers are late and not lost.
+    /// A hint that the link to `peer` is still transmitting earlier messages, so their responses are late and not lost.
     /// It only postpones timeouts, and may be ignored.
     fn link_is_busy(&mut self, _now: Tick, _peer: Slot) {}
 }

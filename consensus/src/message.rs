@@ -56,20 +56,20 @@ impl<B> Message<B> {
                 read_token: append.read_token,
                 sign_at: append.sign_at,
             }),
-            Self::Accepted(accepted) => Message::Accepted(accepted),
-            Self::Rejected(rejected) => Message::Rejected(rejected),
+            Self::Accepted(ack) => Message::Accepted(ack),
+            Self::Rejected(rejection) => Message::Rejected(rejection),
             Self::PreVote(request) => Message::PreVote(request),
-            Self::PreVoteAnswer(answer) => Message::PreVoteAnswer(answer),
+            Self::PreVoteAnswer(response) => Message::PreVoteAnswer(response),
             Self::RequestVote(request) => Message::RequestVote(request),
-            Self::VoteAnswer(answer) => Message::VoteAnswer(answer),
+            Self::VoteAnswer(response) => Message::VoteAnswer(response),
             Self::Hello(hello) => Message::Hello(hello),
             Self::Welcome(welcome) => Message::Welcome(welcome),
-            Self::TimeoutNow(order) => Message::TimeoutNow(order),
-            Self::Want(want) => Message::Want(want),
-            Self::Found(found) => Message::Found(RepairResponse {
-                height: found.height,
-                hash: found.hash,
-                block: found.block.map(&mut map).transpose()?,
+            Self::TimeoutNow(timeout_now) => Message::TimeoutNow(timeout_now),
+            Self::Want(repair_request) => Message::Want(repair_request),
+            Self::Found(repair_response) => Message::Found(RepairResponse {
+                height: repair_response.height,
+                hash: repair_response.hash,
+                block: repair_response.block.map(&mut map).transpose()?,
             }),
         })
     }
@@ -209,8 +209,8 @@ pub struct Welcome {
     pub membership: (Height, Configuration),
 }
 
-/// What a node has committed itself to: the highest start number, vote and acknowledgement that it is known to have
-/// sent.
+/// The highest start number, vote and acknowledgement that a node is known to have sent. A node whose disk does not
+/// cover its watermark has lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermark {
     /// The last start number that the node recorded.

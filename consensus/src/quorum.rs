@@ -25,20 +25,20 @@ pub fn is_quorum(configuration: &Configuration, agree: impl Fn(Slot) -> bool) ->
         && (configuration.outgoing.is_empty() || is_majority(&configuration.outgoing, &agree))
 }
 
-/// The greatest height that a quorum has reached, where `held` returns each voter's match index.
+/// The greatest height that a quorum has reached, given each voter's `match_index`.
 #[must_use]
-pub fn quorum_height(configuration: &Configuration, held: impl Fn(Slot) -> Height) -> Height {
-    let incoming = height_of_majority(&configuration.voters, &held);
+pub fn quorum_height(configuration: &Configuration, match_index: impl Fn(Slot) -> Height) -> Height {
+    let incoming = height_of_majority(&configuration.voters, &match_index);
     if configuration.outgoing.is_empty() {
         incoming
     } else {
-        incoming.min(height_of_majority(&configuration.outgoing, &held))
+        incoming.min(height_of_majority(&configuration.outgoing, &match_index))
     }
 }
 
 /// The greatest height that a majority has reached: the middle element in descending order.
-fn height_of_majority(voters: &BTreeSet<Slot>, held: impl Fn(Slot) -> Height) -> Height {
-    let mut heights: Vec<Height> = voters.iter().map(|voter| held(*voter)).collect();
+fn height_of_majority(voters: &BTreeSet<Slot>, match_index: impl Fn(Slot) -> Height) -> Height {
+    let mut heights: Vec<Height> = voters.iter().map(|voter| match_index(*voter)).collect();
     heights.sort_unstable_by(|left, right| right.cmp(left));
     heights.get(heights.len() / 2).copied().unwrap_or(Height::ZERO)
 }

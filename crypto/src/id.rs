@@ -144,8 +144,8 @@ impl FromStr for Incarnation {
     fn from_str(text: &str) -> Result<Self, InvalidIncarnation> {
         let mut bytes = [0; 16];
         hex::decode_to_slice(text, &mut bytes).map_err(|_| InvalidIncarnation)?;
-        let read = Self(bytes);
-        (read.to_string() == text).then_some(read).ok_or(InvalidIncarnation)
+        let parsed = Self(bytes);
+        (parsed.to_string() == text).then_some(parsed).ok_or(InvalidIncarnation)
     }
 }
 

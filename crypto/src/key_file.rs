@@ -266,11 +266,11 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
 
 /// Fsyncs the parent directory so that the new file's directory entry is durable.
 fn sync_parent_dir(path: &Path) -> io::Result<()> {
-    let folder = path
+    let parent = path
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
+        .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
+    File::open(parent)?.sync_all()
 }
 
 /// Returns the PKCS#8 document in a file and whether it is encrypted. Fails if the file's mode is too open.

@@ -50,8 +50,8 @@ impl LtHash {
 
     /// Adds all elements of `other`. This lets the caller hash parts of a set separately and merge the results.
     pub fn combine(&mut self, other: &Self) {
-        for (lane, term) in self.0.iter_mut().zip(other.0.iter()) {
-            *lane = lane.wrapping_add(*term);
+        for (lane, addend) in self.0.iter_mut().zip(other.0.iter()) {
+            *lane = lane.wrapping_add(*addend);
         }
     }
 
@@ -74,16 +74,16 @@ impl LtHash {
     /// Deserialises the output of [`Self::to_bytes`]. Any 2048 bytes are a valid accumulator.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; LTHASH_LENGTH]) -> Self {
-        let mut lattice = Self::new();
-        for (lane, bytes) in lattice.0.iter_mut().zip(bytes.as_chunks::<2>().0) {
+        let mut accumulator = Self::new();
+        for (lane, bytes) in accumulator.0.iter_mut().zip(bytes.as_chunks::<2>().0) {
             *lane = u16::from_le_bytes(*bytes);
         }
-        lattice
+        accumulator
     }
 
-    fn apply(&mut self, expansion: &[u8; LTHASH_LENGTH], sum: fn(u16, u16) -> u16) {
+    fn apply(&mut self, expansion: &[u8; LTHASH_LENGTH], operation: fn(u16, u16) -> u16) {
         for (lane, bytes) in self.0.iter_mut().zip(expansion.as_chunks::<2>().0) {
-            *lane = sum(*lane, u16::from_le_bytes(*bytes));
+            *lane = operation(*lane, u16::from_le_bytes(*bytes));
         }
     }
 }

@@ -37,8 +37,8 @@ impl MultisetChecksum {
     /// Adds a record. Its encoding must be unambiguous, so the caller must length-prefix variable-length parts.
     pub fn add(&mut self, key: &MultisetChecksumKey, record: &[u8]) {
         let hash = blake3::keyed_hash(&key.0, record);
-        let (term, _) = hash.as_bytes().split_first_chunk().unwrap_or((&[0; 16], &[]));
-        self.0 = self.0.wrapping_add(u128::from_le_bytes(*term));
+        let (addend, _) = hash.as_bytes().split_first_chunk().unwrap_or((&[0; 16], &[]));
+        self.0 = self.0.wrapping_add(u128::from_le_bytes(*addend));
     }
 }
 

@@ -91,39 +91,39 @@ fn batch_item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::
     batch::Item::from((key, signature, message))
 }
 
-/// Returns whether all signatures in `claims` are valid. Returns true for an empty slice.
+/// Returns whether all `signatures` are valid. Returns true for an empty slice.
 ///
 /// In a batch of 256, a signature takes about 17 us if all keys differ and 9 us if there are only a few keys, because
 /// the per-key work is shared. Batching is faster from two signatures up: four by one key take less than half as long
 /// as four calls to [`verify`].
 #[must_use]
-pub fn verify_batch(claims: &[SignedHash]) -> bool {
-    match claims {
+pub fn verify_batch(signatures: &[SignedHash]) -> bool {
+    match signatures {
         [] => true,
-        [claim] => verify(&claim.key, &claim.hash, &claim.signature),
-        claims => {
+        [signed] => verify(&signed.key, &signed.hash, &signed.signature),
+        signatures => {
             let mut verifier = batch::Verifier::new();
-            for claim in claims {
-                verifier.queue(batch_item(&claim.key, claim.hash.as_bytes(), &claim.signature));
+            for signed in signatures {
+                verifier.queue(batch_item(&signed.key, signed.hash.as_bytes(), &signed.signature));
             }
-            verifier.verify(Coefficients::derive_from(claims)).is_ok()
+            verifier.verify(Coefficients::derive_from(signatures)).is_ok()
         }
     }
 }
 
-/// Returns the result of [`verify`] for each of `claims`, in order.
+/// Returns the result of [`verify`] for each of `signatures`, in order.
 ///
 /// If all signatures are valid, this costs one batch verification. A single invalid signature is found by bisection, at
 /// the cost of two or three full batches. In the worst case, it costs three full batches more than calling [`verify`]
 /// on each.
 #[must_use]
-pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
-    let verdicts = Vec::with_capacity(claims.len());
+pub fn verify_each(signatures: &[SignedHash]) -> Vec<bool> {
+    let results = Vec::with_capacity(signatures.len());
     let mut search = BatchBisection {
-        results: verdicts,
-        budget: claims.len().saturating_mul(3),
+        results,
+        budget: signatures.len().saturating_mul(3),
     };
-    search.verify_slice(claims, false);
+    search.verify_slice(signatures, false);
     search.results
 }
 
@@ -136,27 +136,27 @@ struct BatchBisection {
 }
 
 impl BatchBisection {
-    /// Appends a result for each of `claims` and returns whether all are valid. `known_bad` means that at least one is
-    /// known to be invalid, so the batch check is skipped.
-    fn verify_slice(&mut self, claims: &[SignedHash], known_bad: bool) -> bool {
-        if claims.len() <= 1 || (!known_bad && self.budget < claims.len()) {
+    /// Appends a result for each of `signatures` and returns whether all are valid. `known_bad` means that at least one
+    /// is known to be invalid, so the batch check is skipped.
+    fn verify_slice(&mut self, signatures: &[SignedHash], known_bad: bool) -> bool {
+        if signatures.len() <= 1 || (!known_bad && self.budget < signatures.len()) {
             let before = self.results.len();
             self.results.extend(
-                claims
+                signatures
                     .iter()
-                    .map(|claim| verify(&claim.key, &claim.hash, &claim.signature)),
+                    .map(|signed| verify(&signed.key, &signed.hash, &signed.signature)),
             );
             return self.results.iter().skip(before).all(|good| *good);
         }
         if !known_bad {
-            if verify_batch(claims) {
+            if verify_batch(signatures) {
                 self.results
-                    .resize(self.results.len().saturating_add(claims.len()), true);
+                    .resize(self.results.len().saturating_add(signatures.len()), true);
                 return true;
             }
-            self.budget = self.budget.saturating_sub(claims.len());
+            self.budget = self.budget.saturating_sub(signatures.len());
         }
-        let (first, second) = claims.split_at(claims.len() / 2);
+        let (first, second) = signatures.split_at(signatures.len() / 2);
         let first_good = self.verify_slice(first, false);
         self.verify_slice(second, first_good) && first_good
     }
@@ -170,13 +170,13 @@ impl BatchBisection {
 struct Coefficients(blake3::OutputReader);
 
 impl Coefficients {
-    fn derive_from(claims: &[SignedHash]) -> Self {
+    fn derive_from(signatures: &[SignedHash]) -> Self {
         let mut hasher = Hasher::new(Context::BatchCoefficients);
-        for claim in claims {
+        for signed in signatures {
             hasher
-                .update(claim.key.as_bytes())
-                .update(claim.hash.as_bytes())
-                .update(&claim.signature.0);
+                .update(signed.key.as_bytes())
+                .update(signed.hash.as_bytes())
+                .update(&signed.signature.0);
         }
         Self(hasher.finish_xof())
     }

@@ -33,11 +33,11 @@ pub(super) struct AmnesiaRecovery {
 /// The field-wise maximum of two watermarks. The later block supersedes the earlier, because only uncommitted blocks
 /// are ever replaced.
 pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
-    let place = |id: &BlockId| (id.term, id.height);
+    let position = |id: &BlockId| (id.term, id.height);
     Watermark {
         start: one.start.max(other.start),
         vote: one.vote.max(other.vote),
-        accepted: std::cmp::max_by_key(one.accepted, other.accepted, place),
+        accepted: std::cmp::max_by_key(one.accepted, other.accepted, position),
         accepted_in: one.accepted_in.max(other.accepted_in),
     }
 }
@@ -54,50 +54,51 @@ impl AmnesiaRecovery {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Returns whether the local disk lacks the promised vote, and whether it lacks the promised block.
+    /// Returns whether the local disk lacks the watermark's vote, and whether it lacks the watermark's block.
     ///
     /// A missing block was truncated legitimately, not lost, if the log is known to have been intact without it in a
     /// term after the one in which it was last acknowledged. There are two sources for such a term:
     /// - The term of the last block, because no node has a block before its term.
-    /// - The watermark, if its block is exactly the tip. An active node wrote it in that term or later, with a log that
-    ///   ended there. That node still had, or had legitimately truncated, everything that it acknowledged in earlier
-    ///   terms. Anything that it appended afterwards and lost was acknowledged in that term or later. Only the
-    ///   watermark loaded at startup counts, because blocks appended during recovery prove nothing about what was lost.
-    pub(super) fn missing_vote_and_block(&self, promised: &Watermark) -> (bool, bool) {
-        let voted = promised.vote > self.vote.term;
-        let sound_in = self.rules.sound_in(self.log.tip().term, self.watermark_term);
+    /// - This node's own watermark, if its block is exactly the tip. An active node wrote it in that term or later,
+    ///   with a log that ended there. That node still had, or had legitimately truncated, everything that it
+    ///   acknowledged in earlier terms. Anything that it appended afterwards and lost was acknowledged in that term or
+    ///   later. Only the watermark loaded at startup counts, because blocks appended during recovery prove nothing
+    ///   about what was lost.
+    pub(super) fn missing_vote_and_block(&self, watermark: &Watermark) -> (bool, bool) {
+        let lacks_vote = watermark.vote > self.vote.term;
+        let intact_in = self.rules.sound_in(self.log.tip().term, self.watermark_term);
         // Having committed up to the block's height is as good as having the block. See `try_finish_recovery`.
-        let accepted = !self.rules.settles(self.commit.height, promised.accepted.height)
-            && !self.log.contains(promised.accepted)
-            && sound_in <= promised.accepted_in;
-        (voted, accepted)
+        let lacks_block = !self.rules.settles(self.commit.height, watermark.accepted.height)
+            && !self.log.contains(watermark.accepted)
+            && intact_in <= watermark.accepted_in;
+        (lacks_vote, lacks_block)
     }
 
     /// Enters recovery, and forfeits this node's vote in every term in which it may have voted.
-    pub(super) fn begin_recovery(&mut self, heard: HandshakeResponses, forgotten: BTreeMap<Slot, Watermark>) {
-        let votes = forgotten.values().map(|promise| promise.vote);
-        let terms = heard.values().map(|stand| stand.term);
-        let spent = votes.chain(terms).max().unwrap_or(Term::ZERO);
+    pub(super) fn begin_recovery(&mut self, responses: HandshakeResponses, lost_watermarks: BTreeMap<Slot, Watermark>) {
+        let votes = lost_watermarks.values().map(|watermark| watermark.vote);
+        let terms = responses.values().map(|responder| responder.term);
+        let highest_term = votes.chain(terms).max().unwrap_or(Term::ZERO);
         self.startup = StartupPhase::Recovering(AmnesiaRecovery {
-            responses: heard,
-            lost_promises: forgotten,
+            responses,
+            lost_promises: lost_watermarks,
             resend_at: self.now.plus(self.settings.election_max_ms),
             recorded_target: None,
         });
         self.record_recovery_target();
-        self.forfeit_vote(spent);
+        self.forfeit_vote(highest_term);
     }
 
-    /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded watermark, if the local disk does not
+    /// Handles a `Welcome` during recovery. `lost` is the peer's recorded watermark, if the local disk does not
     /// cover it.
-    pub(super) fn on_recovery_response(&mut self, from: Slot, stand: ResponderState, remembered: Option<Watermark>) {
+    pub(super) fn on_recovery_response(&mut self, from: Slot, responder: ResponderState, lost: Option<Watermark>) {
         let StartupPhase::Recovering(recovery) = &mut self.startup else {
             return;
         };
-        recovery.responses.insert(from, stand);
-        recovery.lost_promises.extend(remembered.map(|promise| (from, promise)));
+        recovery.responses.insert(from, responder);
+        recovery.lost_promises.extend(lost.map(|watermark| (from, watermark)));
         self.record_recovery_target();
-        self.forfeit_vote(remembered.map_or(Term::ZERO, |promise| promise.vote).max(stand.term));
+        self.forfeit_vote(lost.map_or(Term::ZERO, |watermark| watermark.vote).max(responder.term));
         self.try_finish_recovery();
     }
 
@@ -107,10 +108,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let StartupPhase::Recovering(recovery) = &mut self.startup else {
             return;
         };
-        let lacking = recovery.max_lost_promise().accepted;
-        if self.rules.notes_recovery(recovery.recorded_target == Some(lacking)) {
-            recovery.recorded_target = Some(lacking);
-            self.writes.stage(LogOperation::Recover(Some(lacking)));
+        let target = recovery.max_lost_promise().accepted;
+        if self.rules.notes_recovery(recovery.recorded_target == Some(target)) {
+            recovery.recorded_target = Some(target);
+            self.writes.stage(LogOperation::Recover(Some(target)));
         }
     }
 
@@ -141,35 +142,40 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let StartupPhase::Recovering(recovery) = &self.startup else {
             return;
         };
-        let (own, heard) = (self.slot, &recovery.responses);
+        let (own_slot, responses) = (self.slot, &recovery.responses);
         let members = self.membership.configuration();
-        let forgotten = || recovery.lost_promises.values().map(|promise| promise.accepted);
-        let since = self.rules.quorum(members, &|slot| {
-            let stand = heard
+        let lost_blocks = || recovery.lost_promises.values().map(|watermark| watermark.accepted);
+        let elected_since_start = self.rules.quorum(members, &|slot| {
+            let responder = responses
                 .get(&slot)
-                .filter(|stand| slot != own && self.rules.vouches(stand.is_active));
-            stand.is_some_and(|stand| self.commit.term > stand.term)
+                .filter(|responder| slot != own_slot && self.rules.vouches(responder.is_active));
+            responder.is_some_and(|responder| self.commit.term > responder.term)
         });
-        let exact = self.rules.remembers_all();
-        let later = (exact || since) && forgotten().all(|id| self.commit.term > id.term);
+        let watermarks_complete = self.rules.remembers_all();
+        let superseded =
+            (watermarks_complete || elected_since_start) && lost_blocks().all(|id| self.commit.term > id.term);
         let durable = self.writes.durable();
-        let held = forgotten().all(|id| {
+        let restored = lost_blocks().all(|id| {
             let settled = self.rules.settles(self.commit.height, id.height) || self.log.contains(id);
             id.height <= durable.height && settled
         });
-        let better = |tip: &BlockId| {
+        let is_ahead = |tip: &BlockId| {
             let settled = tip.height <= self.commit.height.min(durable.height);
             !settled && (tip.term, tip.height) > (durable.term, durable.height)
         };
-        let behind = self.rules.quorum(members, &|slot| {
-            slot == own
-                || heard
+        let quorum_may_be_ahead = self.rules.quorum(members, &|slot| {
+            slot == own_slot
+                || responses
                     .get(&slot)
-                    .is_some_and(|stand| !self.rules.vouches(stand.is_active) || better(&stand.tip))
+                    .is_some_and(|responder| !self.rules.vouches(responder.is_active) || is_ahead(&responder.tip))
         });
-        let mut others = self.membership.other_voters(own).into_iter();
-        let all = others.all(|peer| heard.contains_key(&peer));
-        if self.rules.ends_recovery(later, all, held && (exact || !behind)) {
+        let mut others = self.membership.other_voters(own_slot).into_iter();
+        let all_responded = others.all(|peer| responses.contains_key(&peer));
+        if self.rules.ends_recovery(
+            superseded,
+            all_responded,
+            restored && (watermarks_complete || !quorum_may_be_ahead),
+        ) {
             self.start = self.start.max(recovery.max_lost_promise().start.saturating_add(1));
             self.writes.stage(LogOperation::Recover(None));
             self.stop_signing_in_term();

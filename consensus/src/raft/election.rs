@@ -19,39 +19,41 @@ use crate::message::{Message, VoteRequest, VoteResponse};
 use crate::output::{Output, RoleChange, StreamClass};
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Sets a new random election deadline, unless `redraw` asks for no reset.
-    pub(super) fn reset_election_timer(&mut self, redraw: TimerReset, entropy: &mut dyn Entropy) {
+    /// Sets a new random election deadline, unless `reset` is `TimerReset::Keep`.
+    pub(super) fn reset_election_timer(&mut self, reset: TimerReset, entropy: &mut dyn Entropy) {
         let EngineSettings {
             election_min_ms,
             election_max_ms,
             heartbeat_ms,
             ..
         } = self.settings;
-        let (least, spread) = match redraw {
+        let (min_ms, spread_ms) = match reset {
             TimerReset::Keep => return,
             TimerReset::Normal => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
             TimerReset::Short => (heartbeat_ms, election_min_ms),
             TimerReset::Long => (election_max_ms.saturating_mul(3), election_max_ms),
         };
-        let drawn = entropy.below(spread.saturating_add(1));
-        self.election_deadline = self.now.plus(self.rules.election_wait(least, drawn));
+        let jitter_ms = entropy.below(spread_ms.saturating_add(1));
+        self.election_deadline = self.now.plus(self.rules.election_wait(min_ms, jitter_ms));
     }
 
     /// Whether this node may campaign. It cannot in `Term::MAX`, which has no successor.
     pub(super) fn can_campaign(&self) -> bool {
-        let (members, own) = (&self.membership, self.slot);
+        let (members, own_slot) = (&self.membership, self.slot);
         self.may_campaign
             && self.rules.takes_blocks(self.may_append)
             && self.is_active()
-            && self.rules.stands(members.is_voter(own), members.may_still_vote(own))
+            && self
+                .rules
+                .stands(members.is_voter(own_slot), members.may_still_vote(own_slot))
             && self.vote.term < Term::MAX
     }
 
     /// Abandons a running campaign if the disk is full or the host forbids campaigning. Otherwise the node could win
     /// and then be unable to propose its opening block.
     pub(super) fn abort_campaign_if_ineligible(&mut self) {
-        let stands = matches!(self.role_state, RoleState::PreCandidate(_) | RoleState::Candidate(_));
-        if stands && !self.can_campaign() {
+        let campaigning = matches!(self.role_state, RoleState::PreCandidate(_) | RoleState::Candidate(_));
+        if campaigning && !self.can_campaign() {
             self.become_follower(self.vote.term, None);
         }
     }
@@ -110,17 +112,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a pre-vote response. A grant for an earlier term or round is ignored (V-9).
-    pub(super) fn on_pre_vote_response(&mut self, from: Slot, answer: &VoteResponse) {
-        if !answer.granted {
-            return self.on_vote_rejected(answer);
+    pub(super) fn on_pre_vote_response(&mut self, from: Slot, response: &VoteResponse) {
+        if !response.granted {
+            return self.on_vote_rejected(response);
         }
         let RoleState::PreCandidate(tally) = &self.role_state else {
             return;
         };
-        let fits = self
+        let is_current = self
             .rules
-            .answers_candidacy(campaign_of_response(answer), campaign_of_tally(tally));
-        if fits {
+            .answers_candidacy(campaign_of_response(response), campaign_of_tally(tally));
+        if is_current {
             self.count_pre_votes(Some(from));
         }
     }
@@ -140,31 +142,31 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a response to this node's vote request.
-    pub(super) fn on_vote_response(&mut self, from: Slot, answer: VoteResponse) {
-        if !answer.granted {
-            return self.on_vote_rejected(&answer);
+    pub(super) fn on_vote_response(&mut self, from: Slot, response: VoteResponse) {
+        if !response.granted {
+            return self.on_vote_rejected(&response);
         }
-        self.record_peer_vote(from, answer.term);
+        self.record_peer_vote(from, response.term);
         let RoleState::Candidate(tally) = &mut self.role_state else {
             return;
         };
-        let fits = self
+        let is_current = self
             .rules
-            .answers_candidacy(campaign_of_response(&answer), campaign_of_tally(tally));
-        if !fits {
+            .answers_candidacy(campaign_of_response(&response), campaign_of_tally(tally));
+        if !is_current {
             return;
         }
         if tally.granted.insert(from) {
-            tally.votes.insert(from, answer.signature);
+            tally.votes.insert(from, response.signature);
         }
         self.count_votes();
     }
 
     /// Adopts a higher term from a rejected vote or pre-vote. Otherwise a node with a stale term might never learn the
     /// current one (V-7).
-    fn on_vote_rejected(&mut self, answer: &VoteResponse) {
-        if self.rules.heeds_later_term(answer.term, self.vote.term) {
-            self.become_follower(answer.term, None);
+    fn on_vote_rejected(&mut self, response: &VoteResponse) {
+        if self.rules.heeds_later_term(response.term, self.vote.term) {
+            self.become_follower(response.term, None);
         }
     }
 
@@ -213,8 +215,8 @@ fn vote_request(tally: &VoteTally, membership: Height, transfer: bool) -> VoteRe
 }
 
 /// The campaign that a response refers to: its term, its round and the candidate's last block.
-fn campaign_of_response(answer: &VoteResponse) -> (Term, u64, BlockId) {
-    (answer.term, answer.round, answer.last)
+fn campaign_of_response(response: &VoteResponse) -> (Term, u64, BlockId) {
+    (response.term, response.round, response.last)
 }
 
 /// The term, round and last block that identify the current campaign.

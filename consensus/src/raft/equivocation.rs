@@ -24,13 +24,19 @@ struct Suspect {
 }
 
 impl Suspects {
-    /// Records an offence and returns whether it is new. The first penalty lasts `first_ms`, and each new offence
-    /// doubles it.
-    pub(crate) fn record(&mut self, rules: &impl Rules, evidence: &ConflictEvidence, now: Tick, first_ms: u64) -> bool {
+    /// Records an offence and returns whether it is new. The first penalty lasts `first_penalty_ms`, and each new
+    /// offence doubles it.
+    pub(crate) fn record(
+        &mut self,
+        rules: &impl Rules,
+        evidence: &ConflictEvidence,
+        now: Tick,
+        first_penalty_ms: u64,
+    ) -> bool {
         let penalty_ms = match self.0.get(&evidence.by) {
             Some(suspect) if !rules.keeps_evidence(suspect.latest == *evidence, now < suspect.until) => return false,
             Some(suspect) => suspect.penalty_ms.saturating_mul(2),
-            None => first_ms,
+            None => first_penalty_ms,
         };
         let suspect = Suspect {
             latest: evidence.clone(),

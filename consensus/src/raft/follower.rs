@@ -34,14 +34,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return self.send_rejection(from, append, self.log.tip());
         }
         let last = append.blocks.last().map_or(append.previous, Block::id);
-        let ordered = last.term <= append.term && log::is_chain(append.previous, &append.blocks);
-        if !ordered || self.is_distrusted(from, append.term) || !self.try_follow_sender(from, append) {
+        let well_formed = last.term <= append.term && log::is_chain(append.previous, &append.blocks);
+        if !well_formed || self.is_distrusted(from, append.term) || !self.try_follow_sender(from, append) {
             return;
         }
         match self.match_log(append) {
             LogMatch::Mismatch => self.send_rejection(from, append, self.log.tip()),
-            LogMatch::Conflicts(shown) => {
-                self.detect_conflict(from, shown);
+            LogMatch::Conflicts(conflicting) => {
+                self.detect_conflict(from, conflicting);
                 self.distrust_leader(from);
             }
             LogMatch::Matches { first_difference } => {
@@ -90,8 +90,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let base = self.log.base();
         if previous.height >= base.height {
             match self.log.id(previous.height) {
-                Some(held) if self.rules.same_block(held, previous) => {}
-                Some(held) if self.rules.contradicts(held, previous, self.commit.height) => {
+                Some(local) if self.rules.same_block(local, previous) => {}
+                Some(local) if self.rules.contradicts(local, previous, self.commit.height) => {
                     return LogMatch::Conflicts(previous);
                 }
                 _ => return LogMatch::Mismatch,
@@ -105,8 +105,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .filter(|id| id.height >= base.height)
         {
             match self.log.id(id.height) {
-                Some(held) if self.rules.same_block(held, id) => {}
-                Some(held) if self.rules.contradicts(held, id, self.commit.height) => {
+                Some(local) if self.rules.same_block(local, id) => {}
+                Some(local) if self.rules.contradicts(local, id, self.commit.height) => {
                     return LogMatch::Conflicts(id);
                 }
                 _ => {
@@ -168,28 +168,28 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         let upto = self.rules.acknowledged(last, self.log.tip());
-        let accepted = AppendAck {
+        let ack = AppendAck {
             term: self.vote.term,
             upto,
             executed: self.executed,
             read_token: append.read_token,
         };
-        self.send_after(to, StreamClass::Control, Message::Accepted(accepted), Some(upto.height));
+        self.send_after(to, StreamClass::Control, Message::Accepted(ack), Some(upto.height));
     }
 
     /// Rejects a message that passed the consistency check, and tells the leader where to continue: after `last` or
     /// after the local commit height, whichever is higher. Every leader has the committed blocks.
     fn reject_matching_append(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
-        let fits = std::cmp::max_by_key(last, self.commit, |id| id.height);
-        let shown = self.rules.shows(fits, self.log.tip());
-        self.send_rejection(to, append, shown);
+        let common = std::cmp::max_by_key(last, self.commit, |id| id.height);
+        let reported_tip = self.rules.shows(common, self.log.tip());
+        self.send_rejection(to, append, reported_tip);
     }
 
     fn send_rejection(&mut self, to: Slot, append: &Append<B>, tip: BlockId) {
-        let at = append.previous.height.min(tip.height);
-        let (conflict_term, conflict_first) = self.log.term_start(at).unwrap_or((tip.term, tip.height));
+        let height = append.previous.height.min(tip.height);
+        let (conflict_term, conflict_first) = self.log.term_start(height).unwrap_or((tip.term, tip.height));
         let echoes = self.rules.echoes(append.term, self.vote.term, self.is_active());
-        let rejected = AppendRejection {
+        let rejection = AppendRejection {
             term: self.vote.term,
             previous: append.previous.height,
             conflict_term,
@@ -197,6 +197,6 @@ impl<B: Block, R: Rules> Raft<B, R> {
             tip,
             read_token: if echoes { append.read_token } else { 0 },
         };
-        self.send(to, StreamClass::Control, Message::Rejected(rejected));
+        self.send(to, StreamClass::Control, Message::Rejected(rejection));
     }
 }

@@ -97,7 +97,7 @@ impl<B: Block> RaftLog<B> {
         let limit = limit.min(self.tip().height);
         let after = self.terms.partition_point(|(each, _)| *each <= term);
         match self.terms.get(after) {
-            Some((_, next_run)) => limit.min(next_run.previous().unwrap_or(Height::ZERO)),
+            Some((_, next_term_start)) => limit.min(next_term_start.previous().unwrap_or(Height::ZERO)),
             None => limit,
         }
     }
@@ -105,7 +105,7 @@ impl<B: Block> RaftLog<B> {
     /// Whether the log contains block `id`. Below the base, only height and term are compared (log matching).
     pub(crate) fn contains(&self, id: BlockId) -> bool {
         match self.id(id.height) {
-            Some(held) => held == id,
+            Some(local) => local == id,
             None => id.height < self.base.height && self.term(id.height) == Some(id.term),
         }
     }
@@ -154,23 +154,23 @@ impl<B: Block> RaftLog<B> {
         let mut bytes = 0_u64;
         let mut height = first;
         while let Some(entry) = self.entry(height) {
-            let with = bytes.saturating_add(entry.block.size());
-            if !blocks.is_empty() && with > max_bytes {
+            let total = bytes.saturating_add(entry.block.size());
+            if !blocks.is_empty() && total > max_bytes {
                 break;
             }
             blocks.push(entry.block.clone());
-            bytes = with;
+            bytes = total;
             height = height.next();
         }
         (blocks, bytes)
     }
 
-    /// Evicts the oldest blocks until those at or below `settled` take up at most `cache_bytes`.
-    pub(crate) fn trim(&mut self, settled: Height, cache_bytes: u64) {
-        let unsettled = self.bytes_above(settled);
-        while self.bytes_above(self.base.height).saturating_sub(unsettled) > cache_bytes {
+    /// Evicts the oldest blocks until those at or below `evictable` take up at most `cache_bytes`.
+    pub(crate) fn trim(&mut self, evictable: Height, cache_bytes: u64) {
+        let pinned_bytes = self.bytes_above(evictable);
+        while self.bytes_above(self.base.height).saturating_sub(pinned_bytes) > cache_bytes {
             match self.entries.front() {
-                Some(entry) if entry.id.height <= settled => self.base = entry.id,
+                Some(entry) if entry.id.height <= evictable => self.base = entry.id,
                 _ => break,
             }
             self.entries.pop_front();
@@ -191,9 +191,9 @@ pub(crate) fn is_child_of<B: Block>(parent: BlockId, block: &B) -> bool {
 pub(crate) fn is_chain<B: Block>(parent: BlockId, blocks: &[B]) -> bool {
     let mut last = parent;
     blocks.iter().all(|block| {
-        let fits = is_child_of(last, block);
+        let linked = is_child_of(last, block);
         last = block.id();
-        fits
+        linked
     })
 }
 

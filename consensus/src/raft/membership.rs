@@ -47,13 +47,13 @@ impl MembershipTracker {
         self.uncommitted.retain(|(height, _)| *height < from);
     }
 
-    /// Marks the configurations at or below `height` as committed. `own` is this node's slot.
-    pub(crate) fn on_commit(&mut self, height: Height, own: Slot) {
+    /// Marks the configurations at or below `height` as committed. `own_slot` is this node's slot.
+    pub(crate) fn on_commit(&mut self, height: Height, own_slot: Slot) {
         while self.uncommitted.first().is_some_and(|(first, _)| *first <= height) {
             let next = self.uncommitted.remove(0);
-            if next.1.contains(own) {
+            if next.1.contains(own_slot) {
                 self.retired = None;
-            } else if self.committed.1.contains(own) {
+            } else if self.committed.1.contains(own_slot) {
                 self.retired = Some(next.0);
             }
             self.committed = next;
@@ -102,21 +102,25 @@ impl MembershipTracker {
         all.any(|(_, configuration)| configuration.is_voter(slot))
     }
 
-    /// All incoming and outgoing voters except `own`.
-    pub(crate) fn other_voters(&self, own: Slot) -> Vec<Slot> {
+    /// All incoming and outgoing voters except `own_slot`.
+    pub(crate) fn other_voters(&self, own_slot: Slot) -> Vec<Slot> {
         let Configuration { voters, outgoing, .. } = self.configuration();
-        voters.union(outgoing).copied().filter(|slot| *slot != own).collect()
+        voters
+            .union(outgoing)
+            .copied()
+            .filter(|slot| *slot != own_slot)
+            .collect()
     }
 
-    /// All voters and learners except `own`.
-    pub(crate) fn peers(&self, own: Slot) -> Vec<Slot> {
-        let mut peers = self.other_voters(own);
+    /// All voters and learners except `own_slot`.
+    pub(crate) fn peers(&self, own_slot: Slot) -> Vec<Slot> {
+        let mut peers = self.other_voters(own_slot);
         peers.extend(
             self.configuration()
                 .learners
                 .iter()
                 .copied()
-                .filter(|slot| *slot != own),
+                .filter(|slot| *slot != own_slot),
         );
         peers.sort_unstable();
         peers.dedup();
@@ -128,9 +132,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// The kind of membership block that this leader may propose now.
     pub(super) fn allowed_change(&self) -> AllowedChange {
         let joint = self.membership.configuration().is_joint();
-        let settled = self.membership.is_committed();
-        let pending = joint || !settled;
-        if self.rules.ends_change(joint, settled) {
+        let committed = self.membership.is_committed();
+        let pending = joint || !committed;
+        if self.rules.ends_change(joint, committed) {
             AllowedChange::Final
         } else if self.rules.begins_change(self.commit.term, self.vote.term, pending) {
             AllowedChange::Joint
@@ -141,14 +145,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Whether `next` is a valid next configuration for the given kind of change.
     pub(super) fn is_valid_change(&self, change: AllowedChange, next: &Configuration) -> bool {
-        let now = self.membership.configuration();
+        let current = self.membership.configuration();
         match change {
             AllowedChange::None => false,
             AllowedChange::Joint => {
-                let apart = next.voters.is_disjoint(&next.learners);
-                apart && !next.voters.is_empty() && next.outgoing == now.voters
+                let disjoint = next.voters.is_disjoint(&next.learners);
+                disjoint && !next.voters.is_empty() && next.outgoing == current.voters
             }
-            AllowedChange::Final => !next.is_joint() && next.voters == now.voters && next.learners == now.learners,
+            AllowedChange::Final => {
+                !next.is_joint() && next.voters == current.voters && next.learners == current.learners
+            }
         }
     }
 }

@@ -22,9 +22,9 @@ pub(super) struct PeerWatermarks {
 }
 
 impl PeerWatermarks {
-    pub(super) fn new(promises: BTreeMap<Slot, Watermark>) -> Self {
+    pub(super) fn new(watermarks: BTreeMap<Slot, Watermark>) -> Self {
         Self {
-            promises,
+            promises: watermarks,
             nonces: BTreeMap::new(),
         }
     }
@@ -40,47 +40,51 @@ impl PeerWatermarks {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    fn record_promise(&mut self, peer: Slot, promise: Watermark) {
-        self.peer_promises.promises.insert(peer, promise);
-        self.writes.piggyback_promise(peer, promise, self.now);
+    fn record_promise(&mut self, peer: Slot, watermark: Watermark) {
+        self.peer_promises.promises.insert(peer, watermark);
+        self.writes.piggyback_promise(peer, watermark, self.now);
     }
 
     /// Records the start number that a peer has announced.
     pub(super) fn record_peer_start(&mut self, peer: Slot, hello: &Hello) {
-        let known = self.peer_promises.get(peer);
-        if hello.start > known.start {
+        let recorded = self.peer_promises.get(peer);
+        if hello.start > recorded.start {
             let start = hello.start;
-            self.record_promise(peer, Watermark { start, ..known });
+            self.record_promise(peer, Watermark { start, ..recorded });
         }
     }
 
     /// Records that a peer requested or granted a vote in `term`.
     pub(super) fn record_peer_vote(&mut self, peer: Slot, term: Term) {
-        let known = self.peer_promises.get(peer);
-        if term > known.vote {
-            self.record_promise(peer, Watermark { vote: term, ..known });
+        let recorded = self.peer_promises.get(peer);
+        if term > recorded.vote {
+            self.record_promise(peer, Watermark { vote: term, ..recorded });
         }
     }
 
     /// Records a peer's acknowledgement, if this node is the leader of its term and has the block.
-    pub(super) fn record_peer_ack(&mut self, peer: Slot, accepted: &AppendAck) {
-        let leads = matches!(self.role_state, RoleState::Leader(_)) && accepted.term == self.vote.term;
-        if !leads || !self.log.contains(accepted.upto) {
+    pub(super) fn record_peer_ack(&mut self, peer: Slot, ack: &AppendAck) {
+        let is_leader = matches!(self.role_state, RoleState::Leader(_)) && ack.term == self.vote.term;
+        if !is_leader || !self.log.contains(ack.upto) {
             return;
         }
-        let known = self.peer_promises.get(peer);
+        let recorded = self.peer_promises.get(peer);
         // If this log lacks the recorded block, the new one replaces it: a leader never probes below the last block
         // that both logs have.
-        let further = !self.log.contains(known.accepted) || accepted.upto.height > known.accepted.height;
-        let shown = further || self.rules.still_holds(accepted.upto.height, known.accepted.height);
-        let promise = Watermark {
-            vote: known.vote.max(accepted.term),
-            accepted: if further { accepted.upto } else { known.accepted },
-            accepted_in: if shown { accepted.term } else { known.accepted_in },
-            ..known
+        let advances = !self.log.contains(recorded.accepted) || ack.upto.height > recorded.accepted.height;
+        let covers_recorded = advances || self.rules.still_holds(ack.upto.height, recorded.accepted.height);
+        let watermark = Watermark {
+            vote: recorded.vote.max(ack.term),
+            accepted: if advances { ack.upto } else { recorded.accepted },
+            accepted_in: if covers_recorded {
+                ack.term
+            } else {
+                recorded.accepted_in
+            },
+            ..recorded
         };
-        if promise != known {
-            self.record_promise(peer, promise);
+        if watermark != recorded {
+            self.record_promise(peer, watermark);
         }
     }
 }

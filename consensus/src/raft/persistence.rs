@@ -80,17 +80,17 @@ impl<B> WriteTracker<B> {
         write <= self.completed
     }
 
-    /// Stages a truncation from `from`, after which `below` is the tip. `proven` maps each durable or in-flight tip to
-    /// the block that it still covers after the truncation.
+    /// Stages a truncation from `from`, after which `new_tip` is the tip. `still_covered` maps each durable or
+    /// in-flight tip to the block that it still covers after the truncation.
     pub(crate) fn stage_truncate(
         &mut self,
         from: Height,
-        below: BlockId,
-        proven: &dyn Fn(BlockId, BlockId) -> BlockId,
+        new_tip: BlockId,
+        still_covered: &dyn Fn(BlockId, BlockId) -> BlockId,
     ) {
-        self.durable = proven(self.durable, below);
+        self.durable = still_covered(self.durable, new_tip);
         for (_, tip) in &mut self.appends {
-            *tip = proven(*tip, below);
+            *tip = still_covered(*tip, new_tip);
         }
         self.staged.push(LogOperation::Truncate { from });
     }
@@ -108,36 +108,36 @@ impl<B> WriteTracker<B> {
     }
 
     /// Piggybacks a peer's watermark on the next write.
-    pub(crate) fn piggyback_promise(&mut self, peer: Slot, promise: Watermark, now: Tick) {
-        self.promises.insert(peer, promise);
+    pub(crate) fn piggyback_promise(&mut self, peer: Slot, watermark: Watermark, now: Tick) {
+        self.promises.insert(peer, watermark);
         self.piggybacked_since.get_or_insert(now);
     }
 
     /// Ends the step and returns its write, if there is one.
     ///
-    /// Piggybacked records that have waited for `patience_ms` get a write of their own. That write is synced if it has
+    /// Piggybacked records that have waited for `max_delay_ms` get a write of their own. That write is synced if it has
     /// peer watermarks, because on an idle network no other write may follow for days (D-10). Every synced write
     /// includes `watermark`, this node's own.
     pub(crate) fn take_write(
         &mut self,
         rules: &impl Rules,
         now: Tick,
-        patience_ms: u64,
+        max_delay_ms: u64,
         watermark: Option<Watermark>,
     ) -> Option<Output<B>> {
-        let waited = self
+        let overdue = self
             .piggybacked_since
-            .is_some_and(|since| now.since(since) >= patience_ms);
-        if self.staged.is_empty() && !waited {
+            .is_some_and(|since| now.since(since) >= max_delay_ms);
+        if self.staged.is_empty() && !overdue {
             return None;
         }
         let sync = !self.staged.is_empty() || (rules.syncs_promises() && !self.promises.is_empty());
         let mut operations = std::mem::take(&mut self.staged);
         operations.extend(watermark.filter(|_| sync).map(LogOperation::Watermark));
         operations.extend(self.hint.take().map(LogOperation::CommitHint));
-        let promises = std::mem::take(&mut self.promises);
+        let peer_watermarks = std::mem::take(&mut self.promises);
         operations.extend(
-            promises
+            peer_watermarks
                 .into_iter()
                 .map(|(peer, promise)| LogOperation::Remember { peer, promise }),
         );

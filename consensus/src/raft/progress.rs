@@ -93,10 +93,10 @@ impl PeerProgress {
         self.matched.map_or(Height::ZERO, |id| id.height)
     }
 
-    /// Whether the peer has everything up to `tip`, or has advanced or had a busy link within the last `patience_ms`.
-    pub(crate) fn is_progressing(&self, tip: Height, now: Tick, patience_ms: u64) -> bool {
+    /// Whether the peer has everything up to `tip`, or has advanced or had a busy link within the last `timeout_ms`.
+    pub(crate) fn is_progressing(&self, tip: Height, now: Tick, timeout_ms: u64) -> bool {
         let progressed = self.busy.map_or(self.last_advance, |(_, last)| last);
-        self.matched_height() >= tip || now.since(progressed) < patience_ms
+        self.matched_height() >= tip || now.since(progressed) < timeout_ms
     }
 
     /// Postpones the retransmission and stall timeouts because the link is still transmitting. A peer that rejects the
@@ -115,12 +115,12 @@ impl PeerProgress {
         }
     }
 
-    /// Updates `near_since`. A peer is caught up if it responded within `patience_ms` and lags `tip` by at most `near`
-    /// blocks.
-    pub(crate) fn update_caught_up(&mut self, tip: Height, near: u64, now: Tick, patience_ms: u64) {
-        let lacks = tip.since(self.matched_height());
-        let is_near = self.matched.is_some() && lacks <= near && now.since(self.last_response) < patience_ms;
-        self.near_since = self.near_since.or(Some(now)).filter(|_| is_near);
+    /// Updates `caught_up_since`. A peer is caught up if it responded within `timeout_ms` and lags `tip` by at most
+    /// `max_lag` blocks.
+    pub(crate) fn update_caught_up(&mut self, tip: Height, max_lag: u64, now: Tick, timeout_ms: u64) {
+        let lag = tip.since(self.matched_height());
+        let caught_up = self.matched.is_some() && lag <= max_lag && now.since(self.last_response) < timeout_ms;
+        self.near_since = self.near_since.or(Some(now)).filter(|_| caught_up);
     }
 
     /// Whether no streamed message is awaiting an acknowledgement.
@@ -138,7 +138,7 @@ impl PeerProgress {
         match self.mode {
             ReplicationMode::Probe { sent } => (!sent).then_some(window),
             ReplicationMode::Stream if self.in_flight.is_empty() => Some(window),
-            ReplicationMode::Stream => window.checked_sub(self.bytes_in_flight).filter(|room| *room > 0),
+            ReplicationMode::Stream => window.checked_sub(self.bytes_in_flight).filter(|free| *free > 0),
         }
     }
 
@@ -162,24 +162,24 @@ impl PeerProgress {
         }
     }
 
-    /// Records that the peer has acknowledged the leader's blocks up to `upto`, where `owed` is the last height that it
-    /// needs.
+    /// Records that the peer has acknowledged the leader's blocks up to `upto`, where `needed` is the last height that
+    /// it needs.
     ///
-    /// If a probe's acknowledgement shows no progress and is below `owed`, the peer may be deferring the probe's blocks
-    /// or may be out of disk space, so they are not resent for `patience_ms`. After that the whole window is resent,
-    /// because the peer might skip the first message again if it were sent alone.
-    pub(crate) fn on_ack(&mut self, upto: BlockId, owed: Height, now: Tick, patience_ms: u64) {
-        let further = self.matched.is_none_or(|matched| upto.height > matched.height);
-        let probes = matches!(self.mode, ReplicationMode::Probe { .. });
-        if probes && !further && self.matched_height() < owed {
-            if !self.can_probe_again(now, patience_ms) {
+    /// If a probe's acknowledgement shows no progress and is below `needed`, the peer may be deferring the probe's
+    /// blocks or may be out of disk space, so they are not resent for `retry_ms`. After that the whole window is
+    /// resent, because the peer might skip the first message again if it were sent alone.
+    pub(crate) fn on_ack(&mut self, upto: BlockId, needed: Height, now: Tick, retry_ms: u64) {
+        let advanced = self.matched.is_none_or(|matched| upto.height > matched.height);
+        let probing = matches!(self.mode, ReplicationMode::Probe { .. });
+        if probing && !advanced && self.matched_height() < needed {
+            if !self.can_probe_again(now, retry_ms) {
                 return;
             }
             self.last_probe = Some(now);
-        } else if probes || further {
+        } else if probing || advanced {
             self.clear_probe_backoff();
         }
-        if further {
+        if advanced {
             self.matched = Some(upto);
             self.last_activity = now;
             self.last_advance = now;
@@ -216,15 +216,15 @@ impl PeerProgress {
 
     /// Whether an unsuccessful probe may be resent with its blocks, which may have been lost or rejected for lack of
     /// disk space.
-    pub(crate) fn can_probe_again(&self, now: Tick, patience_ms: u64) -> bool {
-        self.last_probe.is_none_or(|probed| now.since(probed) >= patience_ms)
+    pub(crate) fn can_probe_again(&self, now: Tick, retry_ms: u64) -> bool {
+        self.last_probe.is_none_or(|probed| now.since(probed) >= retry_ms)
     }
 
-    /// Whether the blocks in flight seem lost, because none was acknowledged for `patience_ms`.
-    pub(crate) fn is_stuck(&self, now: Tick, patience_ms: u64) -> bool {
+    /// Whether the blocks in flight seem lost, because none was acknowledged for `timeout_ms`.
+    pub(crate) fn is_stuck(&self, now: Tick, timeout_ms: u64) -> bool {
         self.mode == ReplicationMode::Stream
             && !self.in_flight.is_empty()
-            && now.since(self.last_activity) >= patience_ms
+            && now.since(self.last_activity) >= timeout_ms
     }
 }
 

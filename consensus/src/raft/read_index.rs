@@ -49,10 +49,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Queues a linearizable read, or fails it if this node is not the leader.
     pub(super) fn on_read(&mut self, ticket: ReadTicket) {
         match &mut self.role_state {
-            RoleState::Leader(lead) => {
-                match lead.reads.rounds.back_mut() {
+            RoleState::Leader(leader) => {
+                match leader.reads.rounds.back_mut() {
                     Some(round) if self.rules.joins_round() => round.tickets.push(ticket),
-                    _ => lead.reads.waiting.push(ticket),
+                    _ => leader.reads.waiting.push(ticket),
                 }
                 self.confirm_reads();
             }
@@ -63,23 +63,23 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Begins a round for the waiting reads, if the leader has committed a block of its term. Called just before a
     /// broadcast, which carries the round's token.
     pub(super) fn begin_read_round(&mut self) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let early = !self.rules.reads_at(self.commit.term, self.vote.term);
-        if early || lead.reads.waiting.is_empty() {
+        let too_early = !self.rules.reads_at(self.commit.term, self.vote.term);
+        if too_early || leader.reads.waiting.is_empty() {
             return;
         }
         // A read served by a follower waits until the follower knows that the read index is committed.
-        let seen = self.commit.height;
-        for peer in lead.progress.values_mut() {
-            peer.awaited_height = peer.awaited_height.max(seen);
+        let read_index = self.commit.height;
+        for peer in leader.progress.values_mut() {
+            peer.awaited_height = peer.awaited_height.max(read_index);
         }
-        lead.token = lead.token.saturating_add(1);
-        lead.reads.rounds.push_back(ReadRound {
-            token: lead.token,
+        leader.token = leader.token.saturating_add(1);
+        leader.reads.rounds.push_back(ReadRound {
+            token: leader.token,
             height: self.commit.height,
-            tickets: std::mem::take(&mut lead.reads.waiting),
+            tickets: std::mem::take(&mut leader.reads.waiting),
         });
     }
 
@@ -87,14 +87,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// uncommitted block leads to one: the next block, this check after its commit, or at the latest the next regular
     /// heartbeat. A leader that is a quorum by itself does not wait.
     fn send_read_heartbeat(&mut self) {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        let own = self.slot;
-        let alone = self.rules.quorum(self.membership.configuration(), &|slot| slot == own);
-        let soon = self.log.tip().height > self.commit.height && !alone;
-        let early = !self.rules.reads_at(self.commit.term, self.vote.term);
-        if soon || early || lead.reads.waiting.is_empty() || !lead.reads.rounds.is_empty() {
+        let own_slot = self.slot;
+        let alone = self
+            .rules
+            .quorum(self.membership.configuration(), &|slot| slot == own_slot);
+        let broadcast_due = self.log.tip().height > self.commit.height && !alone;
+        let too_early = !self.rules.reads_at(self.commit.term, self.vote.term);
+        if broadcast_due || too_early || leader.reads.waiting.is_empty() || !leader.reads.rounds.is_empty() {
             return;
         }
         self.broadcast_heartbeat();
@@ -104,13 +106,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
     pub(super) fn confirm_reads(&mut self) {
         loop {
             self.send_read_heartbeat();
-            let RoleState::Leader(lead) = &mut self.role_state else {
+            let RoleState::Leader(leader) = &mut self.role_state else {
                 return;
             };
-            let Some(round) = lead.reads.rounds.front() else { return };
-            let (token, own, progress) = (round.token, self.slot, &lead.progress);
+            let Some(round) = leader.reads.rounds.front() else {
+                return;
+            };
+            let (token, own_slot, progress) = (round.token, self.slot, &leader.progress);
             let echoed = |slot| {
-                slot == own
+                slot == own_slot
                     || progress
                         .get(&slot)
                         .is_some_and(|peer| self.rules.confirms(peer.token, token))
@@ -119,7 +123,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             if !confirmed && self.rules.read_needs_round() {
                 return;
             }
-            if let Some(ReadRound { height, tickets, .. }) = lead.reads.rounds.pop_front() {
+            if let Some(ReadRound { height, tickets, .. }) = leader.reads.rounds.pop_front() {
                 let ready = |ticket| Output::ReadReady { ticket, height };
                 self.effects.extend(tickets.into_iter().map(ready));
             }

@@ -42,12 +42,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Updates the replication targets after the leader has appended a membership block.
     pub(super) fn on_membership_appended(&mut self) {
         let members = self.membership.peers(self.slot);
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let known = lead.progress.keys().copied();
-        lead.removal = RemovalState {
-            leaving: known.filter(|slot| !members.contains(slot)).collect(),
+        let tracked = leader.progress.keys().copied();
+        leader.removal = RemovalState {
+            leaving: tracked.filter(|slot| !members.contains(slot)).collect(),
             ..RemovalState::default()
         };
         self.refresh_peers();
@@ -55,11 +55,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// If a vote request comes from a node that is unaware of its removal, replicates to it so that it finds out.
     pub(super) fn notify_removed_candidate(&mut self, from: Slot, request: &VoteRequest) {
-        let gone = request.membership <= self.membership.height() && !self.membership.configuration().contains(from);
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let is_removed =
+            request.membership <= self.membership.height() && !self.membership.configuration().contains(from);
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        if gone && lead.removal.leaving.insert(from) {
+        if is_removed && leader.removal.leaving.insert(from) {
             self.refresh_peers();
             self.announce_removal();
             self.replicate(from);
@@ -68,77 +69,75 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Starts a heartbeat round that announces the commit, once a change that removes a node is committed.
     pub(super) fn announce_removal(&mut self) {
-        let settled = self.membership.is_committed();
-        let leaves = !self.membership.is_voter(self.slot);
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let committed = self.membership.is_committed();
+        let leader_removed = !self.membership.is_voter(self.slot);
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let departure = &mut lead.removal;
-        if settled && departure.announce_token.is_none() && (leaves || !departure.leaving.is_empty()) {
-            lead.token = lead.token.saturating_add(1);
-            departure.announce_token = Some(lead.token);
+        let removal = &mut leader.removal;
+        if committed && removal.announce_token.is_none() && (leader_removed || !removal.leaving.is_empty()) {
+            leader.token = leader.token.saturating_add(1);
+            removal.announce_token = Some(leader.token);
             self.broadcast_heartbeat();
         }
     }
 
     /// Records whether an acknowledgement shows that its sender knows of the committed change. If so, and the sender
     /// was removed, stops replicating to it.
-    pub(super) fn record_removal_ack(&mut self, from: Slot, accepted: &AppendAck) {
-        let block = self.membership.height();
-        let RoleState::Leader(lead) = &mut self.role_state else {
+    pub(super) fn record_removal_ack(&mut self, from: Slot, ack: &AppendAck) {
+        let membership_height = self.membership.height();
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let departure = &mut lead.removal;
-        let told = departure
-            .announce_token
-            .is_some_and(|first| accepted.read_token >= first);
-        if told && accepted.upto.height >= block {
-            departure.informed.insert(from);
-            if departure.leaving.remove(&from) {
-                lead.progress.remove(&from);
+        let removal = &mut leader.removal;
+        let saw_announcement = removal.announce_token.is_some_and(|first| ack.read_token >= first);
+        if saw_announcement && ack.upto.height >= membership_height {
+            removal.informed.insert(from);
+            if removal.leaving.remove(&from) {
+                leader.progress.remove(&from);
             }
         }
     }
 
     /// Stops replicating to removed nodes that have not responded within the stall timeout.
     pub(super) fn drop_unresponsive_removed_peers(&mut self) {
-        let (now, patience) = (self.now, self.settings.stall_ms);
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let (now, timeout_ms) = (self.now, self.settings.stall_ms);
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let progress = &mut lead.progress;
-        lead.removal.leaving.retain(|slot| {
-            let answers = progress
+        let progress = &mut leader.progress;
+        leader.removal.leaving.retain(|slot| {
+            let responsive = progress
                 .get(slot)
-                .is_some_and(|peer| now.since(peer.last_response) < patience);
-            if !answers {
+                .is_some_and(|peer| now.since(peer.last_response) < timeout_ms);
+            if !responsive {
                 progress.remove(slot);
             }
-            answers
+            responsive
         });
     }
 
     /// Transfers leadership and steps down if this leader is no longer a voter and can leave safely.
     pub(super) fn step_down_if_removed(&mut self) {
         let (tip, term) = (self.log.tip(), self.vote.term);
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
         if self.rules.proposes(self.membership.is_voter(self.slot)) {
             return;
         }
-        let informed = &lead.removal.informed;
+        let informed = &leader.removal.informed;
         let members = self.membership.configuration();
-        let known = self.rules.quorum(members, &|slot| informed.contains(&slot));
+        let quorum_informed = self.rules.quorum(members, &|slot| informed.contains(&slot));
         // A removed node can be elected because only it had the whole log. It cannot commit blocks of earlier terms, so
-        // it hands over as soon as a voter has them all.
-        let inherited = tip.term < term;
-        let holds_all = lead.progress.iter().filter(|(_, peer)| peer.matched == Some(tip));
-        let best = holds_all
+        // it transfers leadership as soon as a voter has them all.
+        let tip_is_of_earlier_term = tip.term < term;
+        let caught_up = leader.progress.iter().filter(|(_, peer)| peer.matched == Some(tip));
+        let best = caught_up
             .filter(|(slot, _)| members.is_voter(**slot))
             .max_by_key(|(_, peer)| peer.last_response);
         let target = best.map(|(slot, _)| *slot);
-        if let Some(target) = target.filter(|_| inherited || self.rules.leaves(known)) {
+        if let Some(target) = target.filter(|_| tip_is_of_earlier_term || self.rules.leaves(quorum_informed)) {
             self.send(
                 target,
                 StreamClass::Control,

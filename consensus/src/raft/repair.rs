@@ -55,12 +55,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         if self.repairs.pending.len() < MAX_PENDING_REPAIRS {
-            let (asked, due) = (None, self.now);
-            self.repairs.pending.entry(height).or_insert(PendingRepair {
-                hash,
-                last_peer: asked,
-                due,
-            });
+            let (last_peer, due) = (None, self.now);
+            self.repairs
+                .pending
+                .entry(height)
+                .or_insert(PendingRepair { hash, last_peer, due });
             self.request_repairs();
         }
     }
@@ -71,58 +70,61 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         let peers = self.membership.peers(self.slot);
-        let mut questions = Vec::new();
-        for (height, wanted) in &mut self.repairs.pending {
-            let live = || peers.iter().copied().filter(|peer| self.sessions.contains_key(peer));
-            let after = live().find(|peer| Some(*peer) > wanted.last_peer);
-            let Some(next) = after.or_else(|| live().next()).filter(|_| wanted.due <= self.now) else {
+        let mut requests = Vec::new();
+        for (height, repair) in &mut self.repairs.pending {
+            let connected = || peers.iter().copied().filter(|peer| self.sessions.contains_key(peer));
+            let after = connected().find(|peer| Some(*peer) > repair.last_peer);
+            let Some(next) = after.or_else(|| connected().next()).filter(|_| repair.due <= self.now) else {
                 continue;
             };
-            wanted.last_peer = Some(next);
-            wanted.due = self.now.plus(self.settings.election_min_ms);
-            let (height, hash) = (*height, wanted.hash);
-            questions.push((next, RepairRequest { height, hash }));
+            repair.last_peer = Some(next);
+            repair.due = self.now.plus(self.settings.election_min_ms);
+            let (height, hash) = (*height, repair.hash);
+            requests.push((next, RepairRequest { height, hash }));
         }
-        for (peer, want) in questions {
-            self.send(peer, StreamClass::Control, Message::Want(want));
+        for (peer, request) in requests {
+            self.send(peer, StreamClass::Control, Message::Want(request));
         }
     }
 
     /// Serves a peer's repair request from memory, or loads the block from the store.
-    pub(super) fn on_repair_request(&mut self, from: Slot, want: RepairRequest) {
-        let held = self.log.block(want.height).filter(|block| block.id().hash == want.hash);
-        if let Some(block) = held.cloned() {
-            return self.send_repair_response(from, want, Some(block));
+    pub(super) fn on_repair_request(&mut self, from: Slot, request: RepairRequest) {
+        let cached = self
+            .log
+            .block(request.height)
+            .filter(|block| block.id().hash == request.hash);
+        if let Some(block) = cached.cloned() {
+            return self.send_repair_response(from, request, Some(block));
         }
-        if want.height > self.log.tip().height {
-            return self.send_repair_response(from, want, None);
+        if request.height > self.log.tip().height {
+            return self.send_repair_response(from, request, None);
         }
         if self.repairs.peer_requests.contains_key(&from) {
             return; // The peer retries after its timeout.
         }
         let fetch = self.next_fetch();
-        self.repairs.peer_requests.insert(from, (fetch, want));
+        self.repairs.peer_requests.insert(from, (fetch, request));
         self.effects.push(Output::Fetch {
             fetch,
-            first: want.height,
-            last: want.height,
+            first: request.height,
+            last: request.height,
             max_bytes: self.settings.append_bytes,
         });
     }
 
     /// Responds to the repair request that `fetch` was for. Returns `false` if it was not for a repair.
     pub(super) fn try_serve_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
-        let asked = self
+        let pending = self
             .repairs
             .peer_requests
             .iter()
-            .find(|(_, (asked, _))| *asked == fetch);
-        let Some((peer, want)) = asked.map(|(peer, (_, want))| (*peer, *want)) else {
+            .find(|(_, (pending, _))| *pending == fetch);
+        let Some((peer, request)) = pending.map(|(peer, (_, request))| (*peer, *request)) else {
             return false;
         };
         self.repairs.peer_requests.remove(&peer);
-        let block = blocks.first().filter(|block| block.id().hash == want.hash).cloned();
-        self.send_repair_response(peer, want, block);
+        let block = blocks.first().filter(|block| block.id().hash == request.hash).cloned();
+        self.send_repair_response(peer, request, block);
         true
     }
 
@@ -136,14 +138,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Rewrites the corrupt block if the response has a matching copy. Otherwise the next peer is asked after the
     /// timeout.
-    pub(super) fn on_repair_response(&mut self, found: RepairResponse<B>) {
-        let Some(wanted) = self.repairs.pending.get(&found.height) else {
+    pub(super) fn on_repair_response(&mut self, response: RepairResponse<B>) {
+        let Some(repair) = self.repairs.pending.get(&response.height) else {
             return;
         };
-        let (at, hash) = (found.height, wanted.hash);
-        let block = found.block.filter(|block| self.rules.is_wanted(block.id(), at, hash));
+        let (height, hash) = (response.height, repair.hash);
+        let block = response
+            .block
+            .filter(|block| self.rules.is_wanted(block.id(), height, hash));
         if let Some(block) = block {
-            self.repairs.pending.remove(&at);
+            self.repairs.pending.remove(&height);
             self.writes.stage(LogOperation::Restore(block));
         }
     }

@@ -26,7 +26,7 @@ use crate::message::{Append, AppendAck, AppendRejection, Message};
 use crate::output::{Halt, Output, StreamClass};
 
 impl LeaderState {
-    pub(super) fn new(now: Tick, contact_ms: u64) -> Self {
+    pub(super) fn new(now: Tick, heartbeat_ms: u64) -> Self {
         Self {
             progress: BTreeMap::new(),
             opened: false,
@@ -34,7 +34,7 @@ impl LeaderState {
             reads: PendingReads::default(),
             transfer: None,
             failed_transfers: BTreeSet::new(),
-            heartbeat_due: now.plus(contact_ms),
+            heartbeat_due: now.plus(heartbeat_ms),
             removal: RemovalState::default(),
             signature_request: SignatureRequest::default(),
             stall_detector: StallDetector::new(now),
@@ -45,13 +45,14 @@ impl LeaderState {
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts tracking every member or removed node that has no progress entry yet. Probing begins at the leader's tip.
     pub(super) fn refresh_peers(&mut self) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
         let next = self.log.tip().height.next();
         let members = self.membership.peers(self.slot);
-        for peer in members.into_iter().chain(lead.removal.leaving()) {
-            lead.progress
+        for peer in members.into_iter().chain(leader.removal.leaving()) {
+            leader
+                .progress
                 .entry(peer)
                 .or_insert_with(|| PeerProgress::new(next, self.now));
         }
@@ -60,20 +61,21 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// All peers to which the leader replicates.
     fn replication_targets(&self) -> Vec<Slot> {
         match &self.role_state {
-            RoleState::Leader(lead) => lead.progress.keys().copied().collect(),
+            RoleState::Leader(leader) => leader.progress.keys().copied().collect(),
             _ => Vec::new(),
         }
     }
 
     /// Appends and replicates a block that the host built for [`crate::engine::Engine::proposal`].
     pub(super) fn on_propose(&mut self, block: B, awaited_by: &BTreeSet<Slot>) {
-        let Some(place) = self.proposal() else {
+        let Some(proposal) = self.proposal() else {
             return self.halt(Halt::Invariant(
                 "a block may be proposed only while the engine offers a proposal",
             ));
         };
-        let fits = self.log.can_append(&block) && block.id().term == place.term && block.is_opening() == place.opening;
-        if !fits {
+        let matches_proposal =
+            self.log.can_append(&block) && block.id().term == proposal.term && block.is_opening() == proposal.opening;
+        if !matches_proposal {
             return self.halt(Halt::Invariant(
                 "a proposed block must extend the tip in the current term, with the opening block first",
             ));
@@ -81,15 +83,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let next = block.configuration();
         if next
             .as_ref()
-            .is_some_and(|next| !self.is_valid_change(place.change, next))
+            .is_some_and(|next| !self.is_valid_change(proposal.change, next))
         {
             return self.halt(Halt::Invariant(
                 "a proposed membership block must be allowed at its position",
             ));
         }
-        if let RoleState::Leader(lead) = &mut self.role_state {
-            lead.opened = true;
-            let awaiting = lead.progress.iter_mut().filter(|(peer, _)| awaited_by.contains(peer));
+        if let RoleState::Leader(leader) = &mut self.role_state {
+            leader.opened = true;
+            let awaiting = leader.progress.iter_mut().filter(|(peer, _)| awaited_by.contains(peer));
             awaiting.for_each(|(_, peer)| peer.awaited_height = block.id().height);
         }
         self.append(vec![block]);
@@ -105,34 +107,34 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// The leader's periodic work: check-quorum, transfer timeout, stall detection, retransmission and heartbeats.
     pub(super) fn tick_leader(&mut self) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let (own, now, patience) = (self.slot, self.now, self.settings.election_max_ms);
-        let progress = &lead.progress;
+        let (own_slot, now, timeout_ms) = (self.slot, self.now, self.settings.election_max_ms);
+        let progress = &leader.progress;
         let live = |slot| {
-            slot == own
+            slot == own_slot
                 || progress
                     .get(&slot)
-                    .is_some_and(|peer| now.since(peer.last_response) < patience)
+                    .is_some_and(|peer| now.since(peer.last_response) < timeout_ms)
         };
-        let answered = self.rules.quorum(self.membership.configuration(), &live);
-        if !self.rules.keeps_leading(answered) {
+        let has_quorum = self.rules.quorum(self.membership.configuration(), &live);
+        if !self.rules.keeps_leading(has_quorum) {
             return self.become_follower(self.vote.term, None);
         }
         self.expire_transfer();
         if !self.check_leader_progress() {
             return;
         }
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let retry = self.settings.election_min_ms;
-        let (tip, near) = (self.log.tip().height, self.settings.near_blocks);
+        let retry_ms = self.settings.election_min_ms;
+        let (tip, max_lag) = (self.log.tip().height, self.settings.near_blocks);
         let mut stuck = Vec::new();
-        for (slot, peer) in &mut lead.progress {
-            peer.update_caught_up(tip, near, now, patience);
-            if self.rules.seems_lost(peer.is_stuck(now, retry)) {
+        for (slot, peer) in &mut leader.progress {
+            peer.update_caught_up(tip, max_lag, now, timeout_ms);
+            if self.rules.seems_lost(peer.is_stuck(now, retry_ms)) {
                 peer.become_probe(peer.matched_height().next());
                 stuck.push(*slot);
             }
@@ -142,10 +144,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         self.drop_unresponsive_removed_peers();
         self.request_tip_signatures_if_due();
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        if self.rules.contacts(now >= lead.heartbeat_due) {
+        if self.rules.contacts(now >= leader.heartbeat_due) {
             return self.broadcast_heartbeat();
         }
         for peer in self.replication_targets() {
@@ -156,8 +158,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends a heartbeat to every peer, even if blocks are in flight to it.
     pub(super) fn broadcast_heartbeat(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let RoleState::Leader(lead) = &mut self.role_state {
-            lead.heartbeat_due = due;
+        if let RoleState::Leader(leader) = &mut self.role_state {
+            leader.heartbeat_due = due;
         }
         self.begin_read_round();
         for peer in self.replication_targets() {
@@ -168,12 +170,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends an `Append` without blocks. Its `previous` is the matched block, so it is not rejected if it overtakes
     /// blocks in flight. For a peer that is being probed, the heartbeat doubles as the probe.
     fn send_heartbeat(&mut self, to: Slot) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some(peer) = lead.progress.get_mut(&to) else { return };
+        let Some(peer) = leader.progress.get_mut(&to) else {
+            return;
+        };
         let base = self.log.base();
-        let retry = self.rules.sends_again_after(self.settings.election_min_ms);
+        let retry_ms = self.rules.sends_again_after(self.settings.election_min_ms);
         let mut fetch = false;
         let previous = match peer.mode {
             ReplicationMode::Stream => peer.matched.unwrap_or(base),
@@ -183,7 +187,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                     id
                 }
                 None => {
-                    fetch = peer.fetch.is_none() && peer.can_probe_again(self.now, retry);
+                    fetch = peer.fetch.is_none() && peer.can_probe_again(self.now, retry_ms);
                     if fetch {
                         peer.mode = ReplicationMode::Probe { sent: false };
                     }
@@ -199,7 +203,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn send_append(&mut self, to: Slot, class: StreamClass, previous: BlockId, blocks: Vec<B>) {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
         let append = Append {
@@ -207,8 +211,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             previous,
             blocks,
             commit: self.commit,
-            read_token: lead.token,
-            sign_at: lead.signature_request.height,
+            read_token: leader.token,
+            sign_at: leader.signature_request.height,
         };
         self.send(to, class, Message::Append(append));
     }
@@ -216,11 +220,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends as many pending blocks to the peer as the send window allows.
     pub(super) fn replicate(&mut self, to: Slot) {
         loop {
-            let RoleState::Leader(lead) = &mut self.role_state else {
+            let RoleState::Leader(leader) = &mut self.role_state else {
                 return;
             };
-            let Some(peer) = lead.progress.get_mut(&to) else { return };
-            let Some(room) = peer.available_window(self.rules.window(self.settings.window_bytes)) else {
+            let Some(peer) = leader.progress.get_mut(&to) else {
+                return;
+            };
+            let Some(available_bytes) = peer.available_window(self.rules.window(self.settings.window_bytes)) else {
                 return;
             };
             let tip = self.log.tip().height;
@@ -229,13 +235,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 return;
             }
             if peer.next <= self.log.base().height {
-                return self.fetch_blocks_for(to, room);
+                return self.fetch_blocks_for(to, available_bytes);
             }
             let Some(previous) = peer.next.previous().and_then(|height| self.log.id(height)) else {
                 return;
             };
-            let (blocks, bytes) = self.log.batch(peer.next, self.settings.append_bytes.min(room));
-            if peer.mode == ReplicationMode::Stream && !peer.is_idle() && bytes > room {
+            let (blocks, bytes) = self
+                .log
+                .batch(peer.next, self.settings.append_bytes.min(available_bytes));
+            if peer.mode == ReplicationMode::Stream && !peer.is_idle() && bytes > available_bytes {
                 return;
             }
             let last = blocks.last().map_or(previous, Block::id);
@@ -246,18 +254,20 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Asks the host to load the blocks that a peer needs next, which are no longer in memory.
-    fn fetch_blocks_for(&mut self, to: Slot, room: u64) {
+    fn fetch_blocks_for(&mut self, to: Slot, available_bytes: u64) {
         let fetch = self.next_fetch();
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some(peer) = lead.progress.get_mut(&to) else { return };
+        let Some(peer) = leader.progress.get_mut(&to) else {
+            return;
+        };
         peer.fetch = Some(fetch);
         self.effects.push(Output::Fetch {
             fetch,
             first: peer.next,
             last: self.log.base().height,
-            max_bytes: self.settings.append_bytes.min(room),
+            max_bytes: self.settings.append_bytes.min(available_bytes),
         });
     }
 
@@ -266,10 +276,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if self.try_serve_repair(fetch, &blocks) {
             return;
         }
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some((to, peer)) = lead.progress.iter_mut().find(|(_, peer)| peer.fetch == Some(fetch)) else {
+        let Some((to, peer)) = leader.progress.iter_mut().find(|(_, peer)| peer.fetch == Some(fetch)) else {
             return;
         };
         let to = *to;
@@ -292,48 +302,49 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a follower's acknowledgement.
-    pub(super) fn on_append_ack(&mut self, from: Slot, accepted: &AppendAck) {
-        self.record_peer_ack(from, accepted);
-        let contained = self.log.contains(accepted.upto);
-        let owed = self.rules.owed(self.log.tip().height);
-        let retry = self.rules.sends_again_after(self.settings.election_min_ms);
-        let Some(peer) = self.record_response(from, accepted.term, accepted.read_token) else {
+    pub(super) fn on_append_ack(&mut self, from: Slot, ack: &AppendAck) {
+        self.record_peer_ack(from, ack);
+        let in_log = self.log.contains(ack.upto);
+        let needed = self.rules.owed(self.log.tip().height);
+        let retry_ms = self.rules.sends_again_after(self.settings.election_min_ms);
+        let Some(peer) = self.record_response(from, ack.term, ack.read_token) else {
             return;
         };
-        peer.executed = accepted.executed;
-        if contained {
+        peer.executed = ack.executed;
+        if in_log {
             let now = peer.last_response;
-            peer.on_ack(accepted.upto, owed, now, retry);
+            peer.on_ack(ack.upto, needed, now, retry_ms);
         }
-        self.record_removal_ack(from, accepted);
+        self.record_removal_ack(from, ack);
         self.after_response(from);
     }
 
     /// Handles a rejection: steps down if it has a higher term, and otherwise probes for the last common block.
-    pub(super) fn on_append_rejection(&mut self, from: Slot, rejected: &AppendRejection) {
-        if self.rules.heeds_later_term(rejected.term, self.vote.term) {
-            return self.become_follower(rejected.term, None);
+    pub(super) fn on_append_rejection(&mut self, from: Slot, rejection: &AppendRejection) {
+        if self.rules.heeds_later_term(rejection.term, self.vote.term) {
+            return self.become_follower(rejection.term, None);
         }
-        let next = self.next_probe(from, rejected);
+        let next = self.next_probe(from, rejection);
         let tip = self.log.tip().height;
-        let retry = self.rules.sends_again_after(self.settings.election_min_ms);
-        let held = rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip);
-        let held = self.rules.heeds_what_is_shown(held);
-        let heeds_news = self.rules.heeds_news();
-        let Some(peer) = self.record_response(from, rejected.term, rejected.read_token) else {
+        let retry_ms = self.rules.sends_again_after(self.settings.election_min_ms);
+        let has_probed_block = rejection.tip.height >= rejection.previous && self.log.contains(rejection.tip);
+        let has_probed_block = self.rules.heeds_what_is_shown(has_probed_block);
+        let clears_backoff = self.rules.heeds_news();
+        let Some(peer) = self.record_response(from, rejection.term, rejection.read_token) else {
             return;
         };
         let matched = peer.matched_height();
         match peer.mode {
             ReplicationMode::Probe { .. }
-                if Some(rejected.previous) == peer.next.previous() || (held && next > peer.next) =>
+                if Some(rejection.previous) == peer.next.previous() || (has_probed_block && next > peer.next) =>
             {
-                let again = peer.next != next || (next <= tip && peer.can_probe_again(peer.last_response, retry));
-                if heeds_news && next > peer.next {
+                let probe_now =
+                    peer.next != next || (next <= tip && peer.can_probe_again(peer.last_response, retry_ms));
+                if clears_backoff && next > peer.next {
                     peer.clear_probe_backoff();
                 }
                 peer.become_probe(next);
-                if !again || (next > tip && rejected.tip.height == tip) {
+                if !probe_now || (next > tip && rejection.tip.height == tip) {
                     // The same probe would get the same rejection, for example from a recovering node that has every
                     // block but may not acknowledge. Leave the retry to the next heartbeat.
                     peer.mode = ReplicationMode::Probe { sent: true };
@@ -341,23 +352,23 @@ impl<B: Block, R: Rules> Raft<B, R> {
             }
             // Blocks were lost in transit, which does not affect the match index. Resend them immediately, but
             // rate-limited: a follower that silently defers them would otherwise receive them endlessly.
-            ReplicationMode::Stream if rejected.previous > matched => {
-                let again = peer.can_probe_again(peer.last_response, retry);
+            ReplicationMode::Stream if rejection.previous > matched => {
+                let probe_now = peer.can_probe_again(peer.last_response, retry_ms);
                 peer.become_probe(matched.next());
-                peer.mode = ReplicationMode::Probe { sent: !again };
+                peer.mode = ReplicationMode::Probe { sent: !probe_now };
             }
             _ => {}
         }
-        let upto = rejected.tip;
+        let upto = rejection.tip;
         self.update_match_on_rejection(from, upto);
         self.after_response(from);
     }
 
     fn update_match_on_rejection(&mut self, from: Slot, tip: BlockId) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some(peer) = lead.progress.get_mut(&from) else {
+        let Some(peer) = leader.progress.get_mut(&from) else {
             return;
         };
         let matched = self.rules.matched_after_rejection(peer.matched_height(), tip.height);
@@ -367,40 +378,40 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// The height from which to probe after a rejection.
-    fn next_probe(&self, from: Slot, rejected: &AppendRejection) -> Height {
+    fn next_probe(&self, from: Slot, rejection: &AppendRejection) -> Height {
         let matched = match &self.role_state {
-            RoleState::Leader(lead) => lead
+            RoleState::Leader(leader) => leader
                 .progress
                 .get(&from)
                 .map_or(Height::ZERO, PeerProgress::matched_height),
             _ => Height::ZERO,
         };
         self.rules
-            .next_after_refusal(self.next_height_from_hint(rejected), matched)
+            .next_after_refusal(self.next_height_from_hint(rejection), matched)
     }
 
     /// The height after the last block at which the logs can still match, judging by a rejection. Each round trip skips
     /// at least one term of one of the logs.
-    fn next_height_from_hint(&self, rejected: &AppendRejection) -> Height {
-        if rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip) {
+    fn next_height_from_hint(&self, rejection: &AppendRejection) -> Height {
+        if rejection.tip.height >= rejection.previous && self.log.contains(rejection.tip) {
             // The follower has the probed block, and its reported tip says where to continue.
-            return rejected.tip.height.next();
+            return rejection.tip.height.next();
         }
-        let limit = rejected
+        let limit = rejection
             .previous
-            .min(rejected.tip.height.next())
+            .min(rejection.tip.height.next())
             .previous()
             .unwrap_or(Height::ZERO);
         let last = self
             .log
-            .last_height_up_to_term(rejected.conflict_term, rejected.previous.min(rejected.tip.height));
-        let same_term = self.log.term(last) == Some(rejected.conflict_term);
+            .last_height_up_to_term(rejection.conflict_term, rejection.previous.min(rejection.tip.height));
+        let same_term = self.log.term(last) == Some(rejection.conflict_term);
         let previous = if same_term {
             last
         } else {
-            rejected.conflict_first.previous().unwrap_or(Height::ZERO)
+            rejection.conflict_first.previous().unwrap_or(Height::ZERO)
         };
-        let tip_may_fit = rejected.tip.height < rejected.previous && same_term;
+        let tip_may_fit = rejection.tip.height < rejection.previous && same_term;
         if tip_may_fit {
             last.next()
         } else {
@@ -411,15 +422,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Records a response and its echoed token, and returns the sender's progress. Returns `None` unless this node
     /// leads the response's term.
     fn record_response(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut PeerProgress> {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return None;
         };
         if !self.rules.answers_leadership(term, self.vote.term) {
             return None;
         }
-        let peer = lead.progress.get_mut(&from)?;
+        let peer = leader.progress.get_mut(&from)?;
         peer.last_response = self.now;
-        peer.token = peer.token.max(token.min(lead.token));
+        peer.token = peer.token.max(token.min(leader.token));
         Some(peer)
     }
 
@@ -435,18 +446,18 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Commits the highest block that is durable on a quorum, if it is of the leader's term.
     pub(super) fn try_commit(&mut self) {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        let own = self
+        let own_height = self
             .rules
             .own_height(self.writes.durable().height, self.log.tip().height);
-        let held = |slot| match lead.progress.get(&slot) {
-            _ if slot == self.slot => own,
+        let match_index = |slot| match leader.progress.get(&slot) {
+            _ if slot == self.slot => own_height,
             Some(peer) => peer.matched_height(),
             None => Height::ZERO,
         };
-        let height = self.rules.quorum_height(self.membership.configuration(), &held);
+        let height = self.rules.quorum_height(self.membership.configuration(), &match_index);
         let Some(id) = self.log.id(height).filter(|id| id.height > self.commit.height) else {
             return;
         };
@@ -464,10 +475,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Announces the commit height immediately if the follower's clients may be waiting for it.
     fn announce_awaited_commit(&mut self, to: Slot) {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        if lead
+        if leader
             .progress
             .get(&to)
             .is_some_and(|peer| peer.sent_commit < peer.awaited_height)
@@ -478,22 +489,24 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Announces a new commit height to an idle follower. A busy follower learns it with the next blocks.
     fn announce_commit(&mut self, to: Slot) {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        let Some(peer) = lead.progress.get(&to) else { return };
-        let useful = self.commit.height.min(peer.matched_height());
-        if peer.mode == ReplicationMode::Stream && peer.is_idle() && peer.sent_commit < useful {
+        let Some(peer) = leader.progress.get(&to) else { return };
+        let committable = self.commit.height.min(peer.matched_height());
+        if peer.mode == ReplicationMode::Stream && peer.is_idle() && peer.sent_commit < committable {
             self.send_heartbeat(to);
         }
     }
 
     /// Restarts replication on a new session, because everything in flight on the old one is lost.
     pub(super) fn restart_replication(&mut self, to: Slot) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some(peer) = lead.progress.get_mut(&to) else { return };
+        let Some(peer) = leader.progress.get_mut(&to) else {
+            return;
+        };
         let next = if peer.matched.is_some() {
             peer.matched_height()
         } else {
@@ -504,13 +517,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Resets the progress of a peer that has restarted, since it may have lost blocks that it acknowledged.
-    pub(super) fn reset_progress(&mut self, of: Slot) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+    pub(super) fn reset_progress(&mut self, slot: Slot) {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        if let Some(peer) = lead
+        if let Some(peer) = leader
             .progress
-            .get_mut(&of)
+            .get_mut(&slot)
             .filter(|_| self.rules.asks_again_after_restart())
         {
             let fresh = PeerProgress::new(self.log.tip().height.next(), peer.last_response);

@@ -19,9 +19,9 @@ use crate::quorum;
 pub trait Rules {
     /// Whether the candidate's log is at least as up to date as the voter's, comparing term and then height (V-6). The
     /// same height and term with a different hash is a conflict, and never qualifies (H-1).
-    fn up_to_date(&self, candidate: BlockId, own: BlockId) -> bool {
-        let (theirs, ours) = ((candidate.term, candidate.height), (own.term, own.height));
-        theirs > ours || (theirs == ours && candidate.hash == own.hash)
+    fn up_to_date(&self, candidate: BlockId, own_tip: BlockId) -> bool {
+        let (theirs, ours) = ((candidate.term, candidate.height), (own_tip.term, own_tip.height));
+        theirs > ours || (theirs == ours && candidate.hash == own_tip.hash)
     }
 
     /// Whether this node may vote for `candidate` in `term`. It votes for at most one candidate per term (V-1, V-3).
@@ -43,10 +43,10 @@ pub trait Rules {
     }
 
     /// The vote record of a candidate, which votes for itself (V-4).
-    fn candidacy(&self, term: Term, own: Slot) -> VoteRecord {
+    fn candidacy(&self, term: Term, own_slot: Slot) -> VoteRecord {
         VoteRecord {
             term,
-            voted_for: Some(own),
+            voted_for: Some(own_slot),
         }
     }
 
@@ -63,19 +63,19 @@ pub trait Rules {
     }
 
     /// The election timeout in ms: a minimum plus a random part that is sampled again for every round (V-11).
-    fn election_wait(&self, least_ms: u64, drawn_ms: u64) -> u64 {
-        least_ms.saturating_add(drawn_ms)
+    fn election_wait(&self, min_ms: u64, jitter_ms: u64) -> u64 {
+        min_ms.saturating_add(jitter_ms)
     }
 
     /// Whether to adopt the term `seen` in a rejection. A node with a stale term might otherwise never learn the
     /// current one (V-7).
-    fn heeds_later_term(&self, seen: Term, own: Term) -> bool {
-        seen > own
+    fn heeds_later_term(&self, seen: Term, own_term: Term) -> bool {
+        seen > own_term
     }
 
     /// The term in a rejected pre-vote. It is the voter's own, so that a node with a stale term learns it (V-7).
-    fn refusal_names(&self, own: Term, _asked: Term) -> Term {
-        own
+    fn refusal_names(&self, own_term: Term, _requested: Term) -> Term {
+        own_term
     }
 
     /// The block that a voter compares with the candidate's last block: its tip, even if that is not durable yet.
@@ -93,32 +93,31 @@ pub trait Rules {
 
     /// Whether to report a further conflict from a peer: not if it repeats the last one, or while the peer's penalty
     /// runs (H-1).
-    fn keeps_evidence(&self, same: bool, punished: bool) -> bool {
-        !same && !punished
+    fn keeps_evidence(&self, is_repeat: bool, penalty_running: bool) -> bool {
+        !is_repeat && !penalty_running
     }
 
-    /// Whether to accept the term `asked`: it is within the limit `near`, or a majority of the other voters reported
-    /// one as high (V-10).
-    fn hears_term(&self, asked: Term, near: Term, named_by_most: bool) -> bool {
-        asked <= near || named_by_most
+    /// Whether to accept `term`: it is within `limit`, or a majority of the other voters reported one as high (V-10).
+    fn hears_term(&self, term: Term, limit: Term, reported_by_majority: bool) -> bool {
+        term <= limit || reported_by_majority
     }
 
-    /// Whether to accept a reported start number: it is within the limit `near`, or a majority of the other voters
-    /// reported one as high (D-10).
-    fn hears_start(&self, remembered: u64, near: u64, named_by_most: bool) -> bool {
-        remembered <= near || named_by_most
+    /// Whether to accept a reported start number: it is within `limit`, or a majority of the other voters reported one
+    /// as high (D-10).
+    fn hears_start(&self, reported: u64, limit: u64, reported_by_majority: bool) -> bool {
+        reported <= limit || reported_by_majority
     }
 
     /// Check-quorum: whether the leader stays, which requires recent responses from a quorum (P-2, P-5).
-    fn keeps_leading(&self, answered_by_quorum: bool) -> bool {
-        answered_by_quorum
+    fn keeps_leading(&self, quorum_responded: bool) -> bool {
+        quorum_responded
     }
 
     /// Whether the leader may start a membership change. It must have committed a block of its own term, or an earlier
     /// leader's change could reappear with a quorum disjoint from its own (M-1). Only one change runs at a time (M-13):
     /// `pending` means that the membership is joint or uncommitted.
-    fn begins_change(&self, committed: Term, own: Term, pending: bool) -> bool {
-        committed == own && !pending
+    fn begins_change(&self, commit_term: Term, own_term: Term, pending: bool) -> bool {
+        commit_term == own_term && !pending
     }
 
     /// Whether the leader may leave a joint configuration, which must be committed first (Raft thesis, section 4.3).
@@ -128,42 +127,42 @@ pub trait Rules {
 
     /// Whether a node may campaign. It may even if an uncommitted configuration removes it, because it could be the
     /// only node with the whole log (Raft thesis, section 4.2.2).
-    fn stands(&self, _votes: bool, may_still_vote: bool) -> bool {
+    fn stands(&self, _is_voter: bool, may_still_vote: bool) -> bool {
         may_still_vote
     }
 
     /// Whether the leader may propose blocks, which it may not after removing itself from the voters (M-7).
-    fn proposes(&self, votes: bool) -> bool {
-        votes
+    fn proposes(&self, is_voter: bool) -> bool {
+        is_voter
     }
 
     /// Whether a leader that removed itself may step down. A quorum of the remaining voters must know that the change
     /// is committed, because no other node could tell them (M-7, CCF#5919).
-    fn leaves(&self, known: bool) -> bool {
-        known
+    fn leaves(&self, quorum_informed: bool) -> bool {
+        quorum_informed
     }
 
-    /// Whether to sign `block` in term `view`, given the `last` signature. The block must be of that term, because a
+    /// Whether to sign `block` in `term`, given the `last` signature. The block must be of that term, because a
     /// majority that stores an older block does not make it final (H-2). Signatures ascend in (term, height), and
     /// within a term the block must descend from the last one signed (P8, H-5).
-    fn signs(&self, last: Option<(Term, BlockId)>, view: Term, block: BlockId, stands_on_last: bool) -> bool {
-        let further = last.is_none_or(|(signed, id)| match view.cmp(&signed) {
+    fn signs(&self, last: Option<(Term, BlockId)>, term: Term, block: BlockId, descends_from_last: bool) -> bool {
+        let ascends = last.is_none_or(|(last_term, id)| match term.cmp(&last_term) {
             Ordering::Less => false,
-            Ordering::Equal => block.height > id.height && stands_on_last,
+            Ordering::Equal => block.height > id.height && descends_from_last,
             Ordering::Greater => true,
         });
-        block.term == view && further
+        block.term == term && ascends
     }
 
     /// Whether to obey a `TimeoutNow`, which must come from the leader of the current term (V-12).
-    fn obeys_order(&self, ordered: Term, own: Term, by_leader: bool) -> bool {
-        ordered == own && by_leader
+    fn obeys_order(&self, message_term: Term, own_term: Term, from_leader: bool) -> bool {
+        message_term == own_term && from_leader
     }
 
     /// Whether to start a leadership transfer. A running transfer is not restarted, so that its timeout can expire
     /// (V-12).
-    fn begins_transfer(&self, one_runs: bool) -> bool {
-        !one_runs
+    fn begins_transfer(&self, in_progress: bool) -> bool {
+        !in_progress
     }
 
     /// Whether to abandon a transfer after its timeout. The leader accepts no proposals until it does (V-12).
@@ -178,8 +177,8 @@ pub trait Rules {
     }
 
     /// Whether a vote response belongs to the current campaign, comparing term, round and last block (V-5).
-    fn answers_candidacy(&self, answered: (Term, u64, BlockId), asked: (Term, u64, BlockId)) -> bool {
-        answered == asked
+    fn answers_candidacy(&self, response: (Term, u64, BlockId), campaign: (Term, u64, BlockId)) -> bool {
+        response == campaign
     }
 
     /// Whether the nodes for which `agree` is true form a quorum.
@@ -188,8 +187,8 @@ pub trait Rules {
     }
 
     /// The greatest height that a quorum has reached.
-    fn quorum_height(&self, configuration: &Configuration, held: &dyn Fn(Slot) -> Height) -> Height {
-        quorum::quorum_height(configuration, held)
+    fn quorum_height(&self, configuration: &Configuration, match_index: &dyn Fn(Slot) -> Height) -> Height {
+        quorum::quorum_height(configuration, match_index)
     }
 
     /// The write that a message must wait for: the later of the vote record's (P1) and that of the blocks it
@@ -203,10 +202,14 @@ pub trait Rules {
         durable
     }
 
-    /// The block that a completed or pending append still makes durable after the log is truncated to `below`. It says
-    /// nothing about replacement blocks at the same heights.
-    fn proven_after_cut(&self, durable: BlockId, below: BlockId) -> BlockId {
-        if durable.height > below.height { below } else { durable }
+    /// The block that a completed or pending append still makes durable after the log is truncated to `new_tip`. It
+    /// says nothing about replacement blocks at the same heights.
+    fn proven_after_cut(&self, durable: BlockId, new_tip: BlockId) -> BlockId {
+        if durable.height > new_tip.height {
+            new_tip
+        } else {
+            durable
+        }
     }
 
     /// Whether to halt after a failed write, which leaves the state of the disk unknown (D-1, P9).
@@ -224,10 +227,10 @@ pub trait Rules {
         durable
     }
 
-    /// Whether the leader of term `own` may commit a block of term `block` by counting replicas (R-1; figure 8 of the
+    /// Whether the leader of `own_term` may commit a block of `block_term` by counting replicas (R-1; figure 8 of the
     /// Raft paper).
-    fn commits_by_counting(&self, block: Term, own: Term) -> bool {
-        block == own
+    fn commits_by_counting(&self, block_term: Term, own_term: Term) -> bool {
+        block_term == own_term
     }
 
     /// Whether `learned` replaces the commit height, which never decreases (I9).
@@ -236,19 +239,19 @@ pub trait Rules {
     }
 
     /// Whether a leader's message is from the current term or a later one.
-    fn is_current(&self, sent: Term, own: Term) -> bool {
-        sent >= own
+    fn is_current(&self, message_term: Term, own_term: Term) -> bool {
+        message_term >= own_term
     }
 
     /// Whether two different blocks at one height are a protocol violation: they have the same term, or the local one
     /// is committed. Any other local block may be truncated (H-1).
-    fn contradicts(&self, held: BlockId, shown: BlockId, commit: Height) -> bool {
-        held.height <= commit || held.term == shown.term
+    fn contradicts(&self, local: BlockId, received: BlockId, commit: Height) -> bool {
+        local.height <= commit || local.term == received.term
     }
 
     /// Whether two blocks are the same, comparing the hash as well as height and term.
-    fn same_block(&self, held: BlockId, shown: BlockId) -> bool {
-        held == shown
+    fn same_block(&self, local: BlockId, received: BlockId) -> bool {
+        local == received
     }
 
     /// The block to acknowledge: the last block of the message, not the tip (CCF#6001).
@@ -268,8 +271,8 @@ pub trait Rules {
     }
 
     /// Whether a response belongs to the leader's current term.
-    fn answers_leadership(&self, answered: Term, own: Term) -> bool {
-        answered == own
+    fn answers_leadership(&self, response_term: Term, own_term: Term) -> bool {
+        response_term == own_term
     }
 
     /// The match index after a rejection, which never advances it (CCF#5325).
@@ -284,8 +287,8 @@ pub trait Rules {
 
     /// Whether to move a probe forward if the rejection reports a later block of the leader's log. A follower
     /// skips the blocks that it already has, and responds for the last of them.
-    fn heeds_what_is_shown(&self, shown: bool) -> bool {
-        shown
+    fn heeds_what_is_shown(&self, reports_later_block: bool) -> bool {
+        reports_later_block
     }
 
     /// Whether to treat the blocks in flight as lost, because none was acknowledged in time.
@@ -326,13 +329,13 @@ pub trait Rules {
     }
 
     /// Whether a message arrived on the current session. An older session may deliver stale messages (H-9).
-    fn is_live(&self, live: Option<SessionId>, came: SessionId) -> bool {
-        live == Some(came)
+    fn is_live(&self, current: Option<SessionId>, arrived_on: SessionId) -> bool {
+        current == Some(arrived_on)
     }
 
     /// Whether the leader may start a read round, which requires a committed block of its own term (C-1r).
-    fn reads_at(&self, committed: Term, own: Term) -> bool {
-        committed == own
+    fn reads_at(&self, commit_term: Term, own_term: Term) -> bool {
+        commit_term == own_term
     }
 
     /// Whether a read must be confirmed by a round of heartbeats (C-2r).
@@ -354,15 +357,15 @@ pub trait Rules {
     /// The tip to report when rejecting a message that passed the consistency check: a block that the leader has too.
     /// If the follower reported a divergent tip that it has no space to replace, the leader would probe ever lower
     /// (D-8, D-10).
-    fn shows(&self, fits: BlockId, _tip: BlockId) -> BlockId {
-        fits
+    fn shows(&self, common: BlockId, _tip: BlockId) -> BlockId {
+        common
     }
 
     /// Whether a rejection echoes the read token. The request must be of the current term, or a re-elected leader could
     /// mistake an old token for one of its new term (C-2r). The node must also be active, because a recovering node may
     /// have voted for a later leader and lost that vote (D-10).
-    fn echoes(&self, asked: Term, own: Term, takes_part: bool) -> bool {
-        asked == own && takes_part
+    fn echoes(&self, request_term: Term, own_term: Term, is_active: bool) -> bool {
+        request_term == own_term && is_active
     }
 
     /// Whether to fail the pending reads when the leader steps down, so that no client waits forever (C-7r).
@@ -371,32 +374,32 @@ pub trait Rules {
     }
 
     /// Whether a `Welcome` echoes this process's nonce, and not that of an earlier process (D-10).
-    fn answers_start(&self, answered: u64, own: u64) -> bool {
-        answered == own
+    fn answers_start(&self, echoed_nonce: u64, own_nonce: u64) -> bool {
+        echoed_nonce == own_nonce
     }
 
     /// Whether the start number reveals an old copy of the disk: it is no higher than one that a peer has recorded
     /// (D-10).
-    fn is_old_start(&self, own: u64, remembered: u64) -> bool {
-        own <= remembered
+    fn is_old_start(&self, own_start: u64, recorded: u64) -> bool {
+        own_start <= recorded
     }
 
     /// Whether the node has lost writes: its disk lacks a start, a vote or an acknowledged block that a peer recorded
     /// (D-10).
-    fn has_forgotten(&self, started: bool, voted: bool, accepted: bool) -> bool {
-        started || voted || accepted
+    fn has_forgotten(&self, lacks_start: bool, lacks_vote: bool, lacks_block: bool) -> bool {
+        lacks_start || lacks_vote || lacks_block
     }
 
     /// The latest term in which the log is known to have been intact in its present form: the last block's term or the
     /// watermark's. A missing block that was acknowledged before that term was truncated legitimately (D-10).
-    fn sound_in(&self, last: Term, noted: Term) -> Term {
-        last.max(noted)
+    fn sound_in(&self, tip_term: Term, watermark_term: Term) -> Term {
+        tip_term.max(watermark_term)
     }
 
-    /// Whether the commit height makes a promised block unnecessary. If the block is not in the committed chain up to
-    /// its height, it was never committed (D-10).
-    fn settles(&self, committed: Height, promised: Height) -> bool {
-        committed >= promised
+    /// Whether the commit height makes a watermark's block unnecessary. If the block is not in the committed chain up
+    /// to its height, it was never committed (D-10).
+    fn settles(&self, committed: Height, watermark_height: Height) -> bool {
+        committed >= watermark_height
     }
 
     /// Whether to record the start number before the handshake ends. If so, an old copy of a disk that crashes during
@@ -407,8 +410,8 @@ pub trait Rules {
 
     /// Whether to write the recovery target to disk, which is needed unless it is already there. The next start might
     /// otherwise miss the lost writes (D-10).
-    fn notes_recovery(&self, noted: bool) -> bool {
-        !noted
+    fn notes_recovery(&self, already_recorded: bool) -> bool {
+        !already_recorded
     }
 
     /// Whether a starting node resumes the recovery recorded on its disk, which was interrupted or follows the
@@ -436,28 +439,28 @@ pub trait Rules {
 
     /// Whether a recovering node may rely on a peer's reported log. The peer must be active, or it may have lost the
     /// same blocks (D-10).
-    fn vouches(&self, takes_part: bool) -> bool {
-        takes_part
+    fn vouches(&self, is_active: bool) -> bool {
+        is_active
     }
 
     /// Whether the startup handshake is complete: all voters have responded, or a quorum has and the wait has expired
     /// (D-10).
-    fn ends_wait(&self, all: bool, waited: bool, quorum: bool) -> bool {
-        all || (waited && quorum)
+    fn ends_wait(&self, all_responded: bool, timed_out: bool, quorum_responded: bool) -> bool {
+        all_responded || (timed_out && quorum_responded)
     }
 
     /// Whether to resend `Hello` to a peer that has not responded. Voters are asked again, and so are unknown peers,
     /// which may have replaced the known voters. In a joint configuration, a node can be both a voter and a learner
     /// (M-6).
-    fn asks_again(&self, votes: bool, listens: bool) -> bool {
-        votes || !listens
+    fn asks_again(&self, is_voter: bool, is_learner: bool) -> bool {
+        is_voter || !is_learner
     }
 
     /// The vote record if a vote in `term` may have been lost. An unused vote is recorded as a vote for this node
     /// itself (D-10).
-    fn spent(&self, record: VoteRecord, term: Term, own: Slot) -> VoteRecord {
+    fn spent(&self, record: VoteRecord, term: Term, own_slot: Slot) -> VoteRecord {
         if term == record.term && record.voted_for.is_none() {
-            self.candidacy(term, own)
+            self.candidacy(term, own_slot)
         } else {
             record
         }
@@ -465,8 +468,8 @@ pub trait Rules {
 
     /// Whether a recovery is complete: a block of a sufficiently late term is committed, or all voters have responded
     /// and the node has every block that it needs (D-10).
-    fn ends_recovery(&self, later: bool, all: bool, held: bool) -> bool {
-        later || (all && held)
+    fn ends_recovery(&self, superseded: bool, all_responded: bool, restored: bool) -> bool {
+        superseded || (all_responded && restored)
     }
 
     /// Whether the leader resets the progress of a restarted peer, whose disk may be an old copy (D-10).
@@ -475,14 +478,14 @@ pub trait Rules {
     }
 
     /// Whether a block from a peer is the one under repair. Only its height and hash matter, not the sender.
-    fn is_wanted(&self, found: BlockId, height: Height, hash: Hash) -> bool {
-        found.height == height && found.hash == hash
+    fn is_wanted(&self, received: BlockId, height: Height, hash: Hash) -> bool {
+        received.height == height && received.hash == hash
     }
 
     /// Whether the leader steps down because blocks have waited `stall_ms` to commit and no quorum is catching up.
     /// Heartbeats may get through even though blocks do not (P-6).
-    fn gives_way(&self, waiting_ms: u64, stall_ms: u64, quorum_gets_on: bool) -> bool {
-        waiting_ms >= stall_ms && !quorum_gets_on
+    fn gives_way(&self, waiting_ms: u64, stall_ms: u64, quorum_progressing: bool) -> bool {
+        waiting_ms >= stall_ms && !quorum_progressing
     }
 
     /// Whether the leader's disk is too slow: the commit height was ahead of it for at least 90 % of `window_ms` (D-9).
@@ -497,13 +500,13 @@ pub trait Rules {
 
     /// The delay in ms before the leader resends blocks after a response that showed no progress. It prevents a busy
     /// loop (D-8).
-    fn sends_again_after(&self, patience_ms: u64) -> u64 {
-        patience_ms
+    fn sends_again_after(&self, retry_ms: u64) -> u64 {
+        retry_ms
     }
 
     /// Whether the log has lost its tail, because it does not cover the node's own watermark (D-4).
-    fn has_lost_its_end(&self, noted_is_held: bool) -> bool {
-        !noted_is_held
+    fn has_lost_its_end(&self, covers_watermark: bool) -> bool {
+        !covers_watermark
     }
 
     /// Whether a node may vote and acknowledge blocks. It may not while it is waiting or recovering (D-10).

@@ -45,29 +45,29 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Schedules a request for signatures because the host wants a certificate.
     pub(super) fn on_certify(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let RoleState::Leader(lead) = &mut self.role_state {
-            lead.signature_request.next_due.get_or_insert(due);
+        if let RoleState::Leader(leader) = &mut self.role_state {
+            leader.signature_request.next_due.get_or_insert(due);
         }
     }
 
     /// Stops requesting signatures once the block at `height` is certified, unless a higher block has been requested
     /// since.
     pub(super) fn on_certified(&mut self, height: Height) {
-        if let RoleState::Leader(lead) = &mut self.role_state
-            && lead.signature_request.height <= height
+        if let RoleState::Leader(leader) = &mut self.role_state
+            && leader.signature_request.height <= height
         {
-            lead.signature_request.height = Height::ZERO;
+            leader.signature_request.height = Height::ZERO;
         }
     }
 
     /// Selects the tip as the block to sign, if the host wants a certificate.
     pub(super) fn request_signatures(&mut self) {
         let tip = self.log.tip().height;
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        if lead.signature_request.next_due.take().is_some() {
-            lead.signature_request.height = tip;
+        if leader.signature_request.next_due.take().is_some() {
+            leader.signature_request.height = tip;
             self.sign_block(tip);
         }
     }
@@ -75,10 +75,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Requests signatures for the tip if no block was proposed in time. The tip must be of the current term.
     pub(super) fn request_tip_signatures_if_due(&mut self) {
         let tip = self.log.tip();
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return;
         };
-        let due = lead.signature_request.next_due.is_some_and(|due| self.now >= due);
+        let due = leader.signature_request.next_due.is_some_and(|due| self.now >= due);
         if due && tip.term == self.vote.term {
             self.request_signatures();
             self.broadcast_heartbeat();
@@ -88,37 +88,37 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Outputs a request to sign the block at `height`, if it is in the log and may be signed. A block that has not
     /// arrived yet is ignored, because the leader repeats its request.
     pub(super) fn sign_block(&mut self, height: Height) {
-        let asked = height > Height::ZERO && self.is_active();
-        let Some(block) = self.log.id(height).filter(|_| asked) else {
+        let requested = height > Height::ZERO && self.is_active();
+        let Some(block) = self.log.id(height).filter(|_| requested) else {
             return;
         };
-        let in_force = self.membership.at(height);
-        let Some((membership, _)) = in_force.filter(|(_, members)| members.is_voter(self.slot)) else {
+        let in_effect = self.membership.at(height);
+        let Some((membership, _)) = in_effect.filter(|(_, members)| members.is_voter(self.slot)) else {
             return;
         };
-        let (membership, view) = (*membership, self.vote.term);
+        let (membership, term) = (*membership, self.vote.term);
         let last = self.signatures.last;
-        let record = if last == Some((view, block)) {
-            let patience = self.settings.election_max_ms;
+        let record_write = if last == Some((term, block)) {
+            let resend_ms = self.settings.election_max_ms;
             match self.signatures.last_output {
-                Some((at, _)) if self.now.since(at) < patience => return,
-                Some((_, record)) => record,
+                Some((at, _)) if self.now.since(at) < resend_ms => return,
+                Some((_, record_write)) => record_write,
                 None => PersistSeq(0),
             }
         } else {
-            let stands_on_last = last.is_some_and(|(_, id)| self.log.contains(id));
-            if !self.rules.signs(last, view, block, stands_on_last) {
+            let descends_from_last = last.is_some_and(|(_, id)| self.log.contains(id));
+            if !self.rules.signs(last, term, block, descends_from_last) {
                 return;
             }
-            self.signatures.last = Some((view, block));
-            self.writes.stage(LogOperation::Signed { view, block })
+            self.signatures.last = Some((term, block));
+            self.writes.stage(LogOperation::Signed { view: term, block })
         };
-        self.signatures.last_output = Some((self.now, record));
-        let stored = self.writes.pending_block_write(height);
-        let written = stored.max((!self.writes.is_done(record)).then_some(record));
-        let after = self.rules.gate(self.writes.pending_vote_write(), written);
+        self.signatures.last_output = Some((self.now, record_write));
+        let block_write = self.writes.pending_block_write(height);
+        let last_write = block_write.max((!self.writes.is_done(record_write)).then_some(record_write));
+        let after = self.rules.gate(self.writes.pending_vote_write(), last_write);
         self.effects.push(Output::Sign {
-            view,
+            view: term,
             block,
             membership,
             after,
@@ -132,13 +132,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// ended either with a block of a term later than such a quorum reported, or after all voters responded and the
     /// node adopted their highest term.
     pub(super) fn stop_signing_in_term(&mut self) {
-        let view = self.vote.term;
+        let term = self.vote.term;
         let block = BlockId {
             height: Height::MAX,
-            term: view,
+            term,
             hash: Hash::ZERO,
         };
-        self.signatures.last = Some((view, block));
-        self.writes.stage(LogOperation::Signed { view, block });
+        self.signatures.last = Some((term, block));
+        self.writes.stage(LogOperation::Signed { view: term, block });
     }
 }

@@ -40,41 +40,41 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// leader.
     pub(super) fn check_leader_progress(&mut self) -> bool {
         let now = self.now;
-        let stall = self.settings.stall_ms;
+        let stall_ms = self.settings.stall_ms;
         let commit = self.commit.height;
         let uncommitted = self.log.tip().height > commit;
-        let behind = self.writes.durable().height < commit;
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let disk_lags = self.writes.durable().height < commit;
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return false;
         };
-        let pace = &mut lead.stall_detector;
-        if behind {
-            pace.behind_ms = pace.behind_ms.saturating_add(now.since(pace.last_check));
+        let detector = &mut leader.stall_detector;
+        if disk_lags {
+            detector.behind_ms = detector.behind_ms.saturating_add(now.since(detector.last_check));
         }
-        pace.last_check = now;
-        let window = now.since(pace.window_start);
-        let slow = window >= stall && self.rules.disk_is_too_slow(pace.behind_ms, window);
-        if window >= stall {
-            (pace.window_start, pace.behind_ms) = (now, 0);
+        detector.last_check = now;
+        let window = now.since(detector.window_start);
+        let disk_too_slow = window >= stall_ms && self.rules.disk_is_too_slow(detector.behind_ms, window);
+        if window >= stall_ms {
+            (detector.window_start, detector.behind_ms) = (now, 0);
         }
-        let waited = match (uncommitted, pace.waiting_since) {
+        let waited = match (uncommitted, detector.waiting_since) {
             (true, Some(since)) => now.since(since),
             (true, None) => {
-                pace.waiting_since = Some(now);
+                detector.waiting_since = Some(now);
                 0
             }
             (false, _) => {
-                pace.waiting_since = None;
+                detector.waiting_since = None;
                 0
             }
         };
-        if self.rules.gives_way(waited, stall, self.is_quorum_progressing()) {
+        if self.rules.gives_way(waited, stall_ms, self.is_quorum_progressing()) {
             self.become_follower(self.vote.term, None);
             self.timer_reset = TimerReset::Long;
             return false;
         }
-        let transfers = matches!(&self.role_state, RoleState::Leader(lead) if lead.transfer.is_some());
-        if (slow || !self.rules.takes_blocks(self.may_append)) && !transfers {
+        let transferring = matches!(&self.role_state, RoleState::Leader(leader) if leader.transfer.is_some());
+        if (disk_too_slow || !self.rules.takes_blocks(self.may_append)) && !transferring {
             self.begin_transfer(None);
         }
         true
@@ -82,17 +82,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Whether a quorum is up to date or catching up. A quorum that lags far needs time before anything can commit.
     fn is_quorum_progressing(&self) -> bool {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return false;
         };
-        let (own, now, tip) = (self.slot, self.now, self.log.tip().height);
-        let stall = self.settings.stall_ms;
+        let (own_slot, now, tip) = (self.slot, self.now, self.log.tip().height);
+        let stall_ms = self.settings.stall_ms;
         self.rules.quorum(self.membership.configuration(), &|slot| {
-            slot == own
-                || lead
+            slot == own_slot
+                || leader
                     .progress
                     .get(&slot)
-                    .is_some_and(|peer| peer.is_progressing(tip, now, stall))
+                    .is_some_and(|peer| peer.is_progressing(tip, now, stall_ms))
         })
     }
 }

@@ -1,8 +1,8 @@
 //! The startup states of a node: waiting for the handshake, recovering, recording its start number, and active (D-10).
 //!
-//! A node becomes active only once it knows that its disk has everything that it promised, and has durably recorded a
-//! start number higher than any that its peers reported. It records the number only then. Otherwise an old copy of a
-//! disk that crashes repeatedly during the handshake would count past the number that its peers have recorded.
+//! A node becomes active only once it knows that its disk covers all of its watermarks, and has durably recorded a
+//! start number higher than any that its peers reported. It must not record the number earlier: an old copy of a disk
+//! that crashes repeatedly during the handshake would count past the number that its peers have recorded.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::output::{LogOperation, Output, RoleChange};
 pub(super) enum StartupPhase {
     /// Waiting for enough peers to respond to the startup handshake.
     Waiting(StartupHandshake),
-    /// Recovering from lost writes: the disk lacks something that the node promised.
+    /// Recovering from lost writes: the disk does not cover one of the node's watermarks.
     Recovering(AmnesiaRecovery),
     /// The disk is complete. The node becomes active once `write`, which records the start number, is durable.
     RecordingStart {
@@ -68,25 +68,25 @@ impl<B: Block, R: Rules> Raft<B, R> {
         unfinished: Option<BlockId>,
         entropy: &mut dyn Entropy,
     ) {
-        let noted = watermark.unwrap_or_default();
-        let (voted, accepted) = self.missing_vote_and_block(&noted);
-        let held = !voted && !accepted && noted.start < self.start;
-        let lost = self.rules.has_lost_its_end(held).then_some(noted);
+        let stored = watermark.unwrap_or_default();
+        let (lacks_vote, lacks_block) = self.missing_vote_and_block(&stored);
+        let covered = !lacks_vote && !lacks_block && stored.start < self.start;
+        let lost = self.rules.has_lost_its_end(covered).then_some(stored);
         let unfinished = unfinished
             .filter(|_| self.rules.goes_on_recovering())
             .map(|accepted| Watermark {
                 accepted,
                 ..Watermark::default()
             });
-        let own = lost.into_iter().chain(unfinished).reduce(max_promise);
-        let forgotten: BTreeMap<Slot, Watermark> = own.map(|own| (self.slot, own)).into_iter().collect();
+        let own_lost = lost.into_iter().chain(unfinished).reduce(max_promise);
+        let lost_watermarks: BTreeMap<Slot, Watermark> = own_lost.map(|lost| (self.slot, lost)).into_iter().collect();
         if self.membership.other_voters(self.slot).is_empty() {
-            if forgotten.is_empty() {
+            if lost_watermarks.is_empty() {
                 return self.record_start(false);
             }
             // A sole voter has no peer to recover from, so it stays in recovery. Continuing without the lost writes
             // would contradict its own votes and acknowledgements.
-            return self.begin_recovery(HandshakeResponses::new(), forgotten);
+            return self.begin_recovery(HandshakeResponses::new(), lost_watermarks);
         }
         if self.rules.takes_part(true, false) {
             self.startup = StartupPhase::Active;
@@ -99,7 +99,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             since: self.now,
             resend_at: self.now.plus(self.settings.heartbeat_ms),
             responses: HandshakeResponses::new(),
-            lost_promises: forgotten,
+            lost_promises: lost_watermarks,
             newer_membership: None,
         });
     }
@@ -107,8 +107,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Whether this node votes and acknowledges blocks.
     pub(super) fn is_active(&self) -> bool {
         let recovering = matches!(self.startup, StartupPhase::Recovering(_));
-        let full = matches!(self.startup, StartupPhase::Active);
-        full || self.rules.takes_part(!recovering, recovering)
+        let active = matches!(self.startup, StartupPhase::Active);
+        active || self.rules.takes_part(!recovering, recovering)
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -117,30 +117,30 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Ends the handshake if enough peers have responded, then records the start number or begins recovery.
     pub(super) fn try_finish_handshake(&mut self) {
-        let StartupPhase::Waiting(greeting) = &mut self.startup else {
+        let StartupPhase::Waiting(handshake) = &mut self.startup else {
             return;
         };
-        let own = self.slot;
-        let heard = &greeting.responses;
-        let mut others = self.membership.other_voters(own).into_iter();
-        let all = others.all(|peer| heard.contains_key(&peer));
-        let waited = self.now.since(greeting.since) >= self.settings.hello_wait_ms;
-        let answered = |slot: Slot| slot == own || heard.contains_key(&slot);
-        let majority = self.rules.quorum(self.membership.configuration(), &answered)
-            || matches!(&greeting.newer_membership, Some((_, members)) if self.rules.quorum(members, &answered));
-        if !self.rules.ends_wait(all, waited, majority) {
+        let own_slot = self.slot;
+        let responses = &handshake.responses;
+        let mut others = self.membership.other_voters(own_slot).into_iter();
+        let all_responded = others.all(|peer| responses.contains_key(&peer));
+        let timed_out = self.now.since(handshake.since) >= self.settings.hello_wait_ms;
+        let responded = |slot: Slot| slot == own_slot || responses.contains_key(&slot);
+        let quorum_responded = self.rules.quorum(self.membership.configuration(), &responded)
+            || matches!(&handshake.newer_membership, Some((_, members)) if self.rules.quorum(members, &responded));
+        if !self.rules.ends_wait(all_responded, timed_out, quorum_responded) {
             return;
         }
-        let forgotten = std::mem::take(&mut greeting.lost_promises);
-        let heard = std::mem::take(&mut greeting.responses);
+        let lost_watermarks = std::mem::take(&mut handshake.lost_promises);
+        let responses = std::mem::take(&mut handshake.responses);
         self.effects.push(Output::Role(RoleChange::Follower {
             term: self.vote.term,
             leader: None,
         }));
-        if forgotten.is_empty() {
+        if lost_watermarks.is_empty() {
             return self.record_start(false);
         }
-        self.begin_recovery(heard, forgotten);
+        self.begin_recovery(responses, lost_watermarks);
         self.try_finish_recovery();
     }
 

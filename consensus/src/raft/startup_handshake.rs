@@ -63,60 +63,63 @@ impl<B: Block, R: Rules> Raft<B, R> {
         {
             return;
         }
-        let stand = ResponderState {
+        let responder = ResponderState {
             term: welcome.term,
             tip: welcome.tip,
             is_active: welcome.takes_part,
         };
-        let forgotten = Some(welcome.remembered).filter(|remembered| self.has_lost_writes(remembered));
+        let lost = Some(welcome.remembered).filter(|remembered| self.has_lost_writes(remembered));
         match &mut self.startup {
-            StartupPhase::Waiting(greeting) => {
-                greeting.responses.insert(from, stand);
-                greeting.lost_promises.extend(forgotten.map(|promise| (from, promise)));
-                let told = greeting.newer_membership.as_ref().map(|(height, _)| *height);
-                if welcome.membership.0 > told.unwrap_or(self.membership.height()) {
-                    greeting.newer_membership = Some(welcome.membership.clone());
+            StartupPhase::Waiting(handshake) => {
+                handshake.responses.insert(from, responder);
+                handshake.lost_promises.extend(lost.map(|watermark| (from, watermark)));
+                let newest_reported = handshake.newer_membership.as_ref().map(|(height, _)| *height);
+                if welcome.membership.0 > newest_reported.unwrap_or(self.membership.height()) {
+                    handshake.newer_membership = Some(welcome.membership.clone());
                 }
                 self.try_finish_handshake();
             }
-            StartupPhase::Recovering(_) => self.on_recovery_response(from, stand, forgotten),
+            StartupPhase::Recovering(_) => self.on_recovery_response(from, responder, lost),
             StartupPhase::RecordingStart { .. } => {
-                if let Some(promise) = forgotten {
-                    self.begin_recovery(HandshakeResponses::from([(from, stand)]), [(from, promise)].into());
+                if let Some(watermark) = lost {
+                    self.begin_recovery(
+                        HandshakeResponses::from([(from, responder)]),
+                        [(from, watermark)].into(),
+                    );
                 }
             }
             StartupPhase::Active => {}
         }
     }
 
-    /// Whether `remembered` shows that this node's disk has lost writes.
-    fn has_lost_writes(&self, remembered: &Watermark) -> bool {
-        let started = self.rules.is_old_start(self.start, remembered.start);
-        let (voted, accepted) = self.missing_vote_and_block(remembered);
-        self.rules.has_forgotten(started, voted, accepted)
+    /// Whether `reported` shows that this node's disk has lost writes.
+    fn has_lost_writes(&self, reported: &Watermark) -> bool {
+        let lacks_start = self.rules.is_old_start(self.start, reported.start);
+        let (lacks_vote, lacks_block) = self.missing_vote_and_block(reported);
+        self.rules.has_forgotten(lacks_start, lacks_vote, lacks_block)
     }
 
     /// Resends `Hello` to peers that have not responded, and checks whether the handshake is complete.
     pub(super) fn tick_handshake(&mut self) {
         let (now, settings) = (self.now, self.settings);
-        let answered: BTreeSet<Slot> = match &mut self.startup {
-            StartupPhase::Waiting(greeting) if now >= greeting.resend_at => {
-                greeting.resend_at = now.plus(settings.heartbeat_ms);
-                greeting.responses.keys().copied().collect()
+        let responded: BTreeSet<Slot> = match &mut self.startup {
+            StartupPhase::Waiting(handshake) if now >= handshake.resend_at => {
+                handshake.resend_at = now.plus(settings.heartbeat_ms);
+                handshake.responses.keys().copied().collect()
             }
             StartupPhase::Recovering(recovery) if now >= recovery.resend_at => {
                 recovery.resend_at = now.plus(settings.election_max_ms);
-                let sound = recovery.responses.iter().filter(|(_, stand)| stand.is_active);
-                sound.map(|(slot, _)| *slot).collect()
+                let active = recovery.responses.iter().filter(|(_, responder)| responder.is_active);
+                active.map(|(slot, _)| *slot).collect()
             }
             _ => return self.try_finish_handshake(),
         };
         let (members, rules) = (self.membership.configuration(), &self.rules);
-        let asked = |peer: &Slot| rules.asks_again(members.is_voter(*peer), members.learners.contains(peer));
+        let should_ask = |peer: &Slot| rules.asks_again(members.is_voter(*peer), members.learners.contains(peer));
         let missing = self
             .sessions
             .keys()
-            .filter(|peer| !answered.contains(peer) && asked(peer));
+            .filter(|peer| !responded.contains(peer) && should_ask(peer));
         let missing: Vec<Slot> = missing.copied().collect();
         for peer in missing {
             self.send_hello(peer);

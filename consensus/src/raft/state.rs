@@ -133,7 +133,7 @@ pub(super) struct LeaderState {
     pub(super) token: u64,
     pub(super) reads: PendingReads,
     pub(super) transfer: Option<LeadershipTransfer>,
-    /// The targets of transfers that failed; empty again once every live voter is among them.
+    /// The targets of failed transfers. Cleared once every responsive voter is among them.
     pub(super) failed_transfers: BTreeSet<Slot>,
     pub(super) heartbeat_due: Tick,
     pub(super) removal: RemovalState,
@@ -186,7 +186,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             blocks,
             commit_hint,
             configuration,
-            promises,
+            promises: peer_watermarks,
             watermark,
             recovering,
             signed,
@@ -194,15 +194,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         } = restored;
         let mut log = RaftLog::new(base, &terms);
         let mut membership = MembershipTracker::new(configuration, retired);
-        let mut broken = restore_blocks(&mut log, &mut membership, blocks).err();
+        let mut pending_halt = restore_blocks(&mut log, &mut membership, blocks).err();
         let committed = rules.restored_commit(commit_hint, log.tip().height);
         let commit = log.id(committed).unwrap_or_else(|| {
-            broken.get_or_insert(Halt::Invariant("the commit hint must lie within the restored blocks"));
+            pending_halt.get_or_insert(Halt::Invariant("the commit hint must lie within the restored blocks"));
             base
         });
         membership.on_commit(commit.height, slot);
-        let noted = watermark.filter(|noted| noted.accepted == log.tip());
-        let noted_in = noted.map_or(Term::ZERO, |noted| noted.accepted_in);
+        let tip_watermark = watermark.filter(|stored| stored.accepted == log.tip());
+        let watermark_term = tip_watermark.map_or(Term::ZERO, |stored| stored.accepted_in);
         let mut raft = Self {
             rules,
             settings,
@@ -213,14 +213,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
             now,
             vote,
             writes: WriteTracker::new(log.tip()),
-            accepted_in: log.tip().term.max(noted_in),
-            watermark_term: noted_in,
+            accepted_in: log.tip().term.max(watermark_term),
+            watermark_term,
             log,
             commit,
             membership,
             role_state: RoleState::Follower,
             startup: StartupPhase::Active,
-            peer_promises: PeerWatermarks::new(promises),
+            peer_promises: PeerWatermarks::new(peer_watermarks),
             signatures: SigningState::new(signed),
             sessions: BTreeMap::new(),
             leader: None,
@@ -237,7 +237,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             round: 0,
             executed: ExecutionReport::default(),
             effects: Vec::new(),
-            pending_halt: broken,
+            pending_halt,
             halted: false,
         };
         raft.begin_startup(watermark, recovering, entropy);
@@ -268,8 +268,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.membership.on_truncate(from);
         self.repairs.on_truncate(from);
         let rules = &self.rules;
-        let proven = |durable, below| rules.proven_after_cut(durable, below);
-        self.writes.stage_truncate(from, self.log.tip(), &proven);
+        let still_covered = |durable, new_tip| rules.proven_after_cut(durable, new_tip);
+        self.writes.stage_truncate(from, self.log.tip(), &still_covered);
         self.effects.push(Output::Truncated { from });
     }
 
@@ -282,8 +282,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return self.halt(Halt::Invariant("a committed block must be in the log"));
         }
         self.commit = id;
-        if let RoleState::Leader(lead) = &mut self.role_state {
-            lead.stall_detector.on_commit();
+        if let RoleState::Leader(leader) = &mut self.role_state {
+            leader.stall_detector.on_commit();
         }
         self.membership.on_commit(id.height, self.slot);
         self.writes.piggyback_commit_hint(id.height, self.now);
@@ -293,8 +293,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     pub(super) fn trim_log_cache(&mut self) {
-        let settled = self.commit.height.min(self.writes.durable().height);
-        self.log.trim(settled, self.settings.cache_bytes);
+        let evictable = self.commit.height.min(self.writes.durable().height);
+        self.log.trim(evictable, self.settings.cache_bytes);
     }
 
     /// Becomes a follower in `term`, which may be the current term. `leader` is `None` if no leader is known.
@@ -303,8 +303,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if record != self.vote {
             self.set_vote(record);
         }
-        if let RoleState::Leader(lead) = std::mem::replace(&mut self.role_state, RoleState::Follower) {
-            let tickets = lead.reads.into_tickets().filter(|_| self.rules.tells_lost_reads());
+        if let RoleState::Leader(leadership) = std::mem::replace(&mut self.role_state, RoleState::Follower) {
+            let tickets = leadership
+                .reads
+                .into_tickets()
+                .filter(|_| self.rules.tells_lost_reads());
             let lost = tickets.map(|ticket| Output::ReadLost { ticket });
             self.effects.extend(lost);
         }
@@ -348,11 +351,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// This node's watermark once the current write is durable. Returns `None` while it is waiting or recovering, when
-    /// it may have promised more than its disk has. The write of the start number already carries it, because a
-    /// recovered node acknowledges its existing blocks without another write.
+    /// it may have voted for or acknowledged more than its disk has. The write of the start number already carries the
+    /// watermark, because a recovered node acknowledges its existing blocks without another write.
     pub(super) fn watermark(&self) -> Option<Watermark> {
-        let sound = matches!(self.startup, StartupPhase::RecordingStart { .. } | StartupPhase::Active);
-        sound.then(|| Watermark {
+        let disk_is_complete = matches!(self.startup, StartupPhase::RecordingStart { .. } | StartupPhase::Active);
+        disk_is_complete.then(|| Watermark {
             start: self.start,
             vote: self.vote.term,
             accepted: self.log.tip(),

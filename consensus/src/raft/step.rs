@@ -33,8 +33,8 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
             out.push(Output::Halt(halt));
             return;
         }
-        let redraw = std::mem::take(&mut self.timer_reset);
-        self.reset_election_timer(redraw, entropy);
+        let reset = std::mem::take(&mut self.timer_reset);
+        self.reset_election_timer(reset, entropy);
         let watermark = self.watermark();
         out.extend(
             self.writes
@@ -44,8 +44,8 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
     }
 
     fn link_is_busy(&mut self, now: Tick, peer: Slot) {
-        if let RoleState::Leader(lead) = &mut self.role_state
-            && let Some(peer) = lead.progress.get_mut(&peer)
+        if let RoleState::Leader(leader) = &mut self.role_state
+            && let Some(peer) = leader.progress.get_mut(&peer)
         {
             peer.on_link_busy(now, self.settings.stall_ms);
         }
@@ -67,17 +67,17 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
     }
 
     fn proposal(&self) -> Option<Proposal> {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return None;
         };
         let uncommitted = self.log.bytes_above(self.commit.height);
-        let waits = self.rules.is_full(uncommitted, self.settings.uncommitted_bytes) || lead.transfer.is_some();
-        let takes =
+        let paused = self.rules.is_full(uncommitted, self.settings.uncommitted_bytes) || leader.transfer.is_some();
+        let can_propose =
             self.rules.takes_blocks(self.may_append) && self.rules.proposes(self.membership.is_voter(self.slot));
-        if self.halted || !takes || (lead.opened && waits) {
+        if self.halted || !can_propose || (leader.opened && paused) {
             return None;
         }
-        let opening = self.rules.must_open(lead.opened);
+        let opening = self.rules.must_open(leader.opened);
         Some(Proposal {
             term: self.vote.term,
             parent: self.log.tip(),
@@ -110,7 +110,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
-        let RoleState::Leader(lead) = &self.role_state else {
+        let RoleState::Leader(leader) = &self.role_state else {
             return BTreeMap::new();
         };
         let status = |peer: &PeerProgress| PeerStatus {
@@ -121,7 +121,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
             near_since: peer.near_since,
             executed: peer.executed,
         };
-        lead.progress.iter().map(|(slot, peer)| (*slot, status(peer))).collect()
+        leader
+            .progress
+            .iter()
+            .map(|(slot, peer)| (*slot, status(peer)))
+            .collect()
     }
 
     fn dispatch(&mut self, input: Input<B>) {
@@ -150,12 +154,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
             Input::Certify => self.on_certify(),
             Input::Certified { height } => self.on_certified(height),
             Input::Distrust { leader } => self.distrust_leader(leader),
-            Input::MayCampaign(may) => {
-                self.may_campaign = may;
+            Input::MayCampaign(allowed) => {
+                self.may_campaign = allowed;
                 self.abort_campaign_if_ineligible();
             }
-            Input::MayAppend(may) => {
-                self.may_append = may;
+            Input::MayAppend(allowed) => {
+                self.may_append = allowed;
                 self.abort_campaign_if_ineligible();
             }
         }
@@ -168,20 +172,20 @@ impl<B: Block, R: Rules> Raft<B, R> {
         match message {
             Message::Hello(hello) => return self.on_hello(from, &hello),
             Message::Welcome(welcome) => return self.on_welcome(from, &welcome),
-            Message::Want(want) => return self.on_repair_request(from, want),
-            Message::Found(found) => return self.on_repair_response(found),
+            Message::Want(repair_request) => return self.on_repair_request(from, repair_request),
+            Message::Found(repair_response) => return self.on_repair_response(repair_response),
             _ if self.is_waiting() && !self.is_active() => return,
             _ => {}
         }
         match message {
             Message::Append(append) => self.on_append(from, &append),
-            Message::Accepted(accepted) => self.on_append_ack(from, &accepted),
-            Message::Rejected(rejected) => self.on_append_rejection(from, &rejected),
+            Message::Accepted(ack) => self.on_append_ack(from, &ack),
+            Message::Rejected(rejection) => self.on_append_rejection(from, &rejection),
             Message::PreVote(request) => self.on_pre_vote(from, &request),
-            Message::PreVoteAnswer(answer) => self.on_pre_vote_response(from, &answer),
+            Message::PreVoteAnswer(response) => self.on_pre_vote_response(from, &response),
             Message::RequestVote(request) => self.on_vote_request(from, &request),
-            Message::VoteAnswer(answer) => self.on_vote_response(from, answer),
-            Message::TimeoutNow(order) => self.on_timeout_now(from, &order),
+            Message::VoteAnswer(response) => self.on_vote_response(from, response),
+            Message::TimeoutNow(timeout_now) => self.on_timeout_now(from, &timeout_now),
             Message::Hello(_) | Message::Welcome(_) | Message::Want(_) | Message::Found(_) => {}
         }
     }
@@ -200,7 +204,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn on_peer_up(&mut self, peer: Slot, session: SessionId) {
-        if peer == self.slot || self.sessions.get(&peer).is_some_and(|known| *known >= session) {
+        if peer == self.slot || self.sessions.get(&peer).is_some_and(|current| *current >= session) {
             return;
         }
         self.sessions.insert(peer, session);

@@ -28,35 +28,41 @@ pub(crate) struct TermLimiter {
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Whether the terms in `message` are plausible. The caller drops the message otherwise.
     pub(super) fn is_term_plausible(&mut self, from: Slot, message: &Message<B>) -> bool {
-        let (own, asked) = message_terms(message);
-        let near = self.vote.term.plus(MAX_JUMP);
-        if own > near {
-            let said = self.term_limiter.terms.entry(from).or_default();
-            *said = own.max(*said);
+        let (sender_term, highest_term) = message_terms(message);
+        let limit = self.vote.term.plus(MAX_JUMP);
+        if sender_term > limit {
+            let reported = self.term_limiter.terms.entry(from).or_default();
+            *reported = sender_term.max(*reported);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let far = |slot: Slot| self.term_limiter.terms.get(&slot).is_some_and(|said| *said >= asked);
-        self.rules.hears_term(asked, near, quorum::is_majority(&others, far))
+        let reported_as_high = |slot: Slot| {
+            self.term_limiter
+                .terms
+                .get(&slot)
+                .is_some_and(|reported| *reported >= highest_term)
+        };
+        self.rules
+            .hears_term(highest_term, limit, quorum::is_majority(&others, reported_as_high))
     }
 
-    /// Whether it is plausible that this node once had the start number `remembered`, as `from` reports. The node
+    /// Whether it is plausible that this node once had the start number `start`, as `from` reports. The node
     /// continues above any number that it accepts, and once the numbers are exhausted it can no longer detect an old
     /// copy of its disk (D-10).
-    pub(super) fn is_start_plausible(&mut self, from: Slot, remembered: u64) -> bool {
-        let near = self.start.saturating_add(MAX_JUMP);
-        if remembered > near {
-            let said = self.term_limiter.starts.entry(from).or_default();
-            *said = remembered.max(*said);
+    pub(super) fn is_start_plausible(&mut self, from: Slot, start: u64) -> bool {
+        let limit = self.start.saturating_add(MAX_JUMP);
+        if start > limit {
+            let reported = self.term_limiter.starts.entry(from).or_default();
+            *reported = start.max(*reported);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let far = |slot: Slot| {
+        let reported_as_high = |slot: Slot| {
             self.term_limiter
                 .starts
                 .get(&slot)
-                .is_some_and(|said| *said >= remembered)
+                .is_some_and(|reported| *reported >= start)
         };
-        let named = quorum::is_majority(&others, far);
-        self.rules.hears_start(remembered, near, named)
+        let reported_by_majority = quorum::is_majority(&others, reported_as_high);
+        self.rules.hears_start(start, limit, reported_by_majority)
     }
 }
 
@@ -65,13 +71,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
 fn message_terms<B: Block>(message: &Message<B>) -> (Term, Term) {
     let term = match message {
         Message::Append(append) => append.term,
-        Message::Accepted(accepted) => accepted.term,
-        Message::Rejected(rejected) => rejected.term,
+        Message::Accepted(ack) => ack.term,
+        Message::Rejected(rejection) => rejection.term,
         Message::PreVote(request) | Message::RequestVote(request) => request.term,
-        Message::PreVoteAnswer(answer) | Message::VoteAnswer(answer) => answer.term,
+        Message::PreVoteAnswer(response) | Message::VoteAnswer(response) => response.term,
         Message::Hello(hello) => return (hello.term, Term::ZERO),
         Message::Welcome(welcome) => return (welcome.term, welcome.remembered.vote.max(welcome.term)),
-        Message::TimeoutNow(order) => order.term,
+        Message::TimeoutNow(timeout_now) => timeout_now.term,
         Message::Want(_) | Message::Found(_) => Term::ZERO,
     };
     (term, term)

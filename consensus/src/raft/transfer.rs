@@ -15,36 +15,36 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts a transfer to `to`, or to the most up-to-date voter that is responding. Does nothing if a transfer is
     /// running: restarting it on every request could block proposals forever (V-12).
     pub(super) fn begin_transfer(&mut self, to: Option<Slot>) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
         // The requested target is already the leader.
         if to == Some(self.slot) {
             return;
         }
-        if !self.rules.begins_transfer(lead.transfer.is_some()) {
+        if !self.rules.begins_transfer(leader.transfer.is_some()) {
             return;
         }
-        let patience = self.settings.election_max_ms;
-        let live: Vec<(Slot, Height)> = lead
+        let timeout_ms = self.settings.election_max_ms;
+        let responsive: Vec<(Slot, Height)> = leader
             .progress
             .iter()
-            .filter(|(slot, peer)| self.membership.is_voter(**slot) && self.now.since(peer.last_response) < patience)
+            .filter(|(slot, peer)| self.membership.is_voter(**slot) && self.now.since(peer.last_response) < timeout_ms)
             .map(|(slot, peer)| (*slot, peer.matched_height()))
             .collect();
-        let failed = &mut lead.failed_transfers;
-        if live.iter().all(|(slot, _)| failed.contains(slot)) {
+        let failed = &mut leader.failed_transfers;
+        if responsive.iter().all(|(slot, _)| failed.contains(slot)) {
             failed.clear();
         }
-        let best = live
+        let best = responsive
             .into_iter()
             .max_by_key(|(slot, matched)| (!failed.contains(slot), *matched, std::cmp::Reverse(*slot)))
             .map(|(slot, _)| slot);
         let target = to.filter(|slot| self.membership.is_voter(*slot)).or(best);
         if let Some(target) = target {
-            lead.transfer = Some(LeadershipTransfer {
+            leader.transfer = Some(LeadershipTransfer {
                 target,
-                until: self.now.plus(patience),
+                until: self.now.plus(timeout_ms),
                 timeout_now_sent: false,
             });
             self.try_send_timeout_now();
@@ -53,30 +53,30 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Abandons a transfer that has timed out. Later transfers try all other targets first.
     pub(super) fn expire_transfer(&mut self) {
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
         let (now, rules) = (self.now, &self.rules);
         let expired = |transfer: &mut LeadershipTransfer| rules.gives_up_transfer(now >= transfer.until);
-        if let Some(transfer) = lead.transfer.take_if(expired) {
+        if let Some(transfer) = leader.transfer.take_if(expired) {
             if !rules.remembers_targets() {
-                lead.failed_transfers.clear();
+                leader.failed_transfers.clear();
             }
-            lead.failed_transfers.insert(transfer.target);
+            leader.failed_transfers.insert(transfer.target);
         }
     }
 
     /// Sends `TimeoutNow` once the transfer's target has the whole log.
     pub(super) fn try_send_timeout_now(&mut self) {
         let term = self.vote.term;
-        let RoleState::Leader(lead) = &mut self.role_state else {
+        let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };
-        let Some(transfer) = lead.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else {
+        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else {
             return;
         };
         let target = transfer.target;
-        let caught_up = lead
+        let caught_up = leader
             .progress
             .get(&target)
             .is_some_and(|peer| peer.matched == Some(self.log.tip()));
@@ -91,9 +91,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Campaigns immediately, without a pre-vote, if the current leader requests it.
-    pub(super) fn on_timeout_now(&mut self, from: Slot, order: &TimeoutNow) {
-        let by_leader = self.leader == Some(from);
-        let valid = self.rules.obeys_order(order.term, self.vote.term, by_leader) && order.target == self.slot;
+    pub(super) fn on_timeout_now(&mut self, from: Slot, request: &TimeoutNow) {
+        let from_leader = self.leader == Some(from);
+        let valid = self.rules.obeys_order(request.term, self.vote.term, from_leader) && request.target == self.slot;
         if valid && matches!(self.role_state, RoleState::Follower) {
             self.campaign(true);
         }

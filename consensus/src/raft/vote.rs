@@ -20,8 +20,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.notify_removed_candidate(from, request);
         let granted = self.would_grant(from, request) && !self.has_live_leader(from, request);
         // A grant carries the requested term. A rejection carries the local term, so that a stale node learns it (V-7).
-        let refusal = self.rules.refusal_names(self.vote.term, request.term);
-        let term = if granted { request.term } else { refusal };
+        let rejection_term = self.rules.refusal_names(self.vote.term, request.term);
+        let term = if granted { request.term } else { rejection_term };
         self.send(
             from,
             StreamClass::Control,
@@ -54,32 +54,32 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn send_vote_response(&mut self, to: Slot, request: &VoteRequest, granted: bool) {
-        let answer = vote_response(request, self.vote.term, granted);
-        self.send(to, StreamClass::Control, Message::VoteAnswer(answer));
+        let response = vote_response(request, self.vote.term, granted);
+        self.send(to, StreamClass::Control, Message::VoteAnswer(response));
     }
 
     /// The conditions that a vote and a pre-vote share.
     fn would_grant(&mut self, from: Slot, request: &VoteRequest) -> bool {
-        let own = self.rules.weighed(self.log.tip(), self.writes.durable());
+        let own_tip = self.rules.weighed(self.log.tip(), self.writes.durable());
         let last = request.last;
         self.detect_conflict(from, last);
         self.is_active()
             && request.term > Term::ZERO
             && self.rules.vote_is_free(self.vote, request.term, from)
-            && self.rules.up_to_date(last, own)
+            && self.rules.up_to_date(last, own_tip)
             && !self.rules.shuns(self.suspects.is_suspect(from, self.now))
     }
 
     /// Whether leader stickiness rejects this request. It does not apply to a request from the presumed leader itself,
     /// which has stepped down (V-8).
     fn has_live_leader(&self, from: Slot, request: &VoteRequest) -> bool {
-        let silence = match (&self.role_state, self.leader) {
+        let silence_ms = match (&self.role_state, self.leader) {
             (RoleState::Leader(_), _) => 0,
             (_, Some(leader)) if leader != from => self.now.since(self.leader_heard),
             _ => return false,
         };
         self.rules
-            .keeps_to_leader(silence, self.settings.election_min_ms, request.transfer)
+            .keeps_to_leader(silence_ms, self.settings.election_min_ms, request.transfer)
     }
 
     /// If `shown` conflicts with a local block of the same height and term, reports the evidence once and denies votes
@@ -90,8 +90,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         let evidence = ConflictEvidence { held, shown, by };
-        let first_ms = self.settings.election_max_ms;
-        if self.suspects.record(&self.rules, &evidence, self.now, first_ms) {
+        let first_penalty_ms = self.settings.election_max_ms;
+        if self.suspects.record(&self.rules, &evidence, self.now, first_penalty_ms) {
             self.effects.push(Output::Evidence(evidence));
         }
     }

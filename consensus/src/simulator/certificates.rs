@@ -47,17 +47,17 @@ impl SimCertificates {
     }
 
     /// Adds this node's own signature, which counts once the write `after` is complete.
-    pub(super) fn sign(&mut self, own: Slot, after: Option<PersistSeq>, statement: SimCommitStatement) {
+    pub(super) fn sign(&mut self, own_slot: Slot, after: Option<PersistSeq>, statement: SimCommitStatement) {
         match after {
             Some(seq) => self.own.push((seq, statement)),
-            None => self.add_signature(own, statement),
+            None => self.add_signature(own_slot, statement),
         }
     }
 
     /// Counts the local signatures that were waiting for writes up to `seq`.
-    pub(super) fn on_written(&mut self, own: Slot, seq: PersistSeq) {
+    pub(super) fn on_written(&mut self, own_slot: Slot, seq: PersistSeq) {
         for (after, statement) in std::mem::take(&mut self.own) {
-            self.sign(own, Some(after).filter(|after| *after > seq), statement);
+            self.sign(own_slot, Some(after).filter(|after| *after > seq), statement);
         }
     }
 
@@ -69,42 +69,42 @@ impl SimCertificates {
         }
     }
 
-    /// Returns the highest certified height, if it has advanced since the last call. `founders` is the genesis
-    /// configuration.
-    pub(super) fn take_certified_height(&mut self, disk: &EngineDisk, founders: &Configuration) -> Option<Height> {
+    /// Returns the highest certified height, if it has advanced since the last call.
+    pub(super) fn take_certified_height(&mut self, disk: &EngineDisk, genesis: &Configuration) -> Option<Height> {
         let later = self
             .signed
             .iter()
             .filter(|(statement, _)| statement.block.height > self.reported_height);
-        let whole = later.filter(|(statement, signers)| {
-            let members = disk.configuration(statement.membership).unwrap_or(founders);
+        let certified = later.filter(|(statement, signers)| {
+            let members = disk.configuration(statement.membership).unwrap_or(genesis);
             is_certified(statement, signers, members, disk)
         });
-        let height = whole.map(|(statement, _)| statement.block.height).max()?;
+        let height = certified.map(|(statement, _)| statement.block.height).max()?;
         self.reported_height = height;
         Some(height)
     }
 
-    /// The configuration to propose at `place`, if a membership block is due. `founders` is the genesis configuration.
+    /// The configuration to propose at `proposal`, if a membership block is due.
     pub(super) fn next_configuration(
         &mut self,
-        place: &Proposal,
+        proposal: &Proposal,
         disk: &EngineDisk,
-        founders: &Configuration,
+        genesis: &Configuration,
     ) -> Option<Configuration> {
-        let now = disk.configuration(place.membership).unwrap_or(founders);
-        match place.change {
+        let current = disk.configuration(proposal.membership).unwrap_or(genesis);
+        match proposal.change {
             AllowedChange::None => None,
             AllowedChange::Joint => self.wanted.take().map(|next| Configuration {
-                outgoing: now.voters.clone(),
+                outgoing: current.voters.clone(),
                 ..next
             }),
-            AllowedChange::Final => self
-                .is_joint_certified(place.membership, now, disk)
-                .then(|| Configuration {
-                    outgoing: BTreeSet::new(),
-                    ..now.clone()
-                }),
+            AllowedChange::Final => {
+                self.is_joint_certified(proposal.membership, current, disk)
+                    .then(|| Configuration {
+                        outgoing: BTreeSet::new(),
+                        ..current.clone()
+                    })
+            }
         }
     }
 
@@ -124,9 +124,9 @@ fn is_certified(
     disk: &EngineDisk,
 ) -> bool {
     let block = statement.block;
-    let stands = disk
+    let in_log = disk
         .links
         .get(height_index(block.height))
         .is_some_and(|link| link.id == block);
-    stands && block.term == statement.view && quorum::is_quorum(members, |slot| signers.contains(&slot))
+    in_log && block.term == statement.view && quorum::is_quorum(members, |slot| signers.contains(&slot))
 }

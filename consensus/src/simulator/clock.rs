@@ -5,7 +5,8 @@ use crate::input::Tick;
 /// The clock of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SimClock {
-    /// The simulation time at which the clock read `shown`. Since then it has run at `rate` thousandths of real speed.
+    /// The simulation time at which the clock showed `reading`. Since then it has run at `rate` thousandths of real
+    /// speed.
     since: u64,
     shown: u64,
     rate: u64,

@@ -120,16 +120,20 @@ impl EngineStep<'_> {
 }
 
 impl EngineContracts {
-    /// Creates the checks for a process that starts on `disk`. `founders` is the genesis configuration.
+    /// Creates the checks for a process that starts on `disk`.
     pub(super) fn new(
         settings: EngineSettings,
         status: EngineStatus,
         disk: &EngineDisk,
-        founders: &Configuration,
+        genesis: &Configuration,
     ) -> Self {
-        let mut members = vec![(Height::ZERO, founders.clone())];
+        let mut members = vec![(Height::ZERO, genesis.clone())];
         for link in &disk.links {
-            members.extend(link.configuration.clone().map(|found| (link.id.height, found)));
+            members.extend(
+                link.configuration
+                    .clone()
+                    .map(|configuration| (link.id.height, configuration)),
+            );
         }
         Self {
             settings,
@@ -153,9 +157,9 @@ impl EngineContracts {
     }
 
     /// Checks a proposal that the engine offers.
-    pub(super) fn on_proposal(&mut self, place: &Proposal) {
-        let verdict = self.host.check_proposal(place);
-        self.record_result(verdict);
+    pub(super) fn on_proposal(&mut self, proposal: &Proposal) {
+        let result = self.host.check_proposal(proposal);
+        self.record_result(result);
     }
 
     /// Records and summarises an input before the engine receives it.
@@ -168,12 +172,12 @@ impl EngineContracts {
         match input {
             Input::Tick => StepInput::Tick,
             Input::PeerUp { peer, session } => {
-                let live = self.sessions.entry(*peer).or_insert(*session);
-                *live = (*live).max(*session);
+                let current = self.sessions.entry(*peer).or_insert(*session);
+                *current = (*current).max(*session);
                 StepInput::Other
             }
             Input::PeerDown { peer, session } => {
-                self.sessions.retain(|slot, live| slot != peer || live != session);
+                self.sessions.retain(|slot, current| slot != peer || current != session);
                 StepInput::Other
             }
             Input::Loaded { blocks, .. } => {
@@ -181,7 +185,7 @@ impl EngineContracts {
                 StepInput::Loaded
             }
             Input::Damaged { height, hash } => {
-                self.stored.damaged(*height, *hash);
+                self.stored.record_corruption(*height, *hash);
                 StepInput::Other
             }
             Input::Receive { from, session, .. } if self.sessions.get(from) != Some(session) => StepInput::Void("H-9"),
@@ -193,13 +197,13 @@ impl EngineContracts {
                     last: append.blocks.last().map_or(append.previous, Block::id),
                     held: id(append.previous.height),
                 }),
-                Message::Accepted(accepted) => StepInput::Accepted(*from, accepted.term),
-                Message::Rejected(refusal) => {
-                    let held = id(refusal.tip.height) == Some(refusal.tip);
-                    StepInput::Rejected(*from, refusal.clone(), held)
+                Message::Accepted(ack) => StepInput::Accepted(*from, ack.term),
+                Message::Rejected(rejection) => {
+                    let has_tip = id(rejection.tip.height) == Some(rejection.tip);
+                    StepInput::Rejected(*from, rejection.clone(), has_tip)
                 }
                 Message::PreVote(request) | Message::RequestVote(request) => StepInput::Request(*from, request.clone()),
-                Message::TimeoutNow(order) => StepInput::Order(*from, order.clone()),
+                Message::TimeoutNow(timeout_now) => StepInput::Order(*from, timeout_now.clone()),
                 Message::Welcome(welcome) if Some(welcome.nonce) != self.nonce => StepInput::Void("D-10"),
                 Message::Welcome(welcome) => StepInput::Welcome(*from, welcome.takes_part),
                 _ => StepInput::Other,
@@ -208,20 +212,22 @@ impl EngineContracts {
         }
     }
 
-    /// Checks a completed step. `after` is the engine's new status, and `takes` is whether it now accepts proposals.
+    /// Checks a completed step. `after` and `accepts_proposals` describe the engine after the step.
     pub(super) fn on_step(
         &mut self,
         now: Tick,
         cause: &StepInput,
         outputs: &[Output<SimulatedBlock>],
         after: EngineStatus,
-        takes: bool,
+        accepts_proposals: bool,
     ) {
         let before = std::mem::replace(&mut self.status, after);
         for output in outputs {
             match output {
                 Output::Persist { operations, .. } => {
-                    operations.iter().for_each(|done| self.track_configurations(done));
+                    operations
+                        .iter()
+                        .for_each(|operation| self.track_configurations(operation));
                 }
                 Output::Send {
                     message: Message::Hello(hello),
@@ -244,21 +250,21 @@ impl EngineContracts {
             members,
             sessions: &self.sessions,
         };
-        let verdict = (self.host.check_step(&step))
+        let result = (self.host.check_step(&step))
             .and_then(|()| responses::check_responses(&step))
             .and_then(|()| self.votes.check_step(&step))
             .and_then(|()| self.starts.check_step(&step))
-            .and_then(|()| self.leading.check_step(&step, takes, self.host.full))
+            .and_then(|()| self.leading.check_step(&step, accepts_proposals, self.host.full))
             .and_then(|()| self.stored.check_step(&step));
-        self.record_result(verdict);
+        self.record_result(result);
     }
 
-    fn track_configurations(&mut self, done: &LogOperation<SimulatedBlock>) {
-        match done {
+    fn track_configurations(&mut self, operation: &LogOperation<SimulatedBlock>) {
+        match operation {
             LogOperation::Truncate { from } => self.members.retain(|(height, _)| height < from),
             LogOperation::Append(blocks) => {
-                let found = |block: &SimulatedBlock| Some((block.id.height, block.configuration.clone()?));
-                self.members.extend(blocks.iter().filter_map(found));
+                let configuration_of = |block: &SimulatedBlock| Some((block.id.height, block.configuration.clone()?));
+                self.members.extend(blocks.iter().filter_map(configuration_of));
             }
             _ => {}
         }
@@ -266,13 +272,13 @@ impl EngineContracts {
 
     /// Runs the final checks for an event, and returns the first violation since the last call.
     pub(super) fn first_violation(&mut self) -> Option<Violation> {
-        let verdict = self.host.check_after_event(&self.status, self.settings.window_bytes);
-        self.record_result(verdict);
+        let result = self.host.check_after_event(&self.status, self.settings.window_bytes);
+        self.record_result(result);
         self.first_violation.take()
     }
 
-    fn record_result(&mut self, verdict: InvariantResult) {
-        if let Err(violation) = verdict {
+    fn record_result(&mut self, result: InvariantResult) {
+        if let Err(violation) = result {
             self.first_violation.get_or_insert(violation);
         }
     }

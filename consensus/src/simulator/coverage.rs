@@ -24,8 +24,8 @@ const ROLES: [(Option<Role>, &str); 8] = [
 
 /// The index of `role` in `ROLES`.
 pub(super) fn role_number(role: Role) -> u64 {
-    let place = ROLES.iter().position(|(other, _)| *other == Some(role));
-    place.and_then(|place| u64::try_from(place).ok()).unwrap_or_default()
+    let index = ROLES.iter().position(|(other, _)| *other == Some(role));
+    index.and_then(|index| u64::try_from(index).ok()).unwrap_or_default()
 }
 
 /// A situation that only some runs reach, and that the test suite must cover.
@@ -135,42 +135,42 @@ impl Coverage {
     /// Counts a fault that hit a node in `role`, or a node that was down if `None`.
     pub fn record_fault(&mut self, fault: Fault, role: Option<Role>) {
         let counts = self.faults.entry(fault).or_default();
-        let place = ROLES.iter().position(|(other, _)| *other == role);
-        if let Some(count) = place.and_then(|place| counts.get_mut(place)) {
+        let index = ROLES.iter().position(|(other, _)| *other == role);
+        if let Some(count) = index.and_then(|index| counts.get_mut(index)) {
             *count = count.saturating_add(1);
         }
     }
 
     /// Counts one occurrence of a situation.
-    pub fn record_mark(&mut self, sight: CoverageMark) {
-        let count = self.marks.entry(sight).or_default();
+    pub fn record_mark(&mut self, mark: CoverageMark) {
+        let count = self.marks.entry(mark).or_default();
         *count = count.saturating_add(1);
     }
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (fault, counts) in &other.faults {
-            let own = self.faults.entry(*fault).or_default();
-            for (own, count) in own.iter_mut().zip(counts) {
-                *own = own.saturating_add(*count);
+            let total = self.faults.entry(*fault).or_default();
+            for (total, count) in total.iter_mut().zip(counts) {
+                *total = total.saturating_add(*count);
             }
         }
-        for (sight, count) in &other.marks {
-            let own = self.marks.entry(*sight).or_default();
-            *own = own.saturating_add(*count);
+        for (mark, count) in &other.marks {
+            let total = self.marks.entry(*mark).or_default();
+            *total = total.saturating_add(*count);
         }
     }
 
     /// How often the situation occurred.
     #[must_use]
-    pub fn seen(&self, sight: CoverageMark) -> u64 {
-        self.marks.get(&sight).copied().unwrap_or_default()
+    pub fn seen(&self, mark: CoverageMark) -> u64 {
+        self.marks.get(&mark).copied().unwrap_or_default()
     }
 
     /// Lists the coverage gaps: every possible pair of fault and role that never occurred, and every situation that
-    /// never occurred except `impossible_sights`.
+    /// never occurred except `impossible_marks`.
     #[must_use]
-    pub fn missing(&self, impossible_sights: &[CoverageMark]) -> Vec<String> {
+    pub fn missing(&self, impossible_marks: &[CoverageMark]) -> Vec<String> {
         let mut missing = Vec::new();
         for fault in Fault::ALL {
             let counts = self.faults.get(fault).copied().unwrap_or_default();
@@ -180,31 +180,31 @@ impl Coverage {
                 }
             }
         }
-        missing.extend(self.unseen(impossible_sights).map(str::to_owned));
+        missing.extend(self.unseen(impossible_marks).map(str::to_owned));
         missing
     }
 
     /// Like [`Self::missing`], but ignores roles. Suitable for a small number of runs.
     #[must_use]
-    pub fn absent(&self, impossible_faults: &[Fault], impossible_sights: &[CoverageMark]) -> Vec<&'static str> {
-        let strikes = |fault: &Fault| {
+    pub fn absent(&self, impossible_faults: &[Fault], impossible_marks: &[CoverageMark]) -> Vec<&'static str> {
+        let occurred = |fault: &Fault| {
             self.faults
                 .get(fault)
                 .is_some_and(|counts| counts.iter().any(|count| *count > 0))
         };
         let faults = Fault::ALL
             .iter()
-            .filter(|fault| !strikes(fault) && !impossible_faults.contains(fault));
+            .filter(|fault| !occurred(fault) && !impossible_faults.contains(fault));
         faults
             .map(|fault| fault.name())
-            .chain(self.unseen(impossible_sights))
+            .chain(self.unseen(impossible_marks))
             .collect()
     }
 
     fn unseen(&self, impossible: &[CoverageMark]) -> impl Iterator<Item = &'static str> {
-        let sights = CoverageMark::ALL.iter();
-        let unseen = sights.filter(|sight| self.seen(**sight) == 0 && !impossible.contains(sight));
-        unseen.map(|sight| sight.name())
+        let marks = CoverageMark::ALL.iter();
+        let unseen = marks.filter(|mark| self.seen(**mark) == 0 && !impossible.contains(mark));
+        unseen.map(|mark| mark.name())
     }
 }
 
@@ -261,8 +261,8 @@ impl fmt::Display for Coverage {
             }
             writeln!(out)?;
         }
-        for sight in CoverageMark::ALL {
-            writeln!(out, "{:<44}{:>12}", sight.name(), self.seen(*sight))?;
+        for mark in CoverageMark::ALL {
+            writeln!(out, "{:<44}{:>12}", mark.name(), self.seen(*mark))?;
         }
         Ok(())
     }

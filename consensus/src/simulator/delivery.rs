@@ -55,24 +55,24 @@ impl<P: SimProcess> World<P> {
                 .backlog()
                 .saturating_add(u64::try_from(waiting).unwrap_or(u64::MAX));
             self.stats.backlog = self.stats.backlog.max(backlog);
-            let verdict = self.oracle.executed(slot, &status, digest);
+            let result = self.oracle.executed(slot, &status, digest);
             before = node.status.replace(status);
-            self.record_result(verdict);
+            self.record_result(result);
         }
         self.observe_step(slot, before.as_ref());
         let writes = effects.iter().any(|effect| matches!(effect, SimEffect::Write { .. }));
         for effect in effects {
-            let verdict = self.apply_effect(slot, effect);
-            self.record_result(verdict);
-            let lives = |node: &SimNode<P>| node.life == life && node.process.is_some();
-            if !self.nodes.get(&slot).is_some_and(lives) {
+            let result = self.apply_effect(slot, effect);
+            self.record_result(result);
+            let is_running = |node: &SimNode<P>| node.life == life && node.process.is_some();
+            if !self.nodes.get(&slot).is_some_and(is_running) {
                 return;
             }
         }
-        let verdict = self.check_invariants(slot);
-        self.record_result(verdict);
-        let ambush = self.nodes.get(&slot).and_then(|node| node.armed_fault);
-        match ambush.filter(|_| writes) {
+        let result = self.check_invariants(slot);
+        self.record_result(result);
+        let armed_fault = self.nodes.get(&slot).and_then(|node| node.armed_fault);
+        match armed_fault.filter(|_| writes) {
             Some(Fault::CrashInWrite) => self.trigger_crash(slot, Fault::CrashInWrite),
             Some(Fault::WriteError) => self.schedule(0, SimEvent::Task(DriverTask::FailWrite(slot))),
             _ => {}
@@ -91,8 +91,8 @@ impl<P: SimProcess> World<P> {
                 detail,
             });
         }
-        let forgot = self.nodes.get(&slot).is_some_and(|node| node.lost_synced_data);
-        if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !forgot {
+        let lost_data = self.nodes.get(&slot).is_some_and(|node| node.lost_synced_data);
+        if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !lost_data {
             let detail = format!("{slot} is recovering, although its disk lost no synced writes");
             let invariant = "D-10";
             self.failed.get_or_insert(Violation { invariant, detail });
@@ -101,7 +101,7 @@ impl<P: SimProcess> World<P> {
         if was == Some(status.role) && before.map(|before| before.term) == Some(status.term) {
             return;
         }
-        let sight = match (was, status.role) {
+        let mark = match (was, status.role) {
             (Some(Role::Recovering), Role::Recovering) => None,
             (_, Role::Recovering) => Some(CoverageMark::RecoveryEntered),
             (Some(Role::Recovering), _) => Some(CoverageMark::RecoveryLeft),
@@ -115,8 +115,8 @@ impl<P: SimProcess> World<P> {
                 .map(|_| CoverageMark::Transferred),
             _ => None,
         };
-        if let Some(sight) = sight {
-            self.coverage.record_mark(sight);
+        if let Some(mark) = mark {
+            self.coverage.record_mark(mark);
         }
     }
 
@@ -165,7 +165,7 @@ impl<P: SimProcess> World<P> {
                 self.schedule(after_ms, SimEvent::Event { slot, life, event });
             }
             SimEffect::Broken(violation) => return Err(violation),
-            SimEffect::See(sight) => self.coverage.record_mark(sight),
+            SimEffect::See(mark) => self.coverage.record_mark(mark),
             SimEffect::Halt(_, true) => self.crash(slot),
             SimEffect::Restart(after_ms) => {
                 self.crash(slot);
@@ -230,14 +230,14 @@ impl<P: SimProcess> World<P> {
         }
         node.done = seq;
         node.mute = node.armed_fault == Some(Fault::CrashBeforeSend);
-        let (free, held) = std::mem::take(&mut node.held)
+        let (released, held) = std::mem::take(&mut node.held)
             .into_iter()
             .partition(|(after, ..)| *after <= seq);
         node.held = held;
-        let free: Vec<(PersistSeq, Slot, SessionId, P::Message)> = free;
-        for (_, to, session, message) in free {
-            let verdict = self.transmit(slot, to, session, &message);
-            self.record_result(verdict);
+        let released: Vec<(PersistSeq, Slot, SessionId, P::Message)> = released;
+        for (_, to, session, message) in released {
+            let result = self.transmit(slot, to, session, &message);
+            self.record_result(result);
         }
         self.start_disk_batch(slot);
         self.deliver_event(slot, Some(life), ProcessEvent::Written(seq));
@@ -254,12 +254,12 @@ impl<P: SimProcess> World<P> {
         if let Some(node) = node_view(&self.nodes, slot) {
             self.oracle.on_send(node, to, P::claim(message))?;
         }
-        let passage = self.network.route(slot, to, self.now, &self.faults, &mut self.random);
+        let outcome = self.network.route(slot, to, self.now, &self.faults, &mut self.random);
         let role = self.nodes.get(&to).and_then(SimNode::role);
-        for fault in passage.struck {
+        for fault in outcome.struck {
             self.coverage.record_fault(fault, role);
         }
-        for at in passage.arrivals {
+        for at in outcome.arrivals {
             let event = ProcessEvent::Receive(slot, session, message.clone());
             self.schedule_event(at.saturating_sub(self.now), to, event);
         }
@@ -276,15 +276,15 @@ impl<P: SimProcess> World<P> {
         if self.archive.len() < REPLAY_ARCHIVE_LEN {
             self.archive.push((slot, to, session, message.clone()));
         } else if self.random.chance(60) {
-            let place = usize::try_from(self.random.below(64)).unwrap_or(0);
-            if let Some(kept) = self.archive.get_mut(place) {
+            let index = usize::try_from(self.random.below(64)).unwrap_or(0);
+            if let Some(kept) = self.archive.get_mut(index) {
                 *kept = (slot, to, session, message.clone());
             }
         }
         if self.random.chance(rate) {
             let count = u64::try_from(self.archive.len()).unwrap_or(0);
-            let place = usize::try_from(self.random.below(count)).unwrap_or(0);
-            if let Some((from, to, session, message)) = self.archive.get(place).cloned() {
+            let index = usize::try_from(self.random.below(count)).unwrap_or(0);
+            if let Some((from, to, session, message)) = self.archive.get(index).cloned() {
                 let role = self.nodes.get(&to).and_then(SimNode::role);
                 self.coverage.record_fault(Fault::Replay, role);
                 let wait = self.random.below(50);

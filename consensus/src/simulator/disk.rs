@@ -86,44 +86,44 @@ impl<P: SimProcess> SimDisk<P> {
         self.cached.is_empty() && self.queue.is_empty()
     }
 
-    /// Simulates a power failure. With a probability of `all_lost` per thousand, all unsynced writes are lost.
+    /// Simulates a power failure. With a probability of `all_lost_permille`, all unsynced writes are lost.
     /// Otherwise a random prefix survives. Returns the fault that occurred if any write was lost.
-    pub fn crash(&mut self, all_lost: u64, random: &mut SimRng) -> Option<Fault> {
-        let mut on_the_way: Vec<P::Write> = std::mem::take(&mut self.cached);
-        on_the_way.extend(self.queue.drain(..).map(|(_, write, _)| write));
+    pub fn crash(&mut self, all_lost_permille: u64, random: &mut SimRng) -> Option<Fault> {
+        let mut unsynced: Vec<P::Write> = std::mem::take(&mut self.cached);
+        unsynced.extend(self.queue.drain(..).map(|(_, write, _)| write));
         self.draining = 0;
-        let count = u64::try_from(on_the_way.len()).unwrap_or(0);
-        let survive = if random.chance(all_lost) {
+        let count = u64::try_from(unsynced.len()).unwrap_or(0);
+        let surviving = if random.chance(all_lost_permille) {
             0
         } else {
             random.below(count.saturating_add(1))
         };
-        for write in on_the_way.iter().take(usize::try_from(survive).unwrap_or(0)) {
+        for write in unsynced.iter().take(usize::try_from(surviving).unwrap_or(0)) {
             P::apply(&mut self.durable, write);
         }
         if count > 0 {
             self.view = self.durable.clone();
         }
-        match survive {
-            _ if survive == count => None,
+        match surviving {
+            _ if surviving == count => None,
             0 => Some(Fault::LostWrites),
             _ => Some(Fault::TornWrites),
         }
     }
 
     /// Modifies the durable contents, provided that all writes are durable. Returns whether anything was changed.
-    pub fn corrupt(&mut self, strike: impl FnOnce(&mut P::Image) -> bool) -> bool {
-        let struck = self.is_synced() && strike(&mut self.durable);
-        if struck {
+    pub fn corrupt(&mut self, modify: impl FnOnce(&mut P::Image) -> bool) -> bool {
+        let changed = self.is_synced() && modify(&mut self.durable);
+        if changed {
             self.view = self.durable.clone();
         }
-        struck
+        changed
     }
 
     /// Undoes a transient fault, even if writes are in flight.
-    pub fn heal(&mut self, mend: impl Fn(&mut P::Image)) {
-        mend(&mut self.durable);
-        mend(&mut self.view);
+    pub fn heal(&mut self, undo: impl Fn(&mut P::Image)) {
+        undo(&mut self.durable);
+        undo(&mut self.view);
     }
 
     /// Replaces the disk's contents with `image`, and drops all pending writes.

@@ -70,12 +70,15 @@ impl EngineDisk {
                     self.blocks.extend(blocks.iter().cloned());
                 }
                 LogOperation::CommitHint(height) => self.hint = *height,
-                LogOperation::Remember { peer, promise } => {
-                    self.promises.insert(*peer, *promise);
+                LogOperation::Remember {
+                    peer,
+                    promise: watermark,
+                } => {
+                    self.promises.insert(*peer, *watermark);
                 }
-                LogOperation::Watermark(promise) => self.watermark = Some(*promise),
+                LogOperation::Watermark(watermark) => self.watermark = Some(*watermark),
                 LogOperation::Start(number) => self.starts = *number,
-                LogOperation::Recover(lacking) => self.recovering = *lacking,
+                LogOperation::Recover(target) => self.recovering = *target,
                 LogOperation::Signed { view, block } => self.signed = Some((*view, *block)),
                 LogOperation::Restore(block) => {
                     // A rewritten block goes to a different location on the disk.
@@ -113,11 +116,11 @@ impl EngineDisk {
                     .links
                     .get(height_index(at))
                     .map_or(BlockId::default(), |link| link.id);
-                self.watermark = self.watermark.map(|noted| Watermark {
+                self.watermark = self.watermark.map(|watermark| Watermark {
                     vote: first.term,
                     accepted: first,
                     accepted_in: first.term,
-                    ..noted
+                    ..watermark
                 });
                 self.lose_tail(at);
             }
@@ -149,8 +152,8 @@ impl EngineDisk {
     /// were durable, and the watermark may be too old to reveal their loss (D-4).
     pub(super) fn truncate_corrupt_tail(&mut self, from: Height) {
         let lost = self.links.last().map(|link| link.id).filter(|id| id.height >= from);
-        let lacking = self.recovering.into_iter().chain(lost);
-        self.recovering = lacking.max_by_key(|id| (id.term, id.height));
+        let targets = self.recovering.into_iter().chain(lost);
+        self.recovering = targets.max_by_key(|id| (id.term, id.height));
         self.truncate(from);
     }
 
@@ -165,29 +168,29 @@ impl EngineDisk {
     }
 
     /// Loads blocks for the engine. Stops at the first corrupt block and reports it.
-    pub(super) fn serve_fetch(&self, load: SimFetchRequest, inputs: &mut Vec<Input<SimulatedBlock>>) {
-        let below = load
+    pub(super) fn serve_fetch(&self, request: SimFetchRequest, inputs: &mut Vec<Input<SimulatedBlock>>) {
+        let parent = request
             .first
             .previous()
             .and_then(|height| self.links.get(height_index(height)));
         let mut blocks: Vec<SimulatedBlock> = Vec::new();
         let mut bytes = 0_u64;
-        let mut height = load.first;
-        while height <= load.last && height <= self.tip() {
+        let mut height = request.first;
+        while height <= request.last && height <= self.tip() {
             let Some(block) = self.read(height) else {
                 inputs.extend(self.corruption_report(height));
                 break;
             };
             bytes = bytes.saturating_add(block.size);
-            if bytes > load.max_bytes && !blocks.is_empty() {
+            if bytes > request.max_bytes && !blocks.is_empty() {
                 break;
             }
             blocks.push(block.clone());
             height = height.next();
         }
         inputs.push(Input::Loaded {
-            fetch: load.fetch,
-            previous: below.map_or(BlockId::default(), |link| link.id),
+            fetch: request.fetch,
+            previous: parent.map_or(BlockId::default(), |link| link.id),
             blocks,
         });
     }

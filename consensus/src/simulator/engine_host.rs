@@ -122,10 +122,10 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
         let mut configuration = (Height::ZERO, setup.configuration.clone());
         let mut retired = None;
         for link in disk.links.iter().filter(|link| link.id.height <= base.height) {
-            if let Some(found) = &link.configuration {
+            if let Some(next) = &link.configuration {
                 let removed = configuration.1.contains(slot).then_some(link.id.height);
-                retired = removed.or(retired).filter(|_| !found.contains(slot));
-                configuration = (link.id.height, found.clone());
+                retired = removed.or(retired).filter(|_| !next.contains(slot));
+                configuration = (link.id.height, next.clone());
             }
         }
         let restored = RestoredState {
@@ -178,8 +178,8 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
         self.contracts.on_event(&event);
         self.on_host_event(&event);
         let mut inputs: Vec<Input<SimulatedBlock>> = Vec::new();
-        for load in std::mem::take(&mut self.loads) {
-            disk.serve_fetch(load, &mut inputs);
+        for fetch in std::mem::take(&mut self.loads) {
+            disk.serve_fetch(fetch, &mut inputs);
         }
         if matches!(event, ProcessEvent::Tick) {
             self.scrub(disk, &mut inputs);
@@ -218,8 +218,8 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
         self.execute(now, entropy, disk, effects);
         self.propose(now, entropy, disk, effects);
         if !self.halted {
-            let broken = self.contracts.first_violation();
-            effects.extend(broken.map(SimEffect::Broken));
+            let violation = self.contracts.first_violation();
+            effects.extend(violation.map(SimEffect::Broken));
         }
     }
 
@@ -236,7 +236,7 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
     }
 
     fn remembered_start(disk: &EngineDisk, peer: Slot) -> u64 {
-        disk.promises.get(&peer).map_or(0, |promise| promise.start)
+        disk.promises.get(&peer).map_or(0, |watermark| watermark.start)
     }
 
     fn digest(&self) -> Option<(Height, Hash)> {
@@ -276,10 +276,10 @@ impl<R: Rules + Clone> EngineHost<R> {
 
     /// Handles the part of an event that concerns the host and not the engine.
     fn on_host_event(&mut self, event: &ProcessEvent<HostMessage>) {
-        let own = self.engine.status().slot;
+        let own_slot = self.engine.status().slot;
         match event {
             ProcessEvent::PeerUp(peer, session) => _ = self.sessions.insert(*peer, *session),
-            ProcessEvent::Written(seq) => self.certificates.on_written(own, *seq),
+            ProcessEvent::Written(seq) => self.certificates.on_written(own_slot, *seq),
             ProcessEvent::Receive(from, _, HostMessage::Signed(statement)) => {
                 self.certificates.add_signature(*from, *statement);
             }
@@ -295,8 +295,8 @@ impl<R: Rules + Clone> EngineHost<R> {
         let cause = self.contracts.on_input(&input, &self.engine);
         let mut outputs = Vec::new();
         self.engine.step(now, entropy, input, &mut outputs);
-        let (status, takes) = (self.engine.status(), self.engine.proposal().is_some());
-        self.contracts.on_step(now, &cause, &outputs, status, takes);
+        let (status, accepts_proposals) = (self.engine.status(), self.engine.proposal().is_some());
+        self.contracts.on_step(now, &cause, &outputs, status, accepts_proposals);
         for output in outputs {
             self.on_engine_output(output, effects);
         }
@@ -305,7 +305,10 @@ impl<R: Rules + Clone> EngineHost<R> {
     fn on_engine_output(&mut self, output: Output<SimulatedBlock>, effects: &mut HostEffects) {
         match output {
             Output::Persist { seq, operations, sync } => {
-                if operations.iter().any(|done| matches!(done, LogOperation::Restore(_))) {
+                if operations
+                    .iter()
+                    .any(|operation| matches!(operation, LogOperation::Restore(_)))
+                {
                     effects.push(SimEffect::See(CoverageMark::Repaired));
                 }
                 let write = operations;
@@ -396,8 +399,8 @@ impl<R: Rules + Clone> EngineHost<R> {
         while self.executed < upto {
             let next = self.executed.next();
             let Some(block) = self.engine.block(next).or_else(|| disk.read(next)) else {
-                if let Some(damaged) = disk.corruption_report(next) {
-                    self.step(now, entropy, damaged, effects);
+                if let Some(corruption) = disk.corruption_report(next) {
+                    self.step(now, entropy, corruption, effects);
                 }
                 break;
             };
@@ -436,15 +439,15 @@ impl<R: Rules + Clone> EngineHost<R> {
 
     /// Proposes blocks: the opening block first, then any membership change, then one block per client request.
     fn propose(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut HostEffects) {
-        while let Some(place) = self.engine.proposal() {
-            self.contracts.on_proposal(&place);
+        while let Some(proposal) = self.engine.proposal() {
+            self.contracts.on_proposal(&proposal);
             // Pretend that the peers' clients wait for each opening block and for every second request.
-            let mut awaited = place.opening;
-            let block = if place.opening {
-                SimulatedBlock::opening(place.parent, place.term)
-            } else if let Some(next) = self
-                .certificates
-                .next_configuration(&place, disk, &self.genesis_configuration)
+            let mut awaited = proposal.opening;
+            let block = if proposal.opening {
+                SimulatedBlock::opening(proposal.parent, proposal.term)
+            } else if let Some(next) =
+                self.certificates
+                    .next_configuration(&proposal, disk, &self.genesis_configuration)
             {
                 let begins = next.is_joint();
                 effects.push(SimEffect::See(if begins {
@@ -452,15 +455,15 @@ impl<R: Rules + Clone> EngineHost<R> {
                 } else {
                     CoverageMark::ChangeEnded
                 }));
-                SimulatedBlock::membership(place.parent, place.term, next)
+                SimulatedBlock::membership(proposal.parent, proposal.term, next)
             } else {
                 let Some(request) = self.waiting.pop() else { return };
                 awaited = request % 2 == 1;
                 // Most blocks fit into one message, and a few exceed the send window.
                 let large = self.large_one_of > 0 && entropy.below(self.large_one_of) == 0;
-                let most = if large { 5000 } else { 400 };
-                let size = 1_u64.saturating_add(entropy.below(most));
-                let block = SimulatedBlock::child(place.parent, place.term, size, request);
+                let max_size = if large { 5000 } else { 400 };
+                let size = 1_u64.saturating_add(entropy.below(max_size));
+                let block = SimulatedBlock::child(proposal.parent, proposal.term, size, request);
                 self.proposed.insert(block.id.height, (block.id, request));
                 block
             };

@@ -155,24 +155,27 @@ impl FaultConfig {
     /// Samples the faults for a cluster of `voters`.
     pub fn draw(random: &mut SimRng, voters: &BTreeSet<Slot>) -> Self {
         // Some seeds have nearly every fault, some only two or three.
-        let crowd = random.between(300, 1000);
+        let density = random.between(300, 1000);
         let amounts = Fault::ALL
             .iter()
             .map(|fault| {
-                let (present, low, high) = fault.range();
+                let (permille_enabled, low, high) = fault.range();
                 if fault.dose() == FaultUnit::Operator || *fault == Fault::ReadError {
                     return 0; // Sampled separately, so that existing seeds keep their random sequence.
                 }
                 let amount = random.between(low, high);
-                let present = present.saturating_mul(crowd).checked_div(700).unwrap_or(present);
-                if random.chance(present) { amount } else { 0 }
+                let permille_enabled = permille_enabled
+                    .saturating_mul(density)
+                    .checked_div(700)
+                    .unwrap_or(permille_enabled);
+                if random.chance(permille_enabled) { amount } else { 0 }
             })
             .collect();
         let minority = voters.len().saturating_sub(1) / 2;
         let mut frail = BTreeSet::new();
         while frail.len() < minority && random.chance(800) {
-            let place = random.below(u64::try_from(voters.len()).unwrap_or(0));
-            frail.extend(voters.iter().nth(usize::try_from(place).unwrap_or(0)).copied());
+            let index = random.below(u64::try_from(voters.len()).unwrap_or(0));
+            frail.extend(voters.iter().nth(usize::try_from(index).unwrap_or(0)).copied());
         }
         let mut sometimes = |permille: u64, low: u64, high: u64| {
             let value = random.between(low, high);
@@ -222,7 +225,7 @@ impl FaultConfig {
         let minority = voters.len().saturating_sub(1) / 2;
         self.frail = voters.iter().take(minority).copied().collect();
         self.cuts_kill = true;
-        for (fault, present, low, high) in [
+        for (fault, permille, low, high) in [
             (Fault::Crash, 900, 500, 3_000),
             (Fault::CrashInWrite, 700, 700, 4_000),
             (Fault::OldCopy, 900, 1_000, 5_000),
@@ -230,7 +233,7 @@ impl FaultConfig {
             (Fault::Wipe, 300, 3_000, 12_000),
         ] {
             let amount = random.between(low, high);
-            if random.chance(present) {
+            if random.chance(permille) {
                 self.set(fault, amount);
             }
         }
@@ -257,9 +260,9 @@ impl FaultConfig {
     }
 
     fn set(&mut self, fault: Fault, amount: u64) {
-        let place = Fault::ALL.iter().position(|other| *other == fault);
-        if let Some(held) = place.and_then(|place| self.amounts.get_mut(place)) {
-            *held = amount;
+        let index = Fault::ALL.iter().position(|other| *other == fault);
+        if let Some(entry) = index.and_then(|index| self.amounts.get_mut(index)) {
+            *entry = amount;
         }
     }
 
@@ -267,9 +270,9 @@ impl FaultConfig {
     /// never.
     #[must_use]
     pub fn amount(&self, fault: Fault) -> u64 {
-        let place = Fault::ALL.iter().position(|other| *other == fault);
-        place
-            .and_then(|place| self.amounts.get(place))
+        let index = Fault::ALL.iter().position(|other| *other == fault);
+        index
+            .and_then(|index| self.amounts.get(index))
             .copied()
             .unwrap_or_default()
     }
@@ -289,15 +292,15 @@ impl FaultConfig {
         }
     }
 
-    /// Like [`Self::healed`], but with occasional message loss and ended sessions. With `nags`, the operator also
-    /// requests leadership transfers continually.
+    /// Like [`Self::healed`], but with occasional message loss and ended sessions. With `request_transfers`, the
+    /// operator also requests leadership transfers continually.
     #[must_use]
-    pub fn healed_with_mild_faults(&self, nags: bool) -> Self {
+    pub fn healed_with_mild_faults(&self, request_transfers: bool) -> Self {
         let mut healed = self.healed();
         healed.amounts = vec![0; Fault::ALL.len()];
         healed.set(Fault::Loss, 20);
         healed.set(Fault::SessionEnd, 400);
-        healed.set(Fault::Transfer, if nags { 40 } else { 0 });
+        healed.set(Fault::Transfer, if request_transfers { 40 } else { 0 });
         healed
     }
 }

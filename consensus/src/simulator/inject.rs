@@ -21,8 +21,8 @@ impl<P: SimProcess> World<P> {
         let slot = match fault {
             Fault::Wipe | Fault::OldCopy | Fault::LostTail | Fault::Rot | Fault::Misdirected => {
                 let count = u64::try_from(self.faults.frail.len()).unwrap_or(0);
-                let place = usize::try_from(self.random.below(count)).unwrap_or(0);
-                match self.faults.frail.iter().nth(place) {
+                let index = usize::try_from(self.random.below(count)).unwrap_or(0);
+                match self.faults.frail.iter().nth(index) {
                     Some(slot) => *slot,
                     None => return,
                 }
@@ -57,7 +57,7 @@ impl<P: SimProcess> World<P> {
 
     /// Makes one of a running node's last 20 blocks temporarily unreadable.
     fn inject_read_error(&mut self, slot: Slot) {
-        let (below_tip, lasts) = (self.random.below(20), self.random.between(10, 2_000));
+        let (below_tip, duration_ms) = (self.random.below(20), self.random.between(10, 2_000));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let count = u64::try_from(P::chain(&node.disk.durable).len()).unwrap_or(0);
         let at = Height(count.saturating_sub(1).saturating_sub(below_tip));
@@ -65,7 +65,7 @@ impl<P: SimProcess> World<P> {
         if may_fail && node.disk.corrupt(|image| P::damage(image, DiskFault::Unreadable, at)) {
             node.unreadable = Some(at);
             self.record_fault(Fault::ReadError, slot);
-            self.schedule(lasts, SimEvent::Readable(slot));
+            self.schedule(duration_ms, SimEvent::Readable(slot));
         }
     }
 
@@ -79,8 +79,8 @@ impl<P: SimProcess> World<P> {
     }
 
     pub(super) fn leader(&self) -> Option<Slot> {
-        let leads = self.nodes.iter().filter(|(_, node)| node.role() == Some(Role::Leader));
-        leads.last().map(|(slot, _)| *slot)
+        let leaders = self.nodes.iter().filter(|(_, node)| node.role() == Some(Role::Leader));
+        leaders.last().map(|(slot, _)| *slot)
     }
 
     /// Records a fault in the trace, and counts it under the node's current role.
@@ -117,8 +117,8 @@ impl<P: SimProcess> World<P> {
     fn inject_link_fault(&mut self, fault: Fault, slot: Slot) {
         let mut others = self.slots();
         others.retain(|other| *other != slot);
-        let place = usize::try_from(self.random.below(u64::try_from(others.len()).unwrap_or(0))).unwrap_or(0);
-        let Some(other) = others.get(place).copied() else {
+        let index = usize::try_from(self.random.below(u64::try_from(others.len()).unwrap_or(0))).unwrap_or(0);
+        let Some(other) = others.get(index).copied() else {
             return;
         };
         match fault {
@@ -133,10 +133,10 @@ impl<P: SimProcess> World<P> {
                 self.record_fault(fault, slot);
                 for other in others {
                     for (from, to) in [(slot, other), (other, slot)] {
-                        let (stop, lasts) = (self.random.below(2000), self.random.between(200, 4000));
+                        let (stop, duration_ms) = (self.random.below(2000), self.random.between(200, 4000));
                         self.schedule(stop, SimEvent::Link { from, to, cut: true });
                         let cut = false;
-                        self.schedule(stop.saturating_add(lasts), SimEvent::Link { from, to, cut });
+                        self.schedule(stop.saturating_add(duration_ms), SimEvent::Link { from, to, cut });
                     }
                 }
             }
@@ -151,7 +151,7 @@ impl<P: SimProcess> World<P> {
 
     fn inject_process_fault(&mut self, fault: Fault, slot: Slot) {
         let now = self.now;
-        let lasts = self.random.between(50, 10_000);
+        let duration_ms = self.random.between(50, 10_000);
         let skew = self.faults.skew;
         let rate = self
             .random
@@ -164,18 +164,18 @@ impl<P: SimProcess> World<P> {
                 return;
             }
             Fault::WriteError => return self.fail_write(slot),
-            Fault::Pause if node.process.is_some() => node.paused_until = now.saturating_add(lasts),
-            Fault::FullDisk => node.full_until = now.saturating_add(lasts),
-            Fault::SlowDisk => node.slow_until = now.saturating_add(lasts),
+            Fault::Pause if node.process.is_some() => node.paused_until = now.saturating_add(duration_ms),
+            Fault::FullDisk => node.full_until = now.saturating_add(duration_ms),
+            Fault::SlowDisk => node.slow_until = now.saturating_add(duration_ms),
             Fault::Skew => node.clock.set_rate(now, rate),
-            Fault::Jump => node.clock.jump(lasts),
+            Fault::Jump => node.clock.jump(duration_ms),
             _ => {}
         }
         self.record_fault(fault, slot);
         match fault {
             Fault::FullDisk => {
                 self.deliver_event(slot, None, ProcessEvent::DiskFull(true));
-                self.schedule_event(lasts.saturating_add(1), slot, ProcessEvent::DiskFull(false));
+                self.schedule_event(duration_ms.saturating_add(1), slot, ProcessEvent::DiskFull(false));
             }
             Fault::Transfer => {
                 let status = self.nodes.get(&slot).and_then(|node| node.status.as_ref());
@@ -207,7 +207,7 @@ impl<P: SimProcess> World<P> {
 
     fn inject_disk_fault(&mut self, fault: Fault, slot: Slot) {
         let role = self.nodes.get(&slot).and_then(SimNode::role);
-        let damage = match fault {
+        let disk_fault = match fault {
             Fault::Rot => Some(DiskFault::Rot),
             Fault::Misdirected => Some(DiskFault::Misdirected),
             Fault::LostTail if self.random.chance(500) => Some(DiskFault::LostTailAndOldWatermark),
@@ -216,7 +216,7 @@ impl<P: SimProcess> World<P> {
         };
         let in_place = matches!(fault, Fault::Rot | Fault::Misdirected);
         if !in_place {
-            if damage.is_none() && !self.is_rollback_detectable(fault, slot) {
+            if disk_fault.is_none() && !self.is_rollback_detectable(fault, slot) {
                 return;
             }
             self.crash(slot);
@@ -227,8 +227,8 @@ impl<P: SimProcess> World<P> {
         let count = u64::try_from(before.len()).unwrap_or(0);
         let depth = if self.random.chance(500) { count } else { count.min(20) };
         let at = Height(count.saturating_sub(1).saturating_sub(self.random.below(depth)));
-        let struck = match (damage, fault) {
-            (Some(damage), _) => node.disk.corrupt(|image| P::damage(image, damage, at)),
+        let injected = match (disk_fault, fault) {
+            (Some(disk_fault), _) => node.disk.corrupt(|image| P::damage(image, disk_fault, at)),
             (None, Fault::OldCopy) => match node.old_copy.take() {
                 Some(image) => {
                     node.disk.replace(image);
@@ -241,16 +241,16 @@ impl<P: SimProcess> World<P> {
                 true
             }
         };
-        if struck {
+        if injected {
             node.lost_synced_data = true;
             self.coverage.record_fault(fault, role);
             self.trace
                 .record(self.now, slot, TraceLineKind::Fault, "disk struck by", &fault);
-            let verdict = match node_view(&self.nodes, slot) {
+            let result = match node_view(&self.nodes, slot) {
                 Some(view) => self.oracle.on_disk_fault(view, &before),
                 None => Ok(()),
             };
-            self.record_result(verdict);
+            self.record_result(result);
         }
         if !in_place {
             let wait = self.random.between(1, 1500);
@@ -269,11 +269,11 @@ impl<P: SimProcess> World<P> {
             (Fault::OldCopy, None) => return false,
             _ => 1,
         };
-        let sound = self
+        let reliable = self
             .nodes
             .iter()
             .filter(|(other, _)| **other != slot && !self.faults.frail.contains(other));
-        let mut sound = sound.map(|(_, other)| P::remembered_start(&other.disk.durable, slot));
-        sound.all(|start| start >= announced)
+        let mut reliable = reliable.map(|(_, other)| P::remembered_start(&other.disk.durable, slot));
+        reliable.all(|start| start >= announced)
     }
 }

@@ -53,34 +53,34 @@ const MAX_HEALED_BACKLOG: u64 = 300;
 impl<P: SimProcess> Simulation<P> {
     /// Heals the network and checks the liveness properties.
     pub(super) fn check_liveness(&mut self) {
-        let fates = self.heal();
-        let begun = self.world.now;
-        let patience = self
+        let conditions = self.heal();
+        let healed_at = self.world.now;
+        let timeout_ms = self
             .options
             .election_ms
             .saturating_mul(if self.options.ailing { 9 } else { 3 });
-        let until = begun
+        let until = healed_at
             .saturating_add(self.options.start_ms)
             .saturating_add(CONNECT_MS)
-            .saturating_add(patience);
+            .saturating_add(timeout_ms);
         let mut term = None;
         while self.world.now < until && term.is_none() {
             self.run_until(self.world.now.saturating_add(10));
-            term = self.established_leader_term(&fates);
+            term = self.established_leader_term(&conditions);
         }
-        self.leader_after_ms = self.world.now.saturating_sub(begun);
+        self.leader_after_ms = self.world.now.saturating_sub(healed_at);
         if self.world.failed.is_some() {
             return;
         }
         if term.is_none() {
             return self.fail(
                 "L1",
-                format!("no leader after {patience} ms; {}", self.describe_nodes(&fates)),
+                format!("no leader after {timeout_ms} ms; {}", self.describe_nodes(&conditions)),
             );
         }
         // A node with a higher term than the first winner may force one more election.
-        self.run_until(self.world.now.saturating_add(patience));
-        let led = self.elections();
+        self.run_until(self.world.now.saturating_add(timeout_ms));
+        let elections_before = self.elections();
         let acknowledged = self.world.stats.acknowledged;
         self.world.stats.backlog = 0;
         self.run_until(self.world.now.saturating_add(self.options.watch_ms));
@@ -90,10 +90,10 @@ impl<P: SimProcess> Simulation<P> {
         if self.world.stats.acknowledged == acknowledged {
             return self.fail(
                 "L3",
-                format!("no write was acknowledged; {}", self.describe_nodes(&fates)),
+                format!("no write was acknowledged; {}", self.describe_nodes(&conditions)),
             );
         }
-        let elections = self.elections().saturating_sub(led);
+        let elections = self.elections().saturating_sub(elections_before);
         if elections > 1 && self.world.faults.amount(Fault::Transfer) == 0 {
             return self.fail("L5", format!("{elections} elections in a healed network"));
         }
@@ -101,13 +101,13 @@ impl<P: SimProcess> Simulation<P> {
             let backlog = self.world.stats.backlog;
             return self.fail("L4", format!("{backlog} items are queued in a healed network"));
         }
-        self.check_convergence(&fates);
+        self.check_convergence(&conditions);
     }
 
     /// The number of elections so far, excluding those that a removed leader triggered when it stepped down.
     fn elections(&self) -> usize {
-        let left = usize::try_from(self.world.coverage.seen(CoverageMark::LeaderLeft)).unwrap_or(usize::MAX);
-        self.world.oracle.elections().saturating_sub(left)
+        let by_removal = usize::try_from(self.world.coverage.seen(CoverageMark::LeaderLeft)).unwrap_or(usize::MAX);
+        self.world.oracle.elections().saturating_sub(by_removal)
     }
 
     /// Stops injecting faults, and chooses and applies the condition of each node.
@@ -115,33 +115,36 @@ impl<P: SimProcess> Simulation<P> {
         let world = &mut self.world;
         world.healed = true;
         world.faults = if self.options.ailing {
-            let nags = world.random.chance(500);
-            world.faults.healed_with_mild_faults(nags)
+            let request_transfers = world.random.chance(500);
+            world.faults.healed_with_mild_faults(request_transfers)
         } else {
             world.faults.healed()
         };
         world.network.heal();
         world.cancel_tasks();
-        let fates = self.choose_conditions();
+        let conditions = self.choose_conditions();
         let world = &mut self.world;
-        for (slot, fate) in &fates {
+        for (slot, condition) in &conditions {
             let Some(node) = world.nodes.get_mut(slot) else {
                 continue;
             };
             node.paused_until = 0;
             node.slow_until = 0;
             node.armed_fault = None;
-            node.dead = *fate == NodeCondition::Dead;
-            node.full_until = if *fate == NodeCondition::Full { u64::MAX } else { 0 };
+            node.dead = *condition == NodeCondition::Dead;
+            node.full_until = if *condition == NodeCondition::Full { u64::MAX } else { 0 };
             let life = node.life;
-            world.schedule_event(0, *slot, ProcessEvent::DiskFull(*fate == NodeCondition::Full));
+            world.schedule_event(0, *slot, ProcessEvent::DiskFull(*condition == NodeCondition::Full));
             // Complete any write that a slow disk or a pause has delayed.
             world.schedule(1, SimEvent::Written { slot: *slot, life });
-            if matches!(fate, NodeCondition::Dead | NodeCondition::CutOff | NodeCondition::Mute) {
+            if matches!(
+                condition,
+                NodeCondition::Dead | NodeCondition::CutOff | NodeCondition::Mute
+            ) {
                 // Otherwise its delayed messages would keep other nodes following it.
                 world.drop_messages_from(*slot);
             }
-            if *fate == NodeCondition::Dead {
+            if *condition == NodeCondition::Dead {
                 world.crash(*slot);
             } else {
                 world.schedule(1, SimEvent::Start(*slot));
@@ -152,7 +155,7 @@ impl<P: SimProcess> Simulation<P> {
             .iter()
             .flat_map(|left| slots.iter().map(move |right| (*left, *right)))
         {
-            let (sends, hears) = (fates.get(&left), fates.get(&right));
+            let (sends, hears) = (conditions.get(&left), conditions.get(&right));
             let silent = matches!(sends, Some(NodeCondition::CutOff | NodeCondition::Mute));
             let deaf = matches!(hears, Some(NodeCondition::CutOff | NodeCondition::Deaf));
             world.network.set_cut(left, right, silent || deaf);
@@ -166,31 +169,31 @@ impl<P: SimProcess> Simulation<P> {
         for lasting in [Fault::SessionEnd, Fault::Transfer] {
             self.schedule_task(DriverTask::InjectPeriodic(lasting));
         }
-        fates
+        conditions
     }
 
     /// Heals a majority of nodes with intact disks. In most runs, each other node gets a random condition.
     fn choose_conditions(&mut self) -> BTreeMap<Slot, NodeCondition> {
-        let (changes, ailing) = (self.options.changes_members(), self.options.ailing);
+        let (changes, mild_faults) = (self.options.changes_members(), self.options.ailing);
         let world = &mut self.world;
         let mut core: Vec<Slot> = Vec::new();
-        let mut sound: Vec<Slot> = world.slots();
-        sound.retain(|slot| world.nodes.get(slot).is_some_and(|node| !node.lost_synced_data));
+        let mut intact: Vec<Slot> = world.slots();
+        intact.retain(|slot| world.nodes.get(slot).is_some_and(|node| !node.lost_synced_data));
         let majority = world.nodes.len().checked_div(2).unwrap_or(0).saturating_add(1);
-        while core.len() < majority && !sound.is_empty() {
-            let drawn = world.random.below(u64::try_from(sound.len()).unwrap_or(0));
-            let last = sound.len().saturating_sub(1);
+        while core.len() < majority && !intact.is_empty() {
+            let sampled = world.random.below(u64::try_from(intact.len()).unwrap_or(0));
+            let last = intact.len().saturating_sub(1);
             // A leadership transfer prefers the lowest slots, so with mild faults those are the nodes with full disks.
-            let place = usize::try_from(drawn).ok().filter(|_| !ailing);
-            core.push(sound.swap_remove(place.unwrap_or(last)));
+            let index = usize::try_from(sampled).ok().filter(|_| !mild_faults);
+            core.push(intact.swap_remove(index.unwrap_or(last)));
         }
         // With a joint configuration or learners, a majority of all nodes may not be a quorum.
-        let all_healed = (world.random.chance(300) && !ailing) || !world.oracle.is_plain() || changes;
-        let mut fates = BTreeMap::new();
+        let all_healed = (world.random.chance(300) && !mild_faults) || !world.oracle.is_plain() || changes;
+        let mut conditions = BTreeMap::new();
         for slot in world.slots() {
-            let fate = match world.random.below(6) {
+            let condition = match world.random.below(6) {
                 _ if all_healed || core.contains(&slot) => NodeCondition::Healed,
-                _ if ailing => NodeCondition::Full,
+                _ if mild_faults => NodeCondition::Full,
                 0 | 1 => NodeCondition::Dead,
                 _ if !self.options.isolate => NodeCondition::Healed,
                 2 => NodeCondition::CutOff,
@@ -198,16 +201,16 @@ impl<P: SimProcess> Simulation<P> {
                 4 => NodeCondition::Mute,
                 _ => NodeCondition::Healed,
             };
-            fates.insert(slot, fate);
+            conditions.insert(slot, condition);
         }
-        fates
+        conditions
     }
 
     /// The term of the leader that a quorum of healed voters follows. A deposed leader may still believe that it leads.
-    fn established_leader_term(&self, fates: &BTreeMap<Slot, NodeCondition>) -> Option<Term> {
+    fn established_leader_term(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> Option<Term> {
         let members = self.world.oracle.final_configuration();
         let healed: Vec<&EngineStatus> = self
-            .healed_nodes(fates)
+            .healed_nodes(conditions)
             .filter_map(|node| node.status.as_ref())
             .collect();
         let follows = |leader: &EngineStatus, voter: Slot| {
@@ -222,26 +225,29 @@ impl<P: SimProcess> Simulation<P> {
 
     /// L2: all healed members have committed the same chain, apart from blocks in flight, and no membership change is
     /// pending.
-    fn check_convergence(&mut self, fates: &BTreeMap<Slot, NodeCondition>) {
-        if !self.wait_for_recoveries(fates) {
+    fn check_convergence(&mut self, conditions: &BTreeMap<Slot, NodeCondition>) {
+        if !self.wait_for_recoveries(conditions) {
             return;
         }
         let changes = self.world.faults.certify_ms > 0;
         if changes && self.world.oracle.final_configuration().is_joint() {
             return self.fail(
                 "L2",
-                format!("a membership change did not complete; {}", self.describe_nodes(fates)),
+                format!(
+                    "a membership change did not complete; {}",
+                    self.describe_nodes(conditions)
+                ),
             );
         }
-        let all_healed = fates.values().all(|fate| *fate == NodeCondition::Healed);
-        if all_healed && self.recovering_nodes(fates).next().is_some() {
-            let stand = self.describe_nodes(fates);
+        let all_healed = conditions.values().all(|condition| *condition == NodeCondition::Healed);
+        if all_healed && self.recovering_nodes(conditions).next().is_some() {
+            let description = self.describe_nodes(conditions);
             return self.fail(
                 "L2",
-                format!("a recovery did not complete with all nodes healthy; {stand}"),
+                format!("a recovery did not complete with all nodes healthy; {description}"),
             );
         }
-        let behind = self.healed_nodes(fates).any(|node| {
+        let behind = self.healed_nodes(conditions).any(|node| {
             let recovers = node.role() == Some(Role::Recovering);
             self.commit_lag(node) > if recovers { MAX_LAG_RECOVERING } else { MAX_LAG }
         });
@@ -251,7 +257,7 @@ impl<P: SimProcess> Simulation<P> {
                 "L2",
                 format!(
                     "a node lags behind commit height {last}; {}",
-                    self.describe_nodes(fates)
+                    self.describe_nodes(conditions)
                 ),
             );
         }
@@ -260,40 +266,40 @@ impl<P: SimProcess> Simulation<P> {
     /// Waits for recovering nodes as long as they make progress, and returns whether the run is still free of
     /// violations. They receive one message at a time because they do not acknowledge, and a recently wiped node may
     /// lack thousands of blocks.
-    fn wait_for_recoveries(&mut self, fates: &BTreeMap<Slot, NodeCondition>) -> bool {
-        let lacking = |run: &Self| {
-            run.recovering_nodes(fates)
+    fn wait_for_recoveries(&mut self, conditions: &BTreeMap<Slot, NodeCondition>) -> bool {
+        let total_lag = |run: &Self| {
+            run.recovering_nodes(conditions)
                 .map(|node| run.commit_lag(node))
                 .sum::<u64>()
         };
-        let mut before = lacking(self);
+        let mut before = total_lag(self);
         while before > MAX_LAG_RECOVERING && self.world.failed.is_none() {
             self.run_until(self.world.now.saturating_add(self.options.watch_ms));
-            let left = lacking(self);
-            if left >= before {
+            let after = total_lag(self);
+            if after >= before {
                 self.fail(
                     "L2",
-                    format!("a recovery is not making progress; {}", self.describe_nodes(fates)),
+                    format!("a recovery is not making progress; {}", self.describe_nodes(conditions)),
                 );
             }
-            before = left;
+            before = after;
         }
-        if self.recovering_nodes(fates).next().is_some() {
+        if self.recovering_nodes(conditions).next().is_some() {
             // Allow time for the last blocks and for the handshake responses that end the recovery.
             self.run_until(self.world.now.saturating_add(self.options.election_ms));
         }
         self.world.failed.is_none()
     }
 
-    fn healed_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
+    fn healed_nodes(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
         let members = self.world.oracle.final_configuration();
-        let healed = |slot: &Slot| fates.get(slot) == Some(&NodeCondition::Healed) && members.contains(*slot);
+        let healed = |slot: &Slot| conditions.get(slot) == Some(&NodeCondition::Healed) && members.contains(*slot);
         let nodes = self.world.nodes.iter();
         nodes.filter_map(move |(slot, node)| healed(slot).then_some(node))
     }
 
-    fn recovering_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
-        self.healed_nodes(fates)
+    fn recovering_nodes(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {
+        self.healed_nodes(conditions)
             .filter(|node| node.role() == Some(Role::Recovering))
     }
 
@@ -304,20 +310,20 @@ impl<P: SimProcess> Simulation<P> {
     }
 
     /// Describes the state of every node, for a violation message.
-    fn describe_nodes(&self, fates: &BTreeMap<Slot, NodeCondition>) -> String {
-        let stand = self.world.nodes.iter().map(|(slot, node)| {
-            let fate = fates.get(slot);
+    fn describe_nodes(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> String {
+        let descriptions = self.world.nodes.iter().map(|(slot, node)| {
+            let condition = conditions.get(slot);
             match &node.status {
                 Some(status) => format!(
                     "{slot} {:?} {:?} term {} commit {}",
-                    fate.unwrap_or(&NodeCondition::Healed),
+                    condition.unwrap_or(&NodeCondition::Healed),
                     status.role,
                     status.term,
                     status.commit.height
                 ),
-                None => format!("{slot} {:?} down", fate.unwrap_or(&NodeCondition::Healed)),
+                None => format!("{slot} {:?} down", condition.unwrap_or(&NodeCondition::Healed)),
             }
         });
-        stand.collect::<Vec<_>>().join(", ")
+        descriptions.collect::<Vec<_>>().join(", ")
     }
 }

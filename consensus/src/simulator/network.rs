@@ -86,7 +86,7 @@ impl SimNetwork {
     pub fn partition(&mut self, shape: Fault, slots: &[Slot], random: &mut SimRng) -> BTreeSet<Slot> {
         self.heal();
         let side: BTreeSet<Slot> = slots.iter().copied().filter(|_| random.chance(500)).collect();
-        let mut struck = BTreeSet::new();
+        let mut affected = BTreeSet::new();
         for (from, to) in slots.iter().flat_map(|from| slots.iter().map(move |to| (*from, *to))) {
             let across = side.contains(&from) && !side.contains(&to);
             let back = side.contains(&to) && !side.contains(&from);
@@ -97,10 +97,10 @@ impl SimNetwork {
             };
             if cut && from != to {
                 self.set_cut(from, to, true);
-                struck.extend([from, to]);
+                affected.extend([from, to]);
             }
         }
-        struck
+        affected
     }
 
     /// Decides when a message sent at `now` arrives, and which faults affect it.
@@ -112,17 +112,17 @@ impl SimNetwork {
         faults: &FaultConfig,
         random: &mut SimRng,
     ) -> DeliveryOutcome {
-        let mut passage = DeliveryOutcome::default();
+        let mut outcome = DeliveryOutcome::default();
         if self.cut.contains(&(from, to)) {
-            return passage;
+            return outcome;
         }
         if random.chance(faults.amount(Fault::Loss)) {
-            passage.struck.push(Fault::Loss);
-            return passage;
+            outcome.struck.push(Fault::Loss);
+            return outcome;
         }
         let last = self.last_arrival.entry((from, to)).or_default();
         let copies: usize = if random.chance(faults.amount(Fault::Duplicate)) {
-            passage.struck.push(Fault::Duplicate);
+            outcome.struck.push(Fault::Duplicate);
             2
         } else {
             1
@@ -131,25 +131,25 @@ impl SimNetwork {
             let jitter = random.below(faults.jitter_ms.saturating_add(1));
             let mut at = now.saturating_add(faults.delay_ms).saturating_add(jitter);
             if random.chance(faults.amount(Fault::LongDelay)) {
-                passage.struck.push(Fault::LongDelay);
+                outcome.struck.push(Fault::LongDelay);
                 at = at.saturating_add(random.below(faults.tail_ms.saturating_add(1)));
             } else if !random.chance(faults.amount(Fault::Overtake)) {
                 at = at.max(*last);
             }
             if let Some(until) = self.clogged.get(&(from, to)).filter(|until| **until > at) {
-                passage.struck.push(Fault::Clog);
+                outcome.struck.push(Fault::Clog);
                 at = *until;
             }
             if at < *last {
-                passage.struck.push(Fault::Overtake);
+                outcome.struck.push(Fault::Overtake);
             }
             // A message delayed by 100 ms or more does not hold up later ones. A clogged link delays each of them
             // separately.
             if at.saturating_sub(now) < 100 {
                 *last = at.max(*last);
             }
-            passage.arrivals.push(at);
+            outcome.arrivals.push(at);
         }
-        passage
+        outcome
     }
 }

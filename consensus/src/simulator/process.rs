@@ -129,18 +129,18 @@ impl DurabilityClaim {
     pub const fn of<B>(message: &Message<B>) -> Self {
         match message {
             Message::Append(append) => Self::Term(append.term),
-            Message::Accepted(accepted) => Self::Accepted(accepted.term, accepted.upto),
-            Message::Rejected(rejected) => Self::Term(rejected.term),
-            Message::VoteAnswer(answer) if answer.granted => Self::Vote(answer.term),
-            Message::VoteAnswer(answer) => Self::Term(answer.term),
+            Message::Accepted(ack) => Self::Accepted(ack.term, ack.upto),
+            Message::Rejected(rejection) => Self::Term(rejection.term),
+            Message::VoteAnswer(response) if response.granted => Self::Vote(response.term),
+            Message::VoteAnswer(response) => Self::Term(response.term),
             Message::RequestVote(request) => Self::Candidacy(request.term),
             Message::Hello(hello) if hello.claimed => Self::Started(hello.term, hello.start),
             Message::Hello(hello) => Self::Term(hello.term),
             Message::Welcome(welcome) => Self::Term(welcome.term),
-            Message::TimeoutNow(order) => Self::Term(order.term),
+            Message::TimeoutNow(timeout_now) => Self::Term(timeout_now.term),
             // A pre-vote is for the term after the sender's own.
             Message::PreVote(request) => Self::Term(Term(request.term.0.saturating_sub(1))),
-            Message::PreVoteAnswer(answer) if !answer.granted => Self::Term(answer.term),
+            Message::PreVoteAnswer(response) if !response.granted => Self::Term(response.term),
             Message::PreVoteAnswer(_) | Message::Want(_) | Message::Found(_) => Self::Nothing,
         }
     }

@@ -30,19 +30,19 @@ impl<P: SimProcess> World<P> {
         let Some(node) = node_view(&self.nodes, leader) else {
             return;
         };
-        let now = self.oracle.last_configuration(node).clone();
-        let next = self.random_configuration(leader, now);
+        let current = self.oracle.last_configuration(node).clone();
+        let next = self.random_configuration(leader, current);
         self.record_fault(Fault::Change, leader);
         self.deliver_event(leader, None, ProcessEvent::Change(next));
         if self.random.chance(500) {
-            let place = self
+            let index = self
                 .random
                 .below(u64::try_from(FAULTS_DURING_CHANGE.len()).unwrap_or(0));
-            let harm = usize::try_from(place)
+            let sampled = usize::try_from(index)
                 .ok()
-                .and_then(|place| FAULTS_DURING_CHANGE.get(place));
+                .and_then(|index| FAULTS_DURING_CHANGE.get(index));
             let wait = self.random.below(200);
-            if let Some(fault) = harm {
+            if let Some(fault) = sampled {
                 self.schedule(wait, SimEvent::Task(DriverTask::InjectOnce(*fault)));
             }
         }
@@ -55,25 +55,25 @@ impl<P: SimProcess> World<P> {
         }
     }
 
-    fn random_configuration(&mut self, leader: Slot, now: Configuration) -> Configuration {
-        let anybody = self.random_slot();
+    fn random_configuration(&mut self, leader: Slot, current: Configuration) -> Configuration {
+        let random_node = self.random_slot();
         let Configuration {
             mut voters,
             mut learners,
             ..
-        } = now;
+        } = current;
         match self.random.below(8) {
             // A change that keeps the same voters and learners.
             0 => {}
-            1 | 2 => _ = learners.insert(anybody),
+            1 | 2 => _ = learners.insert(random_node),
             3 => {
                 voters.extend(&learners);
                 learners.clear();
             }
             4 => _ = voters.remove(&leader),
             5 => {
-                voters.remove(&anybody);
-                learners.remove(&anybody);
+                voters.remove(&random_node);
+                learners.remove(&random_node);
             }
             _ => {
                 voters = self.random_slots();
@@ -81,7 +81,7 @@ impl<P: SimProcess> World<P> {
             }
         }
         if voters.is_empty() {
-            voters.insert(anybody);
+            voters.insert(random_node);
         }
         learners.retain(|slot| !voters.contains(slot));
         Configuration {

@@ -159,8 +159,8 @@ pub fn run<P: SimProcess>(setup: P::Setup, members: Configuration, seed: u64, op
 
 impl<P: SimProcess> Simulation<P> {
     pub(super) fn run_until(&mut self, until: u64) {
-        while let Some(chore) = self.world.advance(until) {
-            match chore {
+        while let Some(task) = self.world.advance(until) {
+            match task {
                 Some(DriverTask::Client) => self.send_client_request(),
                 Some(DriverTask::InjectPeriodic(fault) | DriverTask::InjectOnce(fault)) => {
                     self.world.inject_fault(fault);
@@ -170,12 +170,12 @@ impl<P: SimProcess> Simulation<P> {
                 Some(DriverTask::HealLinks) => self.world.network.heal(),
                 None => continue,
             }
-            chore.into_iter().for_each(|chore| self.schedule_task(chore));
+            task.into_iter().for_each(|task| self.schedule_task(task));
         }
     }
 
-    pub(super) fn schedule_task(&mut self, chore: DriverTask) {
-        let period = match chore {
+    pub(super) fn schedule_task(&mut self, task: DriverTask) {
+        let period = match task {
             DriverTask::Client => self.world.faults.client_ms,
             DriverTask::InjectPeriodic(fault) => self.world.faults.amount(fault),
             DriverTask::Certify => self.world.faults.certify_ms,
@@ -183,14 +183,14 @@ impl<P: SimProcess> Simulation<P> {
         };
         if period > 0 {
             let wait = self.world.random.between(1, period.saturating_mul(2));
-            self.world.schedule(wait, SimEvent::Task(chore));
+            self.world.schedule(wait, SimEvent::Task(task));
         }
     }
 
     /// Sends one client write or read, usually to a node that claims to be leader and occasionally to a random node.
     fn send_client_request(&mut self) {
         self.requests = self.requests.saturating_add(1);
-        let anybody = self.world.random_slot();
+        let random_node = self.world.random_slot();
         let leaders: Vec<Slot> = self
             .world
             .nodes
@@ -200,7 +200,7 @@ impl<P: SimProcess> Simulation<P> {
             .collect();
         let pick = self.world.random.below(u64::try_from(leaders.len()).unwrap_or(0));
         let leader = leaders.get(usize::try_from(pick).unwrap_or(0)).copied();
-        let slot = leader.filter(|_| self.world.random.chance(900)).unwrap_or(anybody);
+        let slot = leader.filter(|_| self.world.random.chance(900)).unwrap_or(random_node);
         if self.world.random.chance(250) {
             self.world.oracle.read_asked(self.requests);
             self.world.deliver_event(slot, None, ProcessEvent::Read(self.requests));

@@ -69,7 +69,7 @@ impl Trace {
     }
 
     /// Records an event, an effect or a fault at a node.
-    pub(super) fn record(&mut self, now: u64, slot: Slot, kind: TraceLineKind, word: &str, what: &dyn Debug) {
+    pub(super) fn record(&mut self, now: u64, slot: Slot, kind: TraceLineKind, label: &str, value: &dyn Debug) {
         self.mix(now);
         self.mix(u64::from(slot.get()));
         self.mix(match kind {
@@ -82,14 +82,14 @@ impl Trace {
         if self.thorough {
             let mut sink = HashingWriter(self.hash);
             // Writing to the hasher cannot fail.
-            let _ = write!(sink, "{word}{what:?}");
+            let _ = write!(sink, "{label}{value:?}");
             self.hash = sink.0;
         }
         if let Some(lines) = &mut self.lines {
-            let what = format!("{what:?}");
+            let value = format!("{value:?}");
             // Ticks are omitted. Their effects get lines of their own.
-            if what != "Tick" {
-                lines.push(format!("{now:>6} {slot} {word} {}", shorten_debug(&what)));
+            if value != "Tick" {
+                lines.push(format!("{now:>6} {slot} {label} {}", shorten_debug(&value)));
             }
         }
     }

@@ -92,6 +92,7 @@ pub(super) struct SimNode<P: SimProcess> {
     pub(super) entropy: SimRng,
     /// Messages that wait for a write.
     pub(super) held: Vec<(PersistSeq, Slot, SessionId, P::Message)>,
+    /// The last write of the current process that has completed.
     pub(super) done: PersistSeq,
 }
 
@@ -171,15 +172,16 @@ impl<P: SimProcess> World<P> {
     pub fn new(setup: P::Setup, members: Configuration, seed: u64, trace: Trace, options: RunOptions) -> Self {
         let mut random = SimRng::new(seed);
         let oracle = Oracle::new(members.clone());
-        // With a joint configuration or learners, a minority of all nodes may be a majority of the voters.
-        let may_forget = if oracle.is_plain() && !options.changes_members() {
+        // With a joint configuration, learners or membership changes, a minority of all nodes may be a majority of the
+        // voters, so no disk may lose synced data.
+        let lossy_candidates = if oracle.is_plain() && !options.changes_members() {
             members.voters.clone()
         } else {
             BTreeSet::new()
         };
-        let mut faults = FaultConfig::draw(&mut random, &may_forget);
+        let mut faults = FaultConfig::draw(&mut random, &lossy_candidates);
         if options.frail_disks {
-            faults = faults.with_lossy_disks(&mut random, &may_forget);
+            faults = faults.with_lossy_disks(&mut random, &lossy_candidates);
         }
         if options.parted {
             faults = faults.with_divergent_logs(&mut random);
@@ -237,15 +239,15 @@ impl<P: SimProcess> World<P> {
     /// The slot of a random node.
     pub(super) fn random_slot(&mut self) -> Slot {
         let count = u64::try_from(self.nodes.len()).unwrap_or(1);
-        let place = usize::try_from(self.random.below(count)).unwrap_or(0);
-        self.nodes.keys().nth(place).copied().unwrap_or_default()
+        let index = usize::try_from(self.random.below(count)).unwrap_or(0);
+        self.nodes.keys().nth(index).copied().unwrap_or_default()
     }
 
-    pub(super) fn schedule(&mut self, after_ms: u64, happening: SimEvent<P::Message>) {
+    pub(super) fn schedule(&mut self, after_ms: u64, event: SimEvent<P::Message>) {
         self.scheduled_count = self.scheduled_count.saturating_add(1);
         self.queue.insert(
             (self.now.saturating_add(after_ms), self.scheduled_count),
-            Box::new(happening),
+            Box::new(event),
         );
     }
 
@@ -264,7 +266,7 @@ impl<P: SimProcess> World<P> {
             return None;
         };
         let (at, _) = *entry.key();
-        let happening = entry.remove();
+        let queued = entry.remove();
         self.events_this_ms = if at > self.now {
             0
         } else {
@@ -279,8 +281,8 @@ impl<P: SimProcess> World<P> {
             }));
         }
         P::clock(&self.setup, self.now, self.healed);
-        match *happening {
-            SimEvent::Task(chore) => return Some(Some(chore)),
+        match *queued {
+            SimEvent::Task(task) => return Some(Some(task)),
             SimEvent::Start(slot) => self.start(slot),
             SimEvent::Readable(slot) => self.clear_read_error(slot),
             SimEvent::Connect(left, right) => self.connect(left, right),
@@ -294,16 +296,16 @@ impl<P: SimProcess> World<P> {
 
     /// Drops all messages in flight from a node.
     pub(super) fn drop_messages_from(&mut self, slot: Slot) {
-        self.queue.retain(|_, happening| {
-            !matches!(**happening, SimEvent::Event { event: ProcessEvent::Receive(from, ..), .. } if from == slot)
+        self.queue.retain(|_, queued| {
+            !matches!(**queued, SimEvent::Event { event: ProcessEvent::Receive(from, ..), .. } if from == slot)
         });
     }
 
     /// Cancels all scheduled tasks, link faults and operator requests, including requests postponed by a pause.
     pub(super) fn cancel_tasks(&mut self) {
-        self.queue.retain(|_, happening| {
+        self.queue.retain(|_, queued| {
             !matches!(
-                **happening,
+                **queued,
                 SimEvent::Task(_)
                     | SimEvent::Link { .. }
                     | SimEvent::Event {
@@ -326,7 +328,7 @@ impl<P: SimProcess> World<P> {
         node.life = node.life.saturating_add(1);
         node.done = PersistSeq(0);
         // Starting may truncate a corrupt tail, which the oracle must treat as lost.
-        let held: Vec<_> = if node.lost_synced_data {
+        let before: Vec<_> = if node.lost_synced_data {
             P::chain(&node.disk.durable).iter().map(|link| link.id).collect()
         } else {
             Vec::new()
@@ -339,9 +341,9 @@ impl<P: SimProcess> World<P> {
             self.schedule_event(0, slot, ProcessEvent::DiskFull(true));
         }
         self.oracle.restarted(slot);
-        if let Some(view) = node_view(&self.nodes, slot).filter(|_| !held.is_empty()) {
-            let verdict = self.oracle.on_disk_fault(view, &held);
-            self.record_result(verdict);
+        if let Some(view) = node_view(&self.nodes, slot).filter(|_| !before.is_empty()) {
+            let result = self.oracle.on_disk_fault(view, &before);
+            self.record_result(result);
         }
         self.trace
             .record(self.now, slot, TraceLineKind::Starts, "starts, life", &life);
@@ -380,8 +382,8 @@ impl<P: SimProcess> World<P> {
         for other in self.slots() {
             self.end_session(slot, other);
         }
-        let verdict = self.check_disk(slot);
-        self.record_result(verdict);
+        let result = self.check_disk(slot);
+        self.record_result(result);
     }
 
     /// Ends a session. Each side is notified shortly afterwards or never.
@@ -428,8 +430,8 @@ impl<P: SimProcess> World<P> {
         self.oracle.after_step(node, &|slot| node_view(&self.nodes, slot))
     }
 
-    pub(super) fn record_result(&mut self, verdict: InvariantResult) {
-        if let Err(violation) = verdict {
+    pub(super) fn record_result(&mut self, result: InvariantResult) {
+        if let Err(violation) = result {
             self.failed.get_or_insert(violation);
         }
     }

@@ -124,6 +124,6 @@ fn set_node(level: &mut Vec<Hash>, index: usize, hash: Hash) -> bool {
         level.push(hash);
         return true;
     }
-    let known = level.get_mut(index);
-    known.map(|known| *known = hash).is_some()
+    let node = level.get_mut(index);
+    node.map(|node| *node = hash).is_some()
 }

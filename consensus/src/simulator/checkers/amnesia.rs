@@ -18,15 +18,15 @@ impl Oracle {
     /// # Errors
     /// A violation of I2 or I15 in the remaining log.
     pub fn on_disk_fault(&mut self, node: SimNodeView<'_>, before: &[BlockId]) -> InvariantResult {
-        let seen = self.nodes.entry(node.slot).or_default();
-        seen.term_before_loss = seen.term_before_loss.max(seen.vote.term);
-        seen.vote = node.vote;
-        let gone = before.iter().filter(|id| !contains_block(node.durable, **id));
-        seen.lost.extend(gone);
+        let history = self.nodes.entry(node.slot).or_default();
+        history.term_before_loss = history.term_before_loss.max(history.vote.term);
+        history.vote = node.vote;
+        let lost = before.iter().filter(|id| !contains_block(node.durable, **id));
+        history.lost.extend(lost);
         let leaders = &self.leaders;
         self.votes.retain(|(slot, term), voted_for| {
-            let known = *term <= node.vote.term || leaders.get(term) == Some(&node.slot);
-            *slot != node.slot || *voted_for != node.slot || known
+            let still_binding = *term <= node.vote.term || leaders.get(term) == Some(&node.slot);
+            *slot != node.slot || *voted_for != node.slot || still_binding
         });
         self.after_write(node.slot, node.vote.term, node.durable)?;
         Ok(())
@@ -34,11 +34,13 @@ impl Oracle {
 
     /// Whether `slot` had reached a term after `term` before its disk lost writes.
     pub(super) fn had_later_term(&self, slot: Slot, term: Term) -> bool {
-        self.nodes.get(&slot).is_some_and(|seen| seen.term_before_loss > term)
+        self.nodes
+            .get(&slot)
+            .is_some_and(|history| history.term_before_loss > term)
     }
 
     /// Whether the disk of `slot` once had block `id` and lost it to a fault.
     pub(super) fn has_lost_block(&self, slot: Slot, id: BlockId) -> bool {
-        self.nodes.get(&slot).is_some_and(|seen| seen.lost.contains(&id))
+        self.nodes.get(&slot).is_some_and(|history| history.lost.contains(&id))
     }
 }

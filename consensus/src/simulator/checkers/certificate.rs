@@ -22,22 +22,22 @@ pub(super) struct SignatureHistory {
 }
 
 impl Oracle {
-    /// Checks and records that `node` sent a signature for `block` in term `view`.
-    pub(super) fn on_signature(&mut self, node: SimNodeView<'_>, view: Term, block: BlockId) -> InvariantResult {
+    /// Checks and records that `node` sent a signature for `block` in `term`.
+    pub(super) fn on_signature(&mut self, node: SimNodeView<'_>, term: Term, block: BlockId) -> InvariantResult {
         let slot = node.slot;
-        if block.term != view {
+        if block.term != term {
             // A majority that stores a block of an earlier term does not make it final (figure 8 of the Raft paper).
             return violation(
                 "I16",
-                format!("{slot} signed {block} in term {view}, which is not the block's term"),
+                format!("{slot} signed {block} in term {term}, which is not the block's term"),
             );
         }
-        let place = (slot, view, block.height);
-        let first = *self.signed.statements.entry(place).or_insert(block.hash);
+        let key = (slot, term, block.height);
+        let first = *self.signed.statements.entry(key).or_insert(block.hash);
         if first != block.hash {
             return violation(
                 "I17",
-                format!("{slot} signed {block} after signing {first} at that height in term {view}"),
+                format!("{slot} signed {block} after signing {first} at that height in term {term}"),
             );
         }
         if !self.signed.signers.contains_key(&block) && contains_block(node.chain, block) {
@@ -57,15 +57,15 @@ impl Oracle {
     /// I16: no other block is committed at the height of a certified block, and no later leader has another block
     /// there.
     pub(super) fn check_certified_is_final(&self, block: BlockId) -> InvariantResult {
-        let place = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
-        if let Some((link, _)) = self.committed.get(place).filter(|(link, _)| link.id != block) {
+        let index = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
+        if let Some((link, _)) = self.committed.get(index).filter(|(link, _)| link.id != block) {
             return violation(
                 "I16",
                 format!("{block} is certified, but {} is committed at that height", link.id),
             );
         }
         let mut later = self.leader_logs.iter().filter(|(term, _)| **term > block.term);
-        if let Some((term, _)) = later.find(|(_, chain)| chain.get(place).is_some_and(|id| *id != block)) {
+        if let Some((term, _)) = later.find(|(_, chain)| chain.get(index).is_some_and(|id| *id != block)) {
             return violation(
                 "I16",
                 format!("{block} is certified, but the leader of term {term} has another block there"),

@@ -12,32 +12,35 @@ impl Oracle {
     /// # Errors
     /// A violation of I2, I15, or for a membership block I11 or I12.
     pub fn after_write(&mut self, slot: Slot, term: Term, chain: &[ChainLink]) -> Result<bool, Violation> {
-        let seen = self.nodes.entry(slot).or_default();
+        let history = self.nodes.entry(slot).or_default();
         // Equal hashes imply equal prefixes, so the search stops at the highest unchanged block.
-        let mut same = seen.chain.len().min(chain.len());
-        while same > 0 {
+        let mut common = history.chain.len().min(chain.len());
+        while common > 0 {
             let (old, new) = (
-                seen.chain.get(same.saturating_sub(1)),
-                chain.get(same.saturating_sub(1)),
+                history.chain.get(common.saturating_sub(1)),
+                chain.get(common.saturating_sub(1)),
             );
             if old.map(|(id, _)| *id) == new.map(|link| link.id) {
                 break;
             }
-            same = same.saturating_sub(1);
+            common = common.saturating_sub(1);
         }
-        let cut = same < seen.chain.len();
-        let gone = seen.chain.drain(same..).map(|(id, taken)| (id, taken, term));
-        seen.truncated.extend(gone);
-        let mut parent = same.checked_sub(1).and_then(|place| chain.get(place));
+        let truncated = common < history.chain.len();
+        let removed = history
+            .chain
+            .drain(common..)
+            .map(|(id, appended_in)| (id, appended_in, term));
+        history.truncated.extend(removed);
+        let mut parent = common.checked_sub(1).and_then(|index| chain.get(index));
         let mut changes = Vec::new();
-        for link in chain.iter().skip(same) {
+        for link in chain.iter().skip(common) {
             if let Some(parent) = parent {
-                let (above, below) = (link.id, parent.id);
-                let linked = link.previous == below.hash;
-                if !linked || above.height != below.height.next() || above.term < below.term {
+                let (child_id, parent_id) = (link.id, parent.id);
+                let linked = link.previous == parent_id.hash;
+                if !linked || child_id.height != parent_id.height.next() || child_id.term < parent_id.term {
                     return Err(new_violation(
                         "I15",
-                        format!("{slot}: {above} is not a valid child of {below}"),
+                        format!("{slot}: {child_id} is not a valid child of {parent_id}"),
                     ));
                 }
             }
@@ -54,16 +57,16 @@ impl Oracle {
                     ),
                 ));
             }
-            seen.chain.push((link.id, term));
+            history.chain.push((link.id, term));
             if link.configuration.is_some() {
                 self.membership_changed = true;
-                changes.push(seen.chain.len().saturating_sub(1));
+                changes.push(history.chain.len().saturating_sub(1));
             }
             parent = Some(link);
         }
-        for place in changes {
-            self.check_membership_block(slot, chain, place)?;
+        for index in changes {
+            self.check_membership_block(slot, chain, index)?;
         }
-        Ok(cut)
+        Ok(truncated)
     }
 }

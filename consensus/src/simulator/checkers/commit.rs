@@ -22,7 +22,7 @@ impl Oracle {
         &mut self,
         node: SimNodeView<'a>,
         upto: BlockId,
-        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+        view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> Result<bool, Violation> {
         if !contains_block(node.chain, upto) {
             return Err(new_violation(
@@ -30,10 +30,10 @@ impl Oracle {
                 format!("{} committed {upto}, which is not in its log", node.slot),
             ));
         }
-        let known = self.final_height().min(upto.height);
+        let common = self.final_height().min(upto.height);
         // Comparing the highest common height is enough, because equal hashes imply equal prefixes.
-        let agreed = self.committed.get(usize::try_from(known.get()).unwrap_or(usize::MAX));
-        if let (Some((ours, _)), Some(theirs)) = (agreed, link_at(node.chain, known))
+        let agreed = self.committed.get(usize::try_from(common.get()).unwrap_or(usize::MAX));
+        if let (Some((ours, _)), Some(theirs)) = (agreed, link_at(node.chain, common))
             && ours.id != theirs.id
         {
             return Err(new_violation(
@@ -47,8 +47,8 @@ impl Oracle {
         if upto.height <= self.final_height() && !self.committed.is_empty() {
             return Ok(false);
         }
-        self.check_first_commit(node, upto, all)?;
-        let mut older = false;
+        self.check_first_commit(node, upto, view_of)?;
+        let mut has_older_terms = false;
         let term = node.status.map_or(upto.term, |status| status.term);
         for link in node.chain.iter().skip(self.committed.len()) {
             if link.id.height > upto.height {
@@ -62,17 +62,17 @@ impl Oracle {
                     ));
                 }
             }
-            older |= link.id.term < upto.term && link.id.height.get() > 0;
+            has_older_terms |= link.id.term < upto.term && link.id.height.get() > 0;
             self.committed.push((link.clone(), term));
         }
         let first = BlockId {
-            height: known.next(),
+            height: common.next(),
             ..BlockId::default()
         };
         for block in self.signed.certified.range(first..) {
             self.check_certified_is_final(*block)?;
         }
-        Ok(older)
+        Ok(has_older_terms)
     }
 
     /// Checks the first commit of a block anywhere: it must be by the leader of the block's term, and durable on a
@@ -81,10 +81,10 @@ impl Oracle {
         &self,
         node: SimNodeView<'a>,
         upto: BlockId,
-        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+        view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> InvariantResult {
-        let leads = node.status.filter(|status| status.role == Role::Leader);
-        if leads.is_none_or(|status| status.term != upto.term) {
+        let leader = node.status.filter(|status| status.role == Role::Leader);
+        if leader.is_none_or(|status| status.term != upto.term) {
             let status = node.status.map(|status| (status.role, status.term));
             return violation(
                 "I7",
@@ -95,7 +95,7 @@ impl Oracle {
             );
         }
         let durable = |slot| {
-            self.has_lost_block(slot, upto) || all(slot).is_some_and(|other| contains_block(other.durable, upto))
+            self.has_lost_block(slot, upto) || view_of(slot).is_some_and(|other| contains_block(other.durable, upto))
         };
         let mut members = self.configurations_from(node, upto.height);
         if !members.any(|members| quorum::is_quorum(members, durable)) {
@@ -112,20 +112,20 @@ impl Oracle {
             return &self.genesis_configuration;
         }
         let upto = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
-        let found = node
+        let latest = node
             .chain
             .iter()
             .take(upto)
             .rev()
             .find_map(|link| link.configuration.as_ref());
-        found.unwrap_or(&self.genesis_configuration)
+        latest.unwrap_or(&self.genesis_configuration)
     }
 
     /// I9: within one process, the commit height never decreases and stays within the log. I5: the committed block is
     /// on the committed chain, even if it was restored after a restart.
     pub(super) fn check_commit_position(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
-        let seen = self.nodes.entry(node.slot).or_default();
-        let before = std::mem::replace(&mut seen.commit, status.commit.height);
+        let history = self.nodes.entry(node.slot).or_default();
+        let before = std::mem::replace(&mut history.commit, status.commit.height);
         let (commit, tip, durable) = (status.commit, status.tip, status.durable);
         if commit.height < before {
             return violation(
@@ -146,8 +146,8 @@ impl Oracle {
             );
         }
         // A block first committed in this step is checked later, when the commit effect is processed.
-        let place = usize::try_from(commit.height.get()).unwrap_or(usize::MAX);
-        if let Some((link, _)) = self.committed.get(place)
+        let index = usize::try_from(commit.height.get()).unwrap_or(usize::MAX);
+        if let Some((link, _)) = self.committed.get(index)
             && link.id != commit
         {
             return violation(
@@ -164,8 +164,8 @@ impl Oracle {
     /// A violation of I13.
     pub fn acknowledged(&self, slot: Slot, request: u64, id: BlockId) -> InvariantResult {
         let height = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
-        let final_there = self.committed.get(height).is_some_and(|(link, _)| link.id == id);
-        if !final_there || self.requests.get(&request) != Some(&id.height) {
+        let is_committed = self.committed.get(height).is_some_and(|(link, _)| link.id == id);
+        if !is_committed || self.requests.get(&request) != Some(&id.height) {
             return violation(
                 "I13",
                 format!("{slot} acknowledged request {request} in {id}, but it is not committed there"),

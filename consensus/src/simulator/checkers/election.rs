@@ -12,8 +12,8 @@ use crate::quorum;
 impl Oracle {
     /// I8: the stored term never decreases, and the stored vote of a term never changes.
     pub(super) fn check_stored_vote(&mut self, node: SimNodeView<'_>) -> InvariantResult {
-        let seen = self.nodes.entry(node.slot).or_default();
-        let before = std::mem::replace(&mut seen.vote, node.vote);
+        let history = self.nodes.entry(node.slot).or_default();
+        let before = std::mem::replace(&mut history.vote, node.vote);
         let changed = before.term == node.vote.term && before.voted_for.is_some() && before != node.vote;
         if node.vote.term < before.term || changed {
             return violation(
@@ -26,12 +26,12 @@ impl Oracle {
 
     /// Checks I1, I3 and I16 when a node first appears as the leader of a term.
     pub(super) fn check_election_safety(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
-        let seen = self.nodes.entry(node.slot).or_default();
-        if seen.leads == Some(status.term) {
+        let history = self.nodes.entry(node.slot).or_default();
+        if history.leads == Some(status.term) {
             return Ok(());
         }
-        seen.leads = Some(status.term);
-        seen.compared = 0;
+        history.leads = Some(status.term);
+        history.compared = 0;
         let first = *self.leaders.entry(status.term).or_insert(node.slot);
         if first != node.slot {
             return violation(
@@ -39,13 +39,13 @@ impl Oracle {
                 format!("{first} and {} both lead term {}", node.slot, status.term),
             );
         }
-        let own = VoteRecord {
+        let own_vote = VoteRecord {
             term: status.term,
             voted_for: Some(node.slot),
         };
         let voted = |slot| {
-            let left = self.votes.get(&(slot, status.term)) == Some(&node.slot);
-            left || (slot == node.slot && node.vote == own)
+            let sent = self.votes.get(&(slot, status.term)) == Some(&node.slot);
+            sent || (slot == node.slot && node.vote == own_vote)
         };
         if !quorum::is_quorum(self.configuration_at(node, status.tip.height), voted) {
             let detail = format!("{} leads term {} without a quorum's votes", node.slot, status.term);
@@ -65,8 +65,8 @@ impl Oracle {
         node: SimNodeView<'_>,
         status: &EngineStatus,
     ) -> InvariantResult {
-        let seen = self.nodes.entry(node.slot).or_default();
-        let compared = std::mem::replace(&mut seen.compared, self.committed.len());
+        let history = self.nodes.entry(node.slot).or_default();
+        let compared = std::mem::replace(&mut history.compared, self.committed.len());
         let since = self.committed.get(compared..).unwrap_or_default();
         let before = since.iter().rev().find(|(_, term)| *term < status.term);
         if let Some((link, term)) = before.filter(|(link, _)| !contains_block(node.chain, link.id)) {

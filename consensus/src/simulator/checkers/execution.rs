@@ -14,8 +14,8 @@ impl Oracle {
     /// A violation of I9 or I19.
     pub fn executed(&mut self, slot: Slot, status: &EngineStatus, state: Option<(Height, Hash)>) -> InvariantResult {
         let Some((height, digest)) = state else { return Ok(()) };
-        let seen = self.nodes.entry(slot).or_default();
-        let before = std::mem::replace(&mut seen.executed, height);
+        let history = self.nodes.entry(slot).or_default();
+        let before = std::mem::replace(&mut history.executed, height);
         if height == before {
             return Ok(());
         }

@@ -44,10 +44,10 @@ impl Oracle {
         std::iter::once(self.configuration_at(node, height)).chain(later.filter_map(|link| link.configuration.as_ref()))
     }
 
-    /// Checks I11 and I12 for the membership block that `slot` has appended at index `place` of `chain`.
-    pub(super) fn check_membership_block(&self, slot: Slot, chain: &[ChainLink], place: usize) -> InvariantResult {
-        let Some(link) = chain.get(place) else { return Ok(()) };
-        let mut below = chain.iter().take(place).rev();
+    /// Checks I11 and I12 for the membership block that `slot` has appended at `index` of `chain`.
+    pub(super) fn check_membership_block(&self, slot: Slot, chain: &[ChainLink], index: usize) -> InvariantResult {
+        let Some(link) = chain.get(index) else { return Ok(()) };
+        let mut below = chain.iter().take(index).rev();
         let before = below.find(|link| link.configuration.is_some());
         let uncommitted = before.filter(|before| before.id.height > self.final_height());
         if let Some(before) = uncommitted {
@@ -82,16 +82,16 @@ impl Oracle {
         let last = chain.find(|link| link.configuration.is_some());
         let height = last.map_or(Height::ZERO, |link| link.id.height);
         if status.membership != height {
-            let said = status.membership;
+            let reported = status.membership;
             return violation(
                 "I11",
-                format!("{} uses membership {said}, but its log has {height}", node.slot),
+                format!("{} uses membership {reported}, but its log has {height}", node.slot),
             );
         }
         let members = last.and_then(|link| link.configuration.as_ref());
-        let left = members.is_some_and(|members| !members.is_voter(node.slot));
-        let adds = status.tip.term == status.term && status.tip.height > height;
-        if status.role == Role::Leader && adds && left {
+        let is_removed = members.is_some_and(|members| !members.is_voter(node.slot));
+        let has_proposed = status.tip.term == status.term && status.tip.height > height;
+        if status.role == Role::Leader && has_proposed && is_removed {
             return violation(
                 "M-7",
                 format!("{} proposed {} after removing itself", node.slot, status.tip),
@@ -111,7 +111,7 @@ fn do_quorums_intersect(one: &Configuration, other: &Configuration) -> bool {
         .checked_shl(u32::try_from(all.len()).unwrap_or(u32::MAX))
         .unwrap_or(0);
     (0..subsets).all(|subset| {
-        let inside = |slot: Slot| all.binary_search(&slot).is_ok_and(|place| subset >> place & 1 == 1);
+        let inside = |slot: Slot| all.binary_search(&slot).is_ok_and(|index| subset >> index & 1 == 1);
         !(quorum::is_quorum(one, inside) && quorum::is_quorum(other, |slot| !inside(slot)))
     })
 }

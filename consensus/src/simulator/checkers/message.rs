@@ -16,7 +16,7 @@ impl Oracle {
     /// A violation of I8, I10, I16, I17 or I20.
     pub fn on_send(&mut self, node: SimNodeView<'_>, to: Slot, claim: DurabilityClaim) -> InvariantResult {
         let vote = node.vote;
-        let kept = match claim {
+        let is_durable = match claim {
             DurabilityClaim::Nothing => true,
             DurabilityClaim::Term(term) => vote.term >= term,
             DurabilityClaim::Started(term, start) => vote.term >= term && node.starts >= start,
@@ -31,7 +31,7 @@ impl Oracle {
                 vote.term > term && self.had_block_in_term(node.slot, term, id)
             }
         };
-        if !kept {
+        if !is_durable {
             return violation(
                 "I20",
                 format!(
@@ -71,30 +71,32 @@ impl Oracle {
     /// (P10). Every vote after the append compared logs with the block included (P8). If a leader was elected without
     /// the block, no quorum had it in `term`, so the acknowledgement cannot commit a truncated block.
     fn had_block_in_term(&self, slot: Slot, term: Term, id: BlockId) -> bool {
-        let Some(seen) = self.nodes.get(&slot) else {
+        let Some(history) = self.nodes.get(&slot) else {
             return false;
         };
-        let place = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
-        let holds = seen
+        let index = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
+        let has_block = history
             .chain
-            .get(place)
-            .is_some_and(|(held, taken)| *held == id && *taken <= term);
-        let held = |(cut, taken, until): &(BlockId, Term, Term)| *cut == id && *taken <= term && term < *until;
-        holds || seen.truncated.iter().any(held)
+            .get(index)
+            .is_some_and(|(block, appended_in)| *block == id && *appended_in <= term);
+        let had_block = |(truncated, appended_in, truncated_in): &(BlockId, Term, Term)| {
+            *truncated == id && *appended_in <= term && term < *truncated_in
+        };
+        has_block || history.truncated.iter().any(had_block)
     }
 
     /// I10: an acknowledgement goes only to the leader of its term, and only for a block of that leader's log.
     fn check_ack(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> InvariantResult {
-        let place = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
-        let has = self.leader_logs.get(&term).and_then(|chain| chain.get(place)) == Some(&id);
-        if !has || self.leaders.get(&term) != Some(&to) {
+        let index = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
+        let leader_has_block = self.leader_logs.get(&term).and_then(|chain| chain.get(index)) == Some(&id);
+        if !leader_has_block || self.leaders.get(&term) != Some(&to) {
             return violation(
                 "I10",
                 format!("{slot} acknowledged {id} to {to}, which did not lead term {term} with that block"),
             );
         }
-        let most = self.accepted.entry((slot, term)).or_default();
-        *most = id.height.max(*most);
+        let highest = self.accepted.entry((slot, term)).or_default();
+        *highest = id.height.max(*highest);
         Ok(())
     }
 }

@@ -98,6 +98,7 @@ struct NodeHistory {
     commit: Height,
     executed: Height,
     vote: VoteRecord,
+    /// The term in which the node was last seen as the leader, or `None` if it is not the leader now.
     leads: Option<Term>,
     /// How many committed blocks have been checked against its log since it became leader.
     compared: usize,
@@ -134,11 +135,11 @@ impl Oracle {
 
     /// Resets the record of a node's volatile state after a restart.
     pub fn restarted(&mut self, slot: Slot) {
-        let seen = self.nodes.entry(slot).or_default();
-        seen.commit = Height::ZERO;
-        seen.executed = Height::ZERO;
-        seen.leads = None;
-        seen.truncated.clear();
+        let history = self.nodes.entry(slot).or_default();
+        history.commit = Height::ZERO;
+        history.executed = Height::ZERO;
+        history.leads = None;
+        history.truncated.clear();
     }
 
     /// Checks the invariants after a step of `node`.
@@ -148,7 +149,7 @@ impl Oracle {
     pub fn after_step<'a>(
         &mut self,
         node: SimNodeView<'a>,
-        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+        view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> InvariantResult {
         self.check_stored_vote(node)?;
         let Some(status) = node.status else { return Ok(()) };
@@ -159,7 +160,7 @@ impl Oracle {
             self.check_leader_completeness(node, status)?;
             self.record_leader_log(node, status);
             self.check_match_acknowledged(node, status)?;
-            self.check_match_durable(node, status, all)?;
+            self.check_match_durable(node, status, view_of)?;
         } else {
             self.nodes.entry(node.slot).or_default().leads = None;
         }

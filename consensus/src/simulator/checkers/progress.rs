@@ -9,25 +9,25 @@ impl Oracle {
     /// Records the leader's log, which acknowledgements are checked against. A leader only appends, so the record only
     /// grows.
     pub(super) fn record_leader_log(&mut self, node: SimNodeView<'_>, status: &EngineStatus) {
-        let led = self.leader_logs.entry(status.term).or_default();
-        led.extend(node.chain.iter().skip(led.len()).map(|link| link.id));
+        let log = self.leader_logs.entry(status.term).or_default();
+        log.extend(node.chain.iter().skip(log.len()).map(|link| link.id));
     }
 
     /// Checks that the match index does not exceed what the peer acknowledged in this term (I10, R-7), and that the
     /// next index is above it.
     pub(super) fn check_match_acknowledged(&self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         for (slot, peer) in &status.peers {
-            let said = self
+            let acknowledged = self
                 .accepted
                 .get(&(*slot, status.term))
                 .copied()
                 .unwrap_or(Height::ZERO);
-            if peer.matched > said {
+            if peer.matched > acknowledged {
                 let matched = peer.matched;
                 return violation(
                     "I10",
                     format!(
-                        "{} has match index {matched} for {slot}, which acknowledged only {said}",
+                        "{} has match index {matched} for {slot}, which acknowledged only {acknowledged}",
                         node.slot
                     ),
                 );
@@ -51,12 +51,12 @@ impl Oracle {
         &self,
         node: SimNodeView<'a>,
         status: &EngineStatus,
-        all: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
+        view_of: &dyn Fn(Slot) -> Option<SimNodeView<'a>>,
     ) -> InvariantResult {
         for (slot, peer) in &status.peers {
             let in_term =
                 |other: &SimNodeView<'_>| other.vote.term <= status.term && !self.had_later_term(*slot, status.term);
-            let Some(other) = all(*slot).filter(in_term) else {
+            let Some(other) = view_of(*slot).filter(in_term) else {
                 continue;
             };
             let Some(link) = link_at(node.chain, peer.matched) else {

@@ -15,11 +15,11 @@ impl Oracle {
     /// # Errors
     /// A violation of I18.
     pub fn read_answered(&mut self, slot: Slot, ticket: u64, height: Height) -> InvariantResult {
-        let least = self.reads.remove(&ticket).unwrap_or(Height::MAX);
-        if height < least {
+        let min_height = self.reads.remove(&ticket).unwrap_or(Height::MAX);
+        if height < min_height {
             return violation(
                 "I18",
-                format!("{slot} served read {ticket} from height {height}, but {least} was already committed"),
+                format!("{slot} served read {ticket} from height {height}, but {min_height} was already committed"),
             );
         }
         Ok(())

@@ -41,14 +41,14 @@ impl IoContract {
     }
 
     /// Checks that exactly the first proposal of a term is for an opening block.
-    pub(super) fn check_proposal(&mut self, place: &Proposal) -> InvariantResult {
-        let well = place.opening != (self.opened == place.term);
-        self.opened = place.term;
-        if well {
+    pub(super) fn check_proposal(&mut self, proposal: &Proposal) -> InvariantResult {
+        let valid = proposal.opening != (self.opened == proposal.term);
+        self.opened = proposal.term;
+        if valid {
             return Ok(());
         }
-        let said = if place.opening { "a second" } else { "no" };
-        contract_violation("R-1", format!("term {} gets {said} opening block", place.term))
+        let count = if proposal.opening { "a second" } else { "no" };
+        contract_violation("R-1", format!("term {} gets {count} opening block", proposal.term))
     }
 
     /// Records the sizes of blocks that the engine sends, or counts as sent although the session has just ended.
@@ -88,13 +88,13 @@ impl IoContract {
         if self.failed {
             return contract_violation("P9", "the engine kept running after a failed write".to_owned());
         }
-        let most = window_bytes.saturating_add(self.largest);
-        match status.peers.iter().find(|(_, peer)| peer.in_flight > most) {
+        let limit = window_bytes.saturating_add(self.largest);
+        match status.peers.iter().find(|(_, peer)| peer.in_flight > limit) {
             Some((slot, peer)) => {
                 let bytes = peer.in_flight;
                 contract_violation(
                     "L4",
-                    format!("{bytes} bytes are in flight to {slot}, but the limit is {most}"),
+                    format!("{bytes} bytes are in flight to {slot}, but the limit is {limit}"),
                 )
             }
             None => Ok(()),

@@ -45,31 +45,40 @@ struct ObservedPeer {
 }
 
 impl LeaderContract {
-    /// Checks one step. `takes` is whether the engine now accepts proposals, and `full` whether its disk is full.
-    pub(super) fn check_step(&mut self, step: &EngineStep<'_>, takes: bool, full: bool) -> InvariantResult {
-        let asked = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
-        let answered = usize::from(matches!(step.cause, StepInput::Loaded));
-        self.pending_fetches = self.pending_fetches.saturating_sub(answered);
+    /// Checks one step. `accepts_proposals` describes the engine after the step.
+    pub(super) fn check_step(
+        &mut self,
+        step: &EngineStep<'_>,
+        accepts_proposals: bool,
+        disk_full: bool,
+    ) -> InvariantResult {
+        let is_fetch = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
+        let completed = usize::from(matches!(step.cause, StepInput::Loaded));
+        self.pending_fetches = self.pending_fetches.saturating_sub(completed);
         self.pending_fetches = self
             .pending_fetches
-            .saturating_add(step.outputs.iter().filter(asked).count());
+            .saturating_add(step.outputs.iter().filter(is_fetch).count());
         if step.after.role != Role::Leader {
-            let gone = step.before.role == Role::Leader && step.before.term == step.after.term;
-            return if gone { self.check_step_down(step) } else { Ok(()) };
+            let stepped_down = step.before.role == Role::Leader && step.before.term == step.after.term;
+            return if stepped_down {
+                self.check_step_down(step)
+            } else {
+                Ok(())
+            };
         }
         if self.term != step.after.term {
-            let (term, reads) = (step.after.term, self.pending_fetches);
+            let (term, fetches) = (step.after.term, self.pending_fetches);
             *self = Self {
                 term,
-                pending_fetches: reads,
+                pending_fetches: fetches,
                 ..Self::default()
             };
         }
-        self.observe_step(step, takes, full);
+        self.observe_step(step, accepts_proposals, disk_full);
         self.check_sends_promptly(step)?;
         match step.cause {
             StepInput::Tick => self.check_deadlines(step),
-            StepInput::Rejected(from, refusal, true) => self.check_skips_reported_blocks(step, *from, refusal),
+            StepInput::Rejected(from, rejection, true) => self.check_skips_reported_blocks(step, *from, rejection),
             _ => Ok(()),
         }
     }
@@ -80,41 +89,46 @@ impl LeaderContract {
         &self,
         step: &EngineStep<'_>,
         from: Slot,
-        refusal: &AppendRejection,
+        rejection: &AppendRejection,
     ) -> InvariantResult {
         let acknowledges = self.peers.get(&from).is_some_and(|peer| peer.acknowledges);
-        let shown = refusal.tip.height;
-        let tells = refusal.term == self.term && shown >= refusal.previous && !acknowledges;
+        let reported = rejection.tip.height;
+        let applies = rejection.term == self.term && reported >= rejection.previous && !acknowledges;
         let next = step.after.peers.get(&from).map(|peer| peer.next);
-        match next.filter(|next| tells && *next <= shown) {
+        match next.filter(|next| applies && *next <= reported) {
             Some(next) => contract_violation(
                 "R-16",
-                format!("{from} reported tip {shown}, but its next index is {next}"),
+                format!("{from} reported tip {reported}, but its next index is {next}"),
             ),
             None => Ok(()),
         }
     }
 
-    fn observe_step(&mut self, step: &EngineStep<'_>, takes: bool, full: bool) {
+    fn observe_step(&mut self, step: &EngineStep<'_>, accepts_proposals: bool, disk_full: bool) {
         let (now, status) = (step.now, step.after);
         // A clock jump or a pause invalidates the measured durations.
-        let leaps = now.since(self.last_step) > step.settings.election_max_ms;
+        let clock_jumped = now.since(self.last_step) > step.settings.election_max_ms;
         self.last_step = now;
         self.peers.retain(|slot, _| status.peers.contains_key(slot));
-        for (slot, found) in &status.peers {
+        for (slot, progress) in &status.peers {
             let peer = self.peers.entry(*slot).or_default();
             peer.acknowledges |= matches!(step.cause, StepInput::Accepted(from, _) if from == slot);
-            if found.matched > peer.matched {
+            if progress.matched > peer.matched {
                 peer.last_advance = Some(now);
             }
-            let same = found.matched == peer.matched && found.in_flight > 0 && !leaps;
-            peer.waiting_since = if same { peer.waiting_since.or(Some(now)) } else { None };
-            peer.matched = found.matched;
+            let stalled = progress.matched == peer.matched && progress.in_flight > 0 && !clock_jumped;
+            peer.waiting_since = if stalled {
+                peer.waiting_since.or(Some(now))
+            } else {
+                None
+            };
+            peer.matched = progress.matched;
         }
-        let behind = status.durable.height < status.commit.height && takes && !leaps;
+        let behind = status.durable.height < status.commit.height && accepts_proposals && !clock_jumped;
         self.behind = self.behind.or(Some(now)).filter(|_| behind);
-        let idle = status.tip == status.commit && !takes && !full && step.members.is_voter(status.slot);
-        self.idle = self.idle.or(Some(now)).filter(|_| idle && !leaps);
+        let idle =
+            status.tip == status.commit && !accepts_proposals && !disk_full && step.members.is_voter(status.slot);
+        self.idle = self.idle.or(Some(now)).filter(|_| idle && !clock_jumped);
     }
 
     /// A response that leaves nothing in flight must make the leader send the missing blocks or another probe.
@@ -143,23 +157,23 @@ impl LeaderContract {
         let (Some(peer), Some(before), Some(after)) = (self.peers.get_mut(&from), before, after) else {
             return Ok(());
         };
-        let answers = match step.cause {
+        let applies = match step.cause {
             StepInput::Accepted(_, term) => *term == self.term,
-            StepInput::Rejected(_, refusal, held) => {
-                let asked = before.next.previous() == Some(refusal.previous);
-                *held && asked && refusal.term == self.term && !peer.acknowledges
+            StepInput::Rejected(_, rejection, has_tip) => {
+                let probed = before.next.previous() == Some(rejection.previous);
+                *has_tip && probed && rejection.term == self.term && !peer.acknowledges
             }
             _ => false,
         };
-        if !answers {
+        if !applies {
             return Ok(());
         }
         peer.sent &= after.matched <= before.matched && after.next <= before.next;
-        let lacks = after.next <= step.after.tip.height && after.in_flight == 0;
-        let asked = step
+        let lacks_blocks = after.next <= step.after.tip.height && after.in_flight == 0;
+        let probed = step
             .sent_messages()
             .any(|(to, message)| to == from && matches!(message, Message::Append(_)));
-        if lacks && !peer.sent && !asked && self.pending_fetches == 0 {
+        if lacks_blocks && !peer.sent && !probed && self.pending_fetches == 0 {
             let next = after.next;
             return contract_violation(
                 "R-7",
@@ -170,19 +184,22 @@ impl LeaderContract {
     }
 
     fn check_deadlines(&self, step: &EngineStep<'_>) -> InvariantResult {
-        let (now, longest) = (step.now, step.settings.election_max_ms);
-        let lost = |peer: &ObservedPeer| peer.waiting_since.is_some_and(|since| now.since(since) > longest);
+        let (now, election_max_ms) = (step.now, step.settings.election_max_ms);
+        let lost = |peer: &ObservedPeer| {
+            peer.waiting_since
+                .is_some_and(|since| now.since(since) > election_max_ms)
+        };
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
             return contract_violation(
                 "R-13",
                 format!("blocks in flight to {slot} were lost and not sent again"),
             );
         }
-        let limit = longest.saturating_mul(3);
+        let limit = election_max_ms.saturating_mul(3);
         if self.idle.is_some_and(|since| now.since(since) > limit) {
             return contract_violation("V-12", format!("the leader has refused proposals for {limit} ms"));
         }
-        let limit = step.settings.stall_ms.saturating_mul(2).saturating_add(longest);
+        let limit = step.settings.stall_ms.saturating_mul(2).saturating_add(election_max_ms);
         if self.behind.is_some_and(|since| now.since(since) > limit) {
             let detail = format!("the leader's disk has lagged behind the commit height for {limit} ms");
             return contract_violation("D-9", detail);
@@ -192,13 +209,13 @@ impl LeaderContract {
 
     /// On a tick, a leader may step down only if no quorum is responding or making progress.
     fn check_step_down(&self, step: &EngineStep<'_>) -> InvariantResult {
-        let lately = |slot: Slot| {
-            let rose = self.peers.get(&slot).and_then(|peer| peer.last_advance);
-            rose.is_some_and(|rose| step.now.since(rose) < step.settings.election_min_ms)
+        let advanced_recently = |slot: Slot| {
+            let advanced_at = self.peers.get(&slot).and_then(|peer| peer.last_advance);
+            advanced_at.is_some_and(|advanced_at| step.now.since(advanced_at) < step.settings.election_min_ms)
         };
-        let own = step.after.slot;
-        let gets_on = quorum::is_quorum(step.members, |slot| slot == own || lately(slot));
-        if gets_on && matches!(step.cause, StepInput::Tick) {
+        let own_slot = step.after.slot;
+        let quorum_progressing = quorum::is_quorum(step.members, |slot| slot == own_slot || advanced_recently(slot));
+        if quorum_progressing && matches!(step.cause, StepInput::Tick) {
             return contract_violation(
                 "P-6",
                 "the leader stepped down although a quorum is making progress".to_owned(),

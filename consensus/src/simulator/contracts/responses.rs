@@ -13,14 +13,14 @@ use crate::output::{LogOperation, Output};
 pub(super) fn check_responses(step: &EngineStep<'_>) -> InvariantResult {
     match step.cause {
         StepInput::Void(rule) if !step.first => check_no_effect(step, rule),
-        StepInput::Append(contact) => {
+        StepInput::Append(append) => {
             for (_, message) in step.sent_messages() {
-                if let Message::Rejected(refusal) = message {
-                    check_read_token_echo(step, contact, refusal)?;
-                    check_reported_tip(step, contact, refusal)?;
+                if let Message::Rejected(rejection) = message {
+                    check_read_token_echo(step, append, rejection)?;
+                    check_reported_tip(step, append, rejection)?;
                 }
             }
-            check_conflict_not_followed(step, contact)
+            check_conflict_not_followed(step, append)
         }
         _ => Ok(()),
     }
@@ -28,57 +28,64 @@ pub(super) fn check_responses(step: &EngineStep<'_>) -> InvariantResult {
 
 /// Checks that a stale message causes no output, except for a write of piggybacked records that were already due.
 fn check_no_effect(step: &EngineStep<'_>, rule: &'static str) -> InvariantResult {
-    let waited = |done: &LogOperation<_>| {
+    let is_piggybacked = |operation: &LogOperation<_>| {
         matches!(
-            done,
+            operation,
             LogOperation::Remember { .. } | LogOperation::CommitHint(_) | LogOperation::Watermark(_)
         )
     };
-    let other = |output: &&Output<_>| match output {
-        Output::Persist { operations, .. } => !operations.iter().all(waited),
+    let is_effect = |output: &&Output<_>| match output {
+        Output::Persist { operations, .. } => !operations.iter().all(is_piggybacked),
         _ => true,
     };
-    match step.outputs.iter().find(other) {
+    match step.outputs.iter().find(is_effect) {
         Some(output) => contract_violation(rule, format!("a message that should be ignored caused {output:?}")),
         None => Ok(()),
     }
 }
 
-fn check_read_token_echo(step: &EngineStep<'_>, contact: &AppendSummary, refusal: &AppendRejection) -> InvariantResult {
+fn check_read_token_echo(
+    step: &EngineStep<'_>,
+    append: &AppendSummary,
+    rejection: &AppendRejection,
+) -> InvariantResult {
     let role = step.after.role;
-    let takes_part = !matches!(role, Role::Waiting | Role::Recovering);
-    if refusal.read_token == 0 || (takes_part && refusal.term == contact.term) {
+    let is_active = !matches!(role, Role::Waiting | Role::Recovering);
+    if rejection.read_token == 0 || (is_active && rejection.term == append.term) {
         return Ok(());
     }
-    let (asked, own) = (contact.term, refusal.term);
+    let (append_term, own_term) = (append.term, rejection.term);
     contract_violation(
         "C-2r",
-        format!("a {role:?} in term {own} echoed the read token of an Append from term {asked}"),
+        format!("a {role:?} in term {own_term} echoed the read token of an Append from term {append_term}"),
     )
 }
 
 /// Reporting a divergent tip would make the leader probe ever lower, for blocks that both logs have (D-8, D-10).
-fn check_reported_tip(step: &EngineStep<'_>, contact: &AppendSummary, refusal: &AppendRejection) -> InvariantResult {
-    let fits = contact.held == Some(contact.previous) && contact.term >= step.before.term;
-    let shared = contact.last.height.max(step.after.commit.height);
-    if !fits || refusal.tip.height <= shared {
+fn check_reported_tip(step: &EngineStep<'_>, append: &AppendSummary, rejection: &AppendRejection) -> InvariantResult {
+    let logs_match = append.held == Some(append.previous) && append.term >= step.before.term;
+    let shared = append.last.height.max(step.after.commit.height);
+    if !logs_match || rejection.tip.height <= shared {
         return Ok(());
     }
-    let (shown, previous) = (refusal.tip, contact.previous);
+    let (reported, previous) = (rejection.tip, append.previous);
     contract_violation(
         "R-16",
-        format!("reported tip {shown} although the leader's {previous} matches"),
+        format!("reported tip {reported} although the leader's {previous} matches"),
     )
 }
 
-fn check_conflict_not_followed(step: &EngineStep<'_>, contact: &AppendSummary) -> InvariantResult {
-    let (from, shown) = (contact.from, contact.previous);
-    let heard = contact.term == step.after.term && shown.term <= contact.term && contact.last == shown;
-    let contradicts = contact.held.filter(|held| held.term == shown.term && *held != shown);
-    match contradicts.filter(|_| heard && step.after.leader == Some(from)) {
+fn check_conflict_not_followed(step: &EngineStep<'_>, append: &AppendSummary) -> InvariantResult {
+    let (from, received) = (append.from, append.previous);
+    let is_current_heartbeat =
+        append.term == step.after.term && received.term <= append.term && append.last == received;
+    let conflicting = append
+        .held
+        .filter(|held| held.term == received.term && *held != received);
+    match conflicting.filter(|_| is_current_heartbeat && step.after.leader == Some(from)) {
         Some(held) => contract_violation(
             "H-1",
-            format!("follows {from}, which presented {shown} in conflict with {held}"),
+            format!("follows {from}, which presented {received} in conflict with {held}"),
         ),
         None => Ok(()),
     }

@@ -33,9 +33,9 @@ pub(super) struct StartupContract {
 }
 
 impl StartupContract {
-    pub(super) fn new(lacks: bool) -> Self {
+    pub(super) fn new(recovery_on_disk: bool) -> Self {
         Self {
-            recovery_on_disk: lacks,
+            recovery_on_disk,
             recovered: false,
             claimed: false,
             answered: BTreeSet::new(),
@@ -46,10 +46,10 @@ impl StartupContract {
 
     pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         let role = step.after.role;
-        let apart = matches!(role, Role::Waiting | Role::Recovering);
-        if let StepInput::Welcome(from, takes_part) = step.cause {
+        let inactive = matches!(role, Role::Waiting | Role::Recovering);
+        if let StepInput::Welcome(from, is_active) = step.cause {
             self.answered.insert(*from);
-            self.active_peers.extend(takes_part.then_some(*from));
+            self.active_peers.extend(is_active.then_some(*from));
         }
         for (to, message) in step.sent_messages() {
             if matches!(message, Message::Hello(_)) {
@@ -64,7 +64,7 @@ impl StartupContract {
                     (self.recovery_on_disk, self.recovered) = (false, true);
                     self.check_enough_active_peers(step)?;
                 }
-                LogOperation::SetVote(record) if apart && record.voted_for.is_none() => {
+                LogOperation::SetVote(record) if inactive && record.voted_for.is_none() => {
                     if matches!(step.cause, StepInput::Tick | StepInput::Welcome(..)) {
                         let detail = format!(
                             "the vote in term {} is free again, although it may have been cast",
@@ -76,7 +76,7 @@ impl StartupContract {
                 _ => {}
             }
         }
-        if !apart && self.recovery_on_disk {
+        if !inactive && self.recovery_on_disk {
             return contract_violation("D-10", format!("a {role:?} has an unfinished recovery on disk"));
         }
         if role == Role::Recovering && !self.recovery_on_disk && !self.recovered {
@@ -102,12 +102,12 @@ impl StartupContract {
     }
 
     fn check_hello_resent(&self, step: &EngineStep<'_>) -> InvariantResult {
-        let patience = step.settings.heartbeat_ms.saturating_mul(2);
+        let timeout_ms = step.settings.heartbeat_ms.saturating_mul(2);
         let voters = step.members.voters.union(&step.members.outgoing);
         let mut silent = voters.filter(|slot| step.sessions.contains_key(slot) && !self.answered.contains(slot));
         let late = |slot: &&Slot| {
-            let asked = self.asked.get(slot);
-            asked.is_some_and(|asked| step.now.since(*asked) > patience)
+            let sent_at = self.asked.get(slot);
+            sent_at.is_some_and(|sent_at| step.now.since(*sent_at) > timeout_ms)
         };
         match silent.find(late) {
             Some(slot) => contract_violation("D-10", format!("Hello is not sent again to voter {slot}")),

@@ -17,27 +17,27 @@ use crate::output::{LogOperation, Output};
 pub(super) struct StorageContract {
     signed: Option<(Term, BlockId)>,
     /// The correct hash at each height that was reported as corrupt.
-    damaged: BTreeMap<Height, Hash>,
+    corrupt: BTreeMap<Height, Hash>,
 }
 
 impl StorageContract {
     pub(super) fn new(signed: Option<(Term, BlockId)>) -> Self {
         Self {
             signed,
-            damaged: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
         }
     }
 
     /// Records that the host could not read the block with this height and hash.
-    pub(super) fn damaged(&mut self, height: Height, hash: Hash) {
-        self.damaged.insert(height, hash);
+    pub(super) fn record_corruption(&mut self, height: Height, hash: Hash) {
+        self.corrupt.insert(height, hash);
     }
 
     pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
         for operation in step.log_operations() {
             match operation {
                 LogOperation::Signed { view, block } => self.check_signature_order(*view, *block)?,
-                LogOperation::Restore(block) if self.damaged.get(&block.id.height) != Some(&block.id.hash) => {
+                LogOperation::Restore(block) if self.corrupt.get(&block.id.height) != Some(&block.id.hash) => {
                     return contract_violation(
                         "R-18",
                         format!("{} was written in place of a different block", block.id),
@@ -56,8 +56,9 @@ impl StorageContract {
                     sync: false,
                     ..
                 } => {
-                    let remembers = |done: &LogOperation<_>| matches!(done, LogOperation::Remember { .. });
-                    if operations.iter().any(remembers) {
+                    let is_peer_watermark =
+                        |operation: &LogOperation<_>| matches!(operation, LogOperation::Remember { .. });
+                    if operations.iter().any(is_peer_watermark) {
                         return contract_violation("D-10", "a peer's promise was written without an fsync".to_owned());
                     }
                 }
@@ -68,9 +69,9 @@ impl StorageContract {
     }
 
     fn check_signature_order(&mut self, view: Term, block: BlockId) -> InvariantResult {
-        let place = |(view, id): (Term, BlockId)| (view, id.height);
+        let position = |(view, id): (Term, BlockId)| (view, id.height);
         let before = self.signed.replace((view, block));
-        match before.filter(|last| *last != (view, block) && place(*last) >= (view, block.height)) {
+        match before.filter(|last| *last != (view, block) && position(*last) >= (view, block.height)) {
             Some((last, id)) => contract_violation(
                 "H-5",
                 format!("signed {block} in term {view} after {id} in term {last}"),

@@ -41,14 +41,15 @@ impl VotingContract {
         }
         for (to, message) in step.sent_messages() {
             match (message, step.cause) {
-                (Message::VoteAnswer(answer) | Message::PreVoteAnswer(answer), StepInput::Request(from, request))
-                    if answer.granted && to == *from =>
-                {
+                (
+                    Message::VoteAnswer(response) | Message::PreVoteAnswer(response),
+                    StepInput::Request(from, request),
+                ) if response.granted && to == *from => {
                     self.check_grant(step, to, request)?;
                 }
                 (Message::RequestVote(request), cause) if request.transfer => check_transfer_campaign(step, cause)?,
-                (Message::Accepted(_) | Message::Rejected(_), StepInput::Append(contact))
-                    if step.after.leader == Some(contact.from) && contact.term == step.after.term =>
+                (Message::Accepted(_) | Message::Rejected(_), StepInput::Append(append))
+                    if step.after.leader == Some(append.from) && append.term == step.after.term =>
                 {
                     self.leader_heard = Some(step.now);
                 }
@@ -59,9 +60,12 @@ impl VotingContract {
     }
 
     fn check_grant(&self, step: &EngineStep<'_>, to: Slot, request: &VoteRequest) -> InvariantResult {
-        let (shown, own) = (request.last, step.before.tip);
-        if (shown.term, shown.height) < (own.term, own.height) {
-            return contract_violation("V-6", format!("voted for {to}, whose tip {shown} is behind {own}"));
+        let (candidate_tip, own_tip) = (request.last, step.before.tip);
+        if (candidate_tip.term, candidate_tip.height) < (own_tip.term, own_tip.height) {
+            return contract_violation(
+                "V-6",
+                format!("voted for {to}, whose tip {candidate_tip} is behind {own_tip}"),
+            );
         }
         if self.suspects.get(&to).is_some_and(|until| step.now < *until) {
             return contract_violation(
@@ -69,10 +73,12 @@ impl VotingContract {
                 format!("voted for {to}, which has just presented a conflicting block"),
             );
         }
-        let least = step.settings.election_min_ms;
+        let election_min_ms = step.settings.election_min_ms;
         let follows = step.before.leader.is_some_and(|leader| leader != to);
-        let lives = self.leader_heard.is_some_and(|heard| step.now.since(heard) < least);
-        if !request.transfer && (step.before.role == Role::Leader || (follows && lives)) {
+        let leader_is_live = self
+            .leader_heard
+            .is_some_and(|heard| step.now.since(heard) < election_min_ms);
+        if !request.transfer && (step.before.role == Role::Leader || (follows && leader_is_live)) {
             let leader = step.before.leader;
             return contract_violation("V-10", format!("voted for {to} while leader {leader:?} is alive"));
         }
@@ -82,7 +88,11 @@ impl VotingContract {
 
 fn check_transfer_campaign(step: &EngineStep<'_>, cause: &StepInput) -> InvariantResult {
     match cause {
-        StepInput::Order(from, order) if step.before.leader == Some(*from) && order.term == step.before.term => Ok(()),
+        StepInput::Order(from, timeout_now)
+            if step.before.leader == Some(*from) && timeout_now.term == step.before.term =>
+        {
+            Ok(())
+        }
         _ => contract_violation(
             "V-12",
             format!("skipped the pre-vote without its leader's request, on {cause:?}"),
