@@ -9,7 +9,8 @@ use clap::Args;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
-use quipu_ledger::receipt::{Receipt, VerifiedReceipt};
+use quipu_ledger::block::Block;
+use quipu_ledger::receipt::{Receipt, VerifiedReceipt, VerifyPolicy};
 use serde_json::json;
 
 use super::{proven_json, proven_text};
@@ -48,7 +49,11 @@ impl Get {
         let session = Session::open(global, &self.identity)?;
         session.expect_certificates()?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |timeout| self.verify(&session, self.fetch_receipt(&session, timeout).await?);
+        let fetch = async |timeout| {
+            let bytes = self.fetch_receipt(&session, timeout).await?;
+            let policy = certification::verify_policy(self.trust, self.max_age);
+            verify(bytes, TransactionId(self.id), &session.genesis.block(), &policy)
+        };
         let (proven, bytes) = session
             .run(certification::fetch_fresh(&session, self.max_age, timeout, fetch))?
             .map_err(|error| certification::verification_error("the node's response", "receipt", &error))?;
@@ -64,20 +69,6 @@ impl Get {
         );
         let text = format!("receipt       {file}, {length} bytes\n{}", proven_text(&proven));
         output.done(&json, text, format!("the receipt was written to {file}"))
-    }
-
-    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedReceipt, Vec<u8>)>, CliError> {
-        let receipt = Receipt::decode(&bytes).map_err(|error| {
-            CliError::general(
-                "protocol",
-                format!("the node sent a receipt that cannot be decoded: {error}"),
-            )
-        })?;
-        let verdict = receipt.verify(
-            &session.genesis.block(),
-            &certification::verify_policy(self.trust, self.max_age),
-        );
-        Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
     }
 
     async fn fetch_receipt(&self, session: &Session, timeout: Duration) -> Result<Vec<u8>, CliError> {
@@ -96,5 +87,62 @@ impl Get {
             }
             other => Err(unexpected_response(&other)),
         }
+    }
+}
+
+/// Verifies a receipt that a node has sent, and that it is the receipt of transaction `id`.
+fn verify(
+    bytes: Vec<u8>,
+    id: TransactionId,
+    genesis: &Block,
+    policy: &VerifyPolicy,
+) -> Result<ProofResult<(VerifiedReceipt, Vec<u8>)>, CliError> {
+    let receipt = Receipt::decode(&bytes).map_err(|error| {
+        CliError::general(
+            "protocol",
+            format!("the node sent a receipt that cannot be decoded: {error}"),
+        )
+    })?;
+    let verified = match receipt.verify(genesis, policy) {
+        Ok(verified) => verified,
+        Err(error) => return Ok(Err(error.into())),
+    };
+    let other = verified.transaction.id();
+    if other != id {
+        let message = format!("the node sent the receipt of transaction {other} instead of {id}");
+        return Err(CliError::new(ExitKind::Verification, "protocol", message).hint("ask another node with --contact"));
+    }
+    Ok(Ok((verified, bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Regression: any valid receipt was accepted, and saved under the id that the user had asked for.
+    #[test]
+    fn a_valid_receipt_of_another_transaction_is_refused() {
+        let vectors: Value = serde_json::from_str(include_str!("../../../../../ledger/vectors.json")).unwrap();
+        let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
+        let genesis = Block::decode(&bytes(&vectors["blocks"][0]["block"])).unwrap();
+        let sample = &vectors["receipts"][0];
+        let check = |id| {
+            verify(
+                bytes(&sample["receipt"]),
+                TransactionId(id),
+                &genesis,
+                &VerifyPolicy::default(),
+            )
+        };
+
+        assert!(matches!(
+            check(sample["id"].as_str().unwrap().parse().unwrap()),
+            Ok(Ok(_))
+        ));
+        let refused = check(Hash::ZERO).err().unwrap();
+        assert_eq!(refused.exit, ExitKind::Verification);
+        assert!(refused.message.contains("instead of 0000"), "{refused:?}");
     }
 }
