@@ -112,3 +112,16 @@ fn standard_input_is_checked_whole_then_sent_and_can_be_resumed() {
         assert_eq!(network.quipu(&["get", key]).expect(0).json()["value"], value);
     }
 }
+
+/// Regression: the hint named `--key`, which is the key's field in this command.
+#[test]
+fn a_missing_key_file_is_asked_for_by_the_option_that_import_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let genesis = concat!(env!("CARGO_MANIFEST_DIR"), "/../genesis/tests/golden/genesis.golden");
+    let refused = quipu(
+        dir.path(),
+        &["tx", "import", "rows.csv", "--key", "id", "--network", genesis],
+    )
+    .expect(2);
+    assert!(refused.err.contains("with --identity or QUIPU_KEY"), "{}", refused.err);
+}

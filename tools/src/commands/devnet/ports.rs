@@ -37,7 +37,7 @@ impl ReservedPort {
                 });
             }
         }
-        let last = FIRST_PORT.saturating_add(PORT_COUNT);
+        let last = FIRST_PORT.saturating_add(PORT_COUNT).saturating_sub(1);
         Err(CliError::general(
             "no_port",
             format!("no free port was found from {FIRST_PORT} to {last} on 127.0.0.1"),

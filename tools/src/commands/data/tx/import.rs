@@ -20,7 +20,7 @@ use super::signed_file::{SignedFileReader, SignedFileWriter};
 use super::submit::current_executed_height;
 use super::wait::WaitArgs;
 use crate::args::{GlobalArgs, IdentityArgs, path_parser};
-use crate::error::{CliError, ExitKind};
+use crate::error::{CliError, ExitKind, KEY_OPTION};
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
@@ -65,6 +65,14 @@ pub(crate) struct Import {
 
 impl Import {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        // Hints that all commands share call the key file `--key`, which here is a field of the records.
+        self.import(global, output).map_err(|error| {
+            let hint = error.hint.replace(KEY_OPTION, "--identity or QUIPU_KEY");
+            error.hint(hint)
+        })
+    }
+
+    fn import(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if self.dry_run {
             let report = self.check_input(&RecordInput::open(&self.file)?, output)?;
             return output.data(&report.json(), report.text());
