@@ -244,7 +244,7 @@ fn damaged_bytes_are_never_served_and_only_logs_shorten() {
     let whole = (0..50).find_map(|_| whole(&script)).expect("a log grows");
     let (image, last) = (&whole.image, whole.last);
     assert_eq!(read(&reference, image, last, last), Ok(Outcome::Harmless));
-    let some = usize::try_from(super::number("QUIPU_DAMAGES", super::by_tier(1, 3))).unwrap();
+    let some = usize::try_from(super::number("QUIPU_DAMAGES", quipu_testkit::by_tier(1, 3))).unwrap();
     let mut work = Vec::new();
     for (name, bytes) in image {
         let weight = if [".log", "MANIFEST"].contains(&kind(name)) {
