@@ -249,20 +249,20 @@ fn run_sequentially<'b>(plan: &ExecutionPlan<'b>, mut cells: Vec<KeyCell<'b>>) -
     let outputs = outputs.collect();
     let mut difference = LtHash::new();
     for slot in &cells {
-        slot.update_state_hash(plan.digesting, &mut difference);
+        slot.update_state_hash(plan.digest_mode, &mut difference);
     }
     BlockOutput {
-        settled: outputs,
-        slots: cells,
+        outputs,
+        cells,
         difference,
     }
 }
 
 fn collect_effects<'b>(plan: ExecutionPlan<'b>, output: BlockOutput<'b>) -> Effects<'b> {
-    let written = output.slots.into_iter().filter(|slot| !slot.written.is_empty());
+    let written = output.cells.into_iter().filter(|slot| !slot.written.is_empty());
     Effects {
-        results: output.settled.iter().map(|transaction| transaction.result).collect(),
-        leaves: output.settled.iter().map(|transaction| transaction.leaf).collect(),
+        results: output.outputs.iter().map(|transaction| transaction.result).collect(),
+        leaves: output.outputs.iter().map(|transaction| transaction.leaf).collect(),
         changes: written.map(KeyChange::from).collect(),
         difference: output.difference,
         first: plan.first,
@@ -275,7 +275,7 @@ impl<'b> From<KeyCell<'b>> for KeyChange<'b> {
         Self {
             key: slot.key,
             before: slot.before,
-            after: slot.now,
+            after: slot.after,
             written: slot.written,
         }
     }

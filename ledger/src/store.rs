@@ -82,7 +82,7 @@ struct StoreInner {
     chain_subtrees: Mutex<ChainSubtrees>,
     blob_gc: Mutex<BlobGc>,
     /// Whether the log had a corrupt tail when the store was opened.
-    cut_at_opening: bool,
+    had_corrupt_tail: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -178,7 +178,10 @@ impl Store {
         let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
         let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
-        let log::repair::LogEnd { tip, damaged } = log::repair::read_end(&database, executed)?;
+        let log::repair::LogEnd {
+            tip,
+            has_corrupt_tail: damaged,
+        } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {
             log::repair::truncate_corrupt_tail(&database, tip)?;
         }
@@ -201,7 +204,7 @@ impl Store {
             executor_exists: AtomicBool::new(false),
             chain_subtrees: Mutex::default(),
             blob_gc: Mutex::default(),
-            cut_at_opening: damaged,
+            had_corrupt_tail: damaged,
             database,
         })))
     }
@@ -228,7 +231,7 @@ impl Store {
     /// was truncated (or is ignored, if the store is read-only).
     #[must_use]
     pub fn had_corrupt_tail(&self) -> bool {
-        self.0.cut_at_opening
+        self.0.had_corrupt_tail
     }
 
     /// The reason why the store rejects writes, if a write has failed or the store is closed.

@@ -104,7 +104,7 @@ fn run_with(
     let copy = match RawStore::open(dir, scratch.path()) {
         Ok(copy) => copy,
         Err(RawOpenError::Error(error)) => return Err(error),
-        Err(RawOpenError::Damage(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding])),
+        Err(RawOpenError::Corrupt(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding])),
     };
     let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, snapshot_check, progress);
     copy.check_environment()?;
@@ -145,8 +145,8 @@ fn audit_copy(
     audit.replay = replay.transpose()?;
     audit.copy = Some(copy);
     audit.snapshot_check = snapshot_check.take();
-    audit.stored_at = stored_at;
-    audit.report.executed = audit.stored_at.unwrap_or_default();
+    audit.executed_height = stored_at;
+    audit.report.executed = audit.executed_height.unwrap_or_default();
     audit.verify_blocks()?;
     audit.check_side_data();
     *snapshot_check = audit.snapshot_check.take();

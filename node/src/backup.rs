@@ -35,8 +35,8 @@ pub struct BackupService(Arc<Inner>);
 struct Inner {
     store: Store,
     status: Arc<SharedStatus>,
-    folder: BackupDir,
-    last: watch::Sender<Option<BackupJob>>,
+    backup_dir: BackupDir,
+    last_job: watch::Sender<Option<BackupJob>>,
 }
 
 /// The most recently started backup.
@@ -65,8 +65,8 @@ impl BackupService {
         Self(Arc::new(Inner {
             store,
             status,
-            folder: backup_dir,
-            last,
+            backup_dir,
+            last_job: last,
         }))
     }
 
@@ -76,7 +76,7 @@ impl BackupService {
         if let Err(error) = tokio::task::block_in_place(|| self.0.authorise(caller)) {
             return ResponseBody::Unavailable(error);
         }
-        let mut last = self.0.last.subscribe();
+        let mut last = self.0.last_job.subscribe();
         if self.try_claim(id) {
             self.spawn(id);
         }
@@ -93,7 +93,7 @@ impl BackupService {
 
     /// Records `id` as the running backup and returns true, unless it is the latest id or a backup is running.
     fn try_claim(&self, id: [u8; 16]) -> bool {
-        self.0.last.send_if_modified(|last| {
+        self.0.last_job.send_if_modified(|last| {
             let is_new = !last.as_ref().is_some_and(|job| job.id == id || job.is_running());
             if is_new {
                 let state = BackupState::Running { done: 0, total: 0 };
@@ -120,13 +120,16 @@ impl BackupService {
 
 impl Inner {
     fn publish_state(&self, id: [u8; 16], state: BackupState) {
-        self.last.send_replace(Some(BackupJob { id, state }));
+        self.last_job.send_replace(Some(BackupJob { id, state }));
     }
 
     fn create_backup(&self, id: [u8; 16]) -> BackupState {
         let node = self.status.get().name;
         let progress = &mut |done, total| self.publish_state(id, BackupState::Running { done, total });
-        match self.folder.create_backup(&self.store, &node, clock::wall(), progress) {
+        match self
+            .backup_dir
+            .create_backup(&self.store, &node, clock::wall(), progress)
+        {
             Ok((dir, manifest)) => {
                 let standing = manifest.standing;
                 tracing::info!(dir = %dir.display(), tip = %standing.tip, "backup created");

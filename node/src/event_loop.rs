@@ -85,7 +85,7 @@ struct OutboundFrame {
 pub struct EventLoop {
     replica: Replica,
     handles: Handles,
-    ticks: MonotonicClock,
+    clock: MonotonicClock,
     barrier: DurabilityBarrier<OutboundFrame>,
     timestamps: InFlightTimestamps,
     /// When the current iteration began.
@@ -93,12 +93,12 @@ pub struct EventLoop {
     /// When a batch of transactions was last accepted.
     last_batch_at: Instant,
     /// When the links were last checked for a backlog.
-    sampled: Instant,
+    links_sampled_at: Instant,
     next_ticket: u64,
     /// The clients that wait for a transaction's result or for a membership change to start, oldest first.
     submitters: BTreeMap<Ticket, Responder>,
     readers: HashMap<Ticket, oneshot::Sender<bool>>,
-    stop: Option<PendingShutdown>,
+    shutdown: Option<PendingShutdown>,
     /// Whether the node must restart to use another key.
     must_restart: bool,
     /// The role, term and leader that were last logged.
@@ -123,17 +123,17 @@ impl EventLoop {
     pub fn new(replica: Replica, ticks: MonotonicClock, handles: Handles) -> Self {
         Self {
             replica,
-            ticks,
+            clock: ticks,
             barrier: DurabilityBarrier::default(),
             timestamps: InFlightTimestamps::new(Arc::clone(&handles.stages)),
             iteration_start: Instant::now(),
             last_batch_at: Instant::now(),
-            sampled: Instant::now(),
+            links_sampled_at: Instant::now(),
             handles,
             next_ticket: 0,
             submitters: BTreeMap::new(),
             readers: HashMap::new(),
-            stop: None,
+            shutdown: None,
             must_restart: false,
             logged_role: None,
             clock_wrong: false,
@@ -145,9 +145,9 @@ impl EventLoop {
     /// # Errors
     /// Returns the reason if the node halted because of a failure.
     pub fn run(mut self, inbox: &Inbox) -> Result<ExitReason, String> {
-        let mut last_tick = self.ticks.now();
+        let mut last_tick = self.clock.now();
         loop {
-            let batch = inbox.wait(self.ticks.until(last_tick, TICK_MS), self.can_accept_transactions());
+            let batch = inbox.wait(self.clock.until(last_tick, TICK_MS), self.can_accept_transactions());
             let EventBatch { events, admitted } =
                 batch.ok_or("all threads that send events to the event loop have exited")?;
             self.iteration_start = Instant::now();
@@ -158,7 +158,7 @@ impl EventLoop {
                 self.last_batch_at = self.iteration_start;
                 input_count = input_count.saturating_add(self.submit(admitted, &mut actions));
             }
-            let now = self.ticks.now();
+            let now = self.clock.now();
             if now.0.saturating_sub(last_tick.0) >= TICK_MS {
                 last_tick = now;
                 self.sample_links();
@@ -192,10 +192,10 @@ impl EventLoop {
 
     /// Tells the replica which peers have not responded only because their link is slow.
     fn sample_links(&mut self) {
-        if self.iteration_start.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
-            self.sampled = self.iteration_start;
+        if self.iteration_start.saturating_duration_since(self.links_sampled_at) >= SAMPLE_INTERVAL {
+            self.links_sampled_at = self.iteration_start;
             for peer in self.handles.peers.busy(self.iteration_start) {
-                self.replica.link_is_busy(self.ticks.now(), peer);
+                self.replica.link_is_busy(self.clock.now(), peer);
             }
         }
     }
@@ -209,7 +209,7 @@ impl EventLoop {
     fn step_replica(&mut self, event: Event, actions: &mut Vec<Action>) {
         let mut entropy = SystemEntropy;
         let mut context = StepContext {
-            now: self.ticks.now(),
+            now: self.clock.now(),
             wall: clock::wall(),
             entropy: &mut entropy,
         };
@@ -254,9 +254,9 @@ impl EventLoop {
 
     /// Starts a graceful shutdown. A leader transfers leadership first.
     fn begin_shutdown(&mut self, exit_reason: ExitReason, actions: &mut Vec<Action>) {
-        let until = self.ticks.now().0.saturating_add(LEADERSHIP_TRANSFER_TIMEOUT_MS);
+        let until = self.clock.now().0.saturating_add(LEADERSHIP_TRANSFER_TIMEOUT_MS);
         let reason = Ok(exit_reason);
-        self.stop.get_or_insert(PendingShutdown { until, reason });
+        self.shutdown.get_or_insert(PendingShutdown { until, reason });
         self.step_replica(Event::Stop, actions);
     }
 
@@ -429,12 +429,12 @@ impl EventLoop {
 
     /// Halts the node. Only the first reason is kept, because later failures are its consequences.
     fn halt(&mut self, reason: String) {
-        if matches!(self.stop, Some(PendingShutdown { reason: Err(_), .. })) {
+        if matches!(self.shutdown, Some(PendingShutdown { reason: Err(_), .. })) {
             tracing::debug!(reason, "further failure while halting");
             return;
         }
         tracing::error!(reason, "fatal error; halting the node");
-        self.stop = Some(PendingShutdown {
+        self.shutdown = Some(PendingShutdown {
             until: 0,
             reason: Err(reason),
         });
@@ -445,10 +445,10 @@ impl EventLoop {
     fn poll_exit(&mut self, now: u64) -> Option<Result<ExitReason, String>> {
         let can_transfer = self.replica.can_transfer_leadership();
         let due = self
-            .stop
+            .shutdown
             .as_ref()
             .is_some_and(|stop| stop.reason.is_err() || !can_transfer || now >= stop.until);
-        due.then(|| self.stop.take().map_or(Ok(ExitReason::Stopped), |stop| stop.reason))
+        due.then(|| self.shutdown.take().map_or(Ok(ExitReason::Stopped), |stop| stop.reason))
     }
 }
 

@@ -13,12 +13,10 @@ pub mod equivocation;
 pub mod fork;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use quipu_client::protocol::MisbehavingNode;
@@ -46,7 +44,7 @@ const MAX_PENDING_HEADERS: usize = 16;
 /// The prefix of evidence file names.
 const PREFIX: &str = "evidence-";
 /// The suffix of a file that holds the signed manifest of an invalid snapshot.
-const IMAGE: &str = "false_image";
+const INVALID_SNAPSHOT_SUFFIX: &str = "false_image";
 
 /// The evidence files of a node, and the candidates that are waiting for proof.
 pub struct EvidenceFiles {
@@ -228,7 +226,7 @@ fn is_evidence(path: &Path) -> bool {
 
 /// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
 pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), EvidenceFilesError> {
-    let path = dir.join(format!("{PREFIX}{by}-{IMAGE}"));
+    let path = dir.join(format!("{PREFIX}{by}-{INVALID_SNAPSHOT_SUFFIX}"));
     atomic_file::write(&path, &signed.encode(), WriteOptions::default()).map_err(|source| {
         EvidenceFilesError::File {
             path: path.clone(),

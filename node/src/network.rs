@@ -197,8 +197,8 @@ pub struct Network {
     clients: Arc<ClientConnections>,
     closing: watch::Sender<Option<CloseCode>>,
     /// Closes when the last network task has exited.
-    ended: mpsc::Receiver<()>,
-    drain: Duration,
+    tasks_exited: mpsc::Receiver<()>,
+    drain_timeout: Duration,
 }
 
 impl Network {
@@ -237,7 +237,7 @@ impl Network {
             directory,
             events: peer_events,
             peers: peers.clone(),
-            calls: handler,
+            handler,
             clients: Arc::clone(&clients),
             closing: closed,
             _alive: alive,
@@ -251,8 +251,8 @@ impl Network {
             peers,
             clients,
             closing,
-            ended: tasks_exited,
-            drain: drain_timeout,
+            tasks_exited,
+            drain_timeout,
         })
     }
 
@@ -285,7 +285,11 @@ impl Network {
     /// Every session still reports its `Down`, unless the event queue stays full for 200 ms.
     pub async fn close(mut self, code: CloseCode) {
         self.closing.send_replace(Some(code));
-        let _ = timeout(self.drain.saturating_add(CLOSE_TIMEOUT), self.ended.recv()).await;
+        let _ = timeout(
+            self.drain_timeout.saturating_add(CLOSE_TIMEOUT),
+            self.tasks_exited.recv(),
+        )
+        .await;
         let sockets = self.close_sockets(code);
         let _ = timeout(CLOSE_TIMEOUT, join_all(sockets.iter().map(quinn::Endpoint::wait_idle))).await;
     }

@@ -94,7 +94,7 @@ impl Session {
     }
 
     /// Fails if the network has certificates disabled, so that it cannot produce receipts or proofs.
-    pub(crate) fn expect_certificates(&self) -> Result<(), CliError> {
+    pub(crate) fn require_certificates(&self) -> Result<(), CliError> {
         if self.genesis.membership().parameters.certificates {
             return Ok(());
         }
@@ -103,8 +103,8 @@ impl Session {
     }
 
     /// Fails if the network cannot produce state proofs.
-    pub(crate) fn expect_state_proofs(&self) -> Result<(), CliError> {
-        self.expect_certificates()?;
+    pub(crate) fn require_state_proofs(&self) -> Result<(), CliError> {
+        self.require_certificates()?;
         if self.genesis.membership().parameters.state_proofs {
             return Ok(());
         }

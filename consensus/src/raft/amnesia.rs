@@ -23,7 +23,7 @@ pub(super) struct AmnesiaRecovery {
     pub(super) responses: HandshakeResponses,
     /// Watermarks that the local disk did not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    lost_promises: BTreeMap<Slot, Watermark>,
+    lost_watermarks: BTreeMap<Slot, Watermark>,
     /// When to resend `Hello` to peers that have not responded or were not active.
     pub(super) resend_at: Tick,
     /// The block that is recorded on disk as the target of the recovery.
@@ -32,7 +32,7 @@ pub(super) struct AmnesiaRecovery {
 
 /// The field-wise maximum of two watermarks. The later block supersedes the earlier, because only uncommitted blocks
 /// are ever replaced.
-pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
+pub(super) fn max_watermark(one: Watermark, other: Watermark) -> Watermark {
     let position = |id: &BlockId| (id.term, id.height);
     Watermark {
         start: one.start.max(other.start),
@@ -44,11 +44,11 @@ pub(super) fn max_promise(one: Watermark, other: Watermark) -> Watermark {
 
 impl AmnesiaRecovery {
     /// The maximum of all lost watermarks.
-    fn max_lost_promise(&self) -> Watermark {
-        self.lost_promises
+    fn max_lost_watermark(&self) -> Watermark {
+        self.lost_watermarks
             .values()
             .copied()
-            .reduce(max_promise)
+            .reduce(max_watermark)
             .unwrap_or_default()
     }
 }
@@ -81,7 +81,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let highest_term = votes.chain(terms).max().unwrap_or(Term::ZERO);
         self.startup = StartupPhase::Recovering(AmnesiaRecovery {
             responses,
-            lost_promises: lost_watermarks,
+            lost_watermarks,
             resend_at: self.now.plus(self.settings.election_max_ms),
             recorded_target: None,
         });
@@ -96,7 +96,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         };
         recovery.responses.insert(from, responder);
-        recovery.lost_promises.extend(lost.map(|watermark| (from, watermark)));
+        recovery.lost_watermarks.extend(lost.map(|watermark| (from, watermark)));
         self.record_recovery_target();
         self.forfeit_vote(lost.map_or(Term::ZERO, |watermark| watermark.vote).max(responder.term));
         self.try_finish_recovery();
@@ -108,7 +108,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let StartupPhase::Recovering(recovery) = &mut self.startup else {
             return;
         };
-        let target = recovery.max_lost_promise().accepted;
+        let target = recovery.max_lost_watermark().accepted;
         if self.rules.notes_recovery(recovery.recorded_target == Some(target)) {
             recovery.recorded_target = Some(target);
             self.writes.stage(LogOperation::Recover(Some(target)));
@@ -144,7 +144,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         };
         let (own_slot, responses) = (self.slot, &recovery.responses);
         let members = self.membership.configuration();
-        let lost_blocks = || recovery.lost_promises.values().map(|watermark| watermark.accepted);
+        let lost_blocks = || recovery.lost_watermarks.values().map(|watermark| watermark.accepted);
         let elected_since_start = self.rules.quorum(members, &|slot| {
             let responder = responses
                 .get(&slot)
@@ -176,7 +176,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             all_responded,
             restored && (watermarks_complete || !quorum_may_be_ahead),
         ) {
-            self.start = self.start.max(recovery.max_lost_promise().start.saturating_add(1));
+            self.start = self.start.max(recovery.max_lost_watermark().start.saturating_add(1));
             self.writes.stage(LogOperation::Recover(None));
             self.stop_signing_in_term();
             self.record_start(true);

@@ -80,7 +80,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             // V-3: in the same term the vote record stays as it is.
             self.become_follower(append.term, Some(from));
         }
-        self.leader_heard = self.now;
+        self.last_leader_append = self.now;
         self.timer_reset = TimerReset::Normal;
         true
     }

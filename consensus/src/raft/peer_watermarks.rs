@@ -16,7 +16,7 @@ use crate::message::{AppendAck, Hello, Watermark};
 /// The watermark recorded for each peer.
 #[derive(Clone, Debug)]
 pub(super) struct PeerWatermarks {
-    promises: BTreeMap<Slot, Watermark>,
+    watermarks: BTreeMap<Slot, Watermark>,
     /// The nonce in each peer's latest `Hello`, which identifies its process.
     nonces: BTreeMap<Slot, u64>,
 }
@@ -24,13 +24,13 @@ pub(super) struct PeerWatermarks {
 impl PeerWatermarks {
     pub(super) fn new(watermarks: BTreeMap<Slot, Watermark>) -> Self {
         Self {
-            promises: watermarks,
+            watermarks,
             nonces: BTreeMap::new(),
         }
     }
 
     pub(super) fn get(&self, peer: Slot) -> Watermark {
-        self.promises.get(&peer).copied().unwrap_or_default()
+        self.watermarks.get(&peer).copied().unwrap_or_default()
     }
 
     /// Records the peer's nonce, and returns whether it differs from the previous one, as it does after a restart.
@@ -40,25 +40,25 @@ impl PeerWatermarks {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    fn record_promise(&mut self, peer: Slot, watermark: Watermark) {
-        self.peer_promises.promises.insert(peer, watermark);
-        self.writes.piggyback_promise(peer, watermark, self.now);
+    fn record_peer_watermark(&mut self, peer: Slot, watermark: Watermark) {
+        self.peer_watermarks.watermarks.insert(peer, watermark);
+        self.writes.piggyback_peer_watermark(peer, watermark, self.now);
     }
 
     /// Records the start number that a peer has announced.
     pub(super) fn record_peer_start(&mut self, peer: Slot, hello: &Hello) {
-        let recorded = self.peer_promises.get(peer);
+        let recorded = self.peer_watermarks.get(peer);
         if hello.start > recorded.start {
             let start = hello.start;
-            self.record_promise(peer, Watermark { start, ..recorded });
+            self.record_peer_watermark(peer, Watermark { start, ..recorded });
         }
     }
 
     /// Records that a peer requested or granted a vote in `term`.
     pub(super) fn record_peer_vote(&mut self, peer: Slot, term: Term) {
-        let recorded = self.peer_promises.get(peer);
+        let recorded = self.peer_watermarks.get(peer);
         if term > recorded.vote {
-            self.record_promise(peer, Watermark { vote: term, ..recorded });
+            self.record_peer_watermark(peer, Watermark { vote: term, ..recorded });
         }
     }
 
@@ -68,7 +68,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if !is_leader || !self.log.contains(ack.upto) {
             return;
         }
-        let recorded = self.peer_promises.get(peer);
+        let recorded = self.peer_watermarks.get(peer);
         // If this log lacks the recorded block, the new one replaces it: a leader never probes below the last block
         // that both logs have.
         let advances = !self.log.contains(recorded.accepted) || ack.upto.height > recorded.accepted.height;
@@ -84,7 +84,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             ..recorded
         };
         if watermark != recorded {
-            self.record_promise(peer, watermark);
+            self.record_peer_watermark(peer, watermark);
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct WriteTracker<B> {
     /// The last write reported as complete. Invariant: `completed <= requested`.
     completed: PersistSeq,
     /// The write that holds the latest vote record.
-    vote: PersistSeq,
+    vote_write: PersistSeq,
     /// The last durable block. Invariant: it is in the current log.
     durable: BlockId,
     /// In-flight appends, each with the last block of the current log that is durable once it completes.
@@ -30,8 +30,8 @@ pub(crate) struct WriteTracker<B> {
     /// The operations staged in the current step.
     staged: Vec<LogOperation<B>>,
     /// A commit hint to piggyback on the next write.
-    hint: Option<Height>,
-    promises: BTreeMap<Slot, Watermark>,
+    commit_hint: Option<Height>,
+    peer_watermarks: BTreeMap<Slot, Watermark>,
     piggybacked_since: Option<Tick>,
 }
 
@@ -41,12 +41,12 @@ impl<B> WriteTracker<B> {
         Self {
             requested: PersistSeq(0),
             completed: PersistSeq(0),
-            vote: PersistSeq(0),
+            vote_write: PersistSeq(0),
             durable,
             appends: VecDeque::new(),
             staged: Vec::new(),
-            hint: None,
-            promises: BTreeMap::new(),
+            commit_hint: None,
+            peer_watermarks: BTreeMap::new(),
             piggybacked_since: None,
         }
     }
@@ -63,7 +63,7 @@ impl<B> WriteTracker<B> {
     /// Stages a vote record, replacing any staged earlier in this step. Messages that depend on it wait for this write
     /// (P1).
     pub(crate) fn stage_vote(&mut self, operation: LogOperation<B>) {
-        self.vote = self.next_seq();
+        self.vote_write = self.next_seq();
         self.staged.retain(|staged| !matches!(staged, LogOperation::SetVote(_)));
         self.staged.push(operation);
     }
@@ -103,13 +103,13 @@ impl<B> WriteTracker<B> {
 
     /// Piggybacks a commit hint on the next write (P4).
     pub(crate) fn piggyback_commit_hint(&mut self, height: Height, now: Tick) {
-        self.hint = Some(height);
+        self.commit_hint = Some(height);
         self.piggybacked_since.get_or_insert(now);
     }
 
     /// Piggybacks a peer's watermark on the next write.
-    pub(crate) fn piggyback_promise(&mut self, peer: Slot, watermark: Watermark, now: Tick) {
-        self.promises.insert(peer, watermark);
+    pub(crate) fn piggyback_peer_watermark(&mut self, peer: Slot, watermark: Watermark, now: Tick) {
+        self.peer_watermarks.insert(peer, watermark);
         self.piggybacked_since.get_or_insert(now);
     }
 
@@ -131,11 +131,11 @@ impl<B> WriteTracker<B> {
         if self.staged.is_empty() && !overdue {
             return None;
         }
-        let sync = !self.staged.is_empty() || (rules.syncs_promises() && !self.promises.is_empty());
+        let sync = !self.staged.is_empty() || (rules.syncs_promises() && !self.peer_watermarks.is_empty());
         let mut operations = std::mem::take(&mut self.staged);
         operations.extend(watermark.filter(|_| sync).map(LogOperation::Watermark));
-        operations.extend(self.hint.take().map(LogOperation::CommitHint));
-        let peer_watermarks = std::mem::take(&mut self.promises);
+        operations.extend(self.commit_hint.take().map(LogOperation::CommitHint));
+        let peer_watermarks = std::mem::take(&mut self.peer_watermarks);
         operations.extend(
             peer_watermarks
                 .into_iter()
@@ -171,12 +171,12 @@ impl<B> WriteTracker<B> {
 
     /// Whether the latest vote record is durable.
     pub(crate) fn is_vote_durable(&self) -> bool {
-        self.vote <= self.completed
+        self.vote_write <= self.completed
     }
 
     /// The pending write, if any, that a message depending on the term or vote must wait for (P1).
     pub(crate) fn pending_vote_write(&self) -> Option<PersistSeq> {
-        (!self.is_vote_durable()).then_some(self.vote)
+        (!self.is_vote_durable()).then_some(self.vote_write)
     }
 
     /// The pending write, if any, that an acknowledgement of the block at `height` must wait for (P2).

@@ -34,7 +34,7 @@ pub(crate) struct PeerProgress {
     /// When a probe last carried blocks. Cleared when a response shows progress, or that nothing was left to send.
     last_probe: Option<Tick>,
     /// Since when the peer has been caught up.
-    pub(crate) near_since: Option<Tick>,
+    pub(crate) caught_up_since: Option<Tick>,
     /// When `matched` last rose.
     last_advance: Tick,
     /// The first and the last time since `last_advance` at which the link was transmitting a backlog.
@@ -42,7 +42,7 @@ pub(crate) struct PeerProgress {
     /// When the peer last responded in this term.
     pub(crate) last_response: Tick,
     /// The highest read token that the peer has echoed.
-    pub(crate) token: u64,
+    pub(crate) read_token: u64,
     /// The commit height last sent to the peer, limited to the blocks that the message covered.
     pub(crate) sent_commit: Height,
     /// The highest block whose commit the peer's clients are waiting for.
@@ -76,11 +76,11 @@ impl PeerProgress {
             bytes_in_flight: 0,
             last_activity: now,
             last_probe: None,
-            near_since: None,
+            caught_up_since: None,
             last_advance: now,
             busy: None,
             last_response: now,
-            token: 0,
+            read_token: 0,
             sent_commit: Height::ZERO,
             awaited_height: Height::ZERO,
             executed: ExecutionReport::default(),
@@ -120,7 +120,7 @@ impl PeerProgress {
     pub(crate) fn update_caught_up(&mut self, tip: Height, max_lag: u64, now: Tick, timeout_ms: u64) {
         let lag = tip.since(self.matched_height());
         let caught_up = self.matched.is_some() && lag <= max_lag && now.since(self.last_response) < timeout_ms;
-        self.near_since = self.near_since.or(Some(now)).filter(|_| caught_up);
+        self.caught_up_since = self.caught_up_since.or(Some(now)).filter(|_| caught_up);
     }
 
     /// Whether no streamed message is awaiting an acknowledgement.

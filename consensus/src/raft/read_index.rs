@@ -75,9 +75,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         for peer in leader.progress.values_mut() {
             peer.awaited_height = peer.awaited_height.max(read_index);
         }
-        leader.token = leader.token.saturating_add(1);
+        leader.read_token = leader.read_token.saturating_add(1);
         leader.reads.rounds.push_back(ReadRound {
-            token: leader.token,
+            token: leader.read_token,
             height: self.commit.height,
             tickets: std::mem::take(&mut leader.reads.waiting),
         });
@@ -117,7 +117,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 slot == own_slot
                     || progress
                         .get(&slot)
-                        .is_some_and(|peer| self.rules.confirms(peer.token, token))
+                        .is_some_and(|peer| self.rules.confirms(peer.read_token, token))
             };
             let confirmed = self.rules.quorum(self.membership.configuration(), &echoed);
             if !confirmed && self.rules.read_needs_round() {

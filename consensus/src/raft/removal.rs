@@ -76,8 +76,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         };
         let removal = &mut leader.removal;
         if committed && removal.announce_token.is_none() && (leader_removed || !removal.leaving.is_empty()) {
-            leader.token = leader.token.saturating_add(1);
-            removal.announce_token = Some(leader.token);
+            leader.read_token = leader.read_token.saturating_add(1);
+            removal.announce_token = Some(leader.read_token);
             self.broadcast_heartbeat();
         }
     }

@@ -30,7 +30,7 @@ impl LeaderState {
         Self {
             progress: BTreeMap::new(),
             opened: false,
-            token: 0,
+            read_token: 0,
             reads: PendingReads::default(),
             transfer: None,
             failed_transfers: BTreeSet::new(),
@@ -211,7 +211,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             previous,
             blocks,
             commit: self.commit,
-            read_token: leader.token,
+            read_token: leader.read_token,
             sign_at: leader.signature_request.height,
         };
         self.send(to, class, Message::Append(append));
@@ -430,7 +430,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         let peer = leader.progress.get_mut(&from)?;
         peer.last_response = self.now;
-        peer.token = peer.token.max(token.min(leader.token));
+        peer.read_token = peer.read_token.max(token.min(leader.read_token));
         Some(peer)
     }
 

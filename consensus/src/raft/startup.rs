@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::amnesia::{AmnesiaRecovery, max_promise};
+use super::amnesia::{AmnesiaRecovery, max_watermark};
 use super::safety::Rules;
 use super::state::{Raft, TimerReset};
 use crate::block::{Block, Configuration};
@@ -41,7 +41,7 @@ pub(super) struct StartupHandshake {
     pub(super) responses: HandshakeResponses,
     /// Watermarks that the local disk does not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    pub(super) lost_promises: BTreeMap<Slot, Watermark>,
+    pub(super) lost_watermarks: BTreeMap<Slot, Watermark>,
     /// The latest membership reported by a peer, if it is newer than the local one. Voters of the local membership may
     /// have been removed since, and would never respond.
     pub(super) newer_membership: Option<(Height, Configuration)>,
@@ -78,7 +78,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 accepted,
                 ..Watermark::default()
             });
-        let own_lost = lost.into_iter().chain(unfinished).reduce(max_promise);
+        let own_lost = lost.into_iter().chain(unfinished).reduce(max_watermark);
         let lost_watermarks: BTreeMap<Slot, Watermark> = own_lost.map(|lost| (self.slot, lost)).into_iter().collect();
         if self.membership.other_voters(self.slot).is_empty() {
             if lost_watermarks.is_empty() {
@@ -99,7 +99,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             since: self.now,
             resend_at: self.now.plus(self.settings.heartbeat_ms),
             responses: HandshakeResponses::new(),
-            lost_promises: lost_watermarks,
+            lost_watermarks,
             newer_membership: None,
         });
     }
@@ -131,7 +131,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if !self.rules.ends_wait(all_responded, timed_out, quorum_responded) {
             return;
         }
-        let lost_watermarks = std::mem::take(&mut handshake.lost_promises);
+        let lost_watermarks = std::mem::take(&mut handshake.lost_watermarks);
         let responses = std::mem::take(&mut handshake.responses);
         self.effects.push(Output::Role(RoleChange::Follower {
             term: self.vote.term,

@@ -35,7 +35,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Handles a peer's handshake request, or the announcement of its start number.
     pub(super) fn on_hello(&mut self, from: Slot, hello: &Hello) {
-        if self.peer_promises.record_nonce(from, hello.nonce) {
+        if self.peer_watermarks.record_nonce(from, hello.nonce) {
             self.reset_progress(from);
         }
         if hello.claimed {
@@ -46,7 +46,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             term: self.vote.term,
             tip: self.log.tip(),
             takes_part: self.is_active(),
-            remembered: self.peer_promises.get(from),
+            remembered: self.peer_watermarks.get(from),
             membership: (self.membership.height(), self.membership.configuration().clone()),
         };
         self.send(from, StreamClass::Control, Message::Welcome(welcome));
@@ -72,7 +72,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         match &mut self.startup {
             StartupPhase::Waiting(handshake) => {
                 handshake.responses.insert(from, responder);
-                handshake.lost_promises.extend(lost.map(|watermark| (from, watermark)));
+                handshake
+                    .lost_watermarks
+                    .extend(lost.map(|watermark| (from, watermark)));
                 let newest_reported = handshake.newer_membership.as_ref().map(|(height, _)| *height);
                 if welcome.membership.0 > newest_reported.unwrap_or(self.membership.height()) {
                     handshake.newer_membership = Some(welcome.membership.clone());

@@ -58,14 +58,14 @@ pub struct Raft<B, R> {
     pub(super) membership: MembershipTracker,
     pub(super) role_state: RoleState,
     pub(super) startup: StartupPhase,
-    pub(super) peer_promises: PeerWatermarks,
+    pub(super) peer_watermarks: PeerWatermarks,
     pub(super) signatures: SigningState,
     /// The current session of each connected peer.
     pub(super) sessions: BTreeMap<Slot, SessionId>,
     /// The leader of the current term, if known.
     pub(super) leader: Option<Slot>,
     /// When the last `Append` from that leader arrived.
-    pub(super) leader_heard: Tick,
+    pub(super) last_leader_append: Tick,
     /// A leader that is treated as failed for a term.
     pub(super) distrusted: Option<(Term, Slot)>,
     pub(super) suspects: Suspects,
@@ -130,7 +130,7 @@ pub(super) struct LeaderState {
     /// Whether the term's opening block has been appended.
     pub(super) opened: bool,
     /// The read token: the number of the latest confirmation round. Every `Append` carries it.
-    pub(super) token: u64,
+    pub(super) read_token: u64,
     pub(super) reads: PendingReads,
     pub(super) transfer: Option<LeadershipTransfer>,
     /// The targets of failed transfers. Cleared once every responsive voter is among them.
@@ -220,11 +220,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
             membership,
             role_state: RoleState::Follower,
             startup: StartupPhase::Active,
-            peer_promises: PeerWatermarks::new(peer_watermarks),
+            peer_watermarks: PeerWatermarks::new(peer_watermarks),
             signatures: SigningState::new(signed),
             sessions: BTreeMap::new(),
             leader: None,
-            leader_heard: Tick(0),
+            last_leader_append: Tick(0),
             distrusted: None,
             suspects: Suspects::default(),
             term_limiter: TermLimiter::default(),

@@ -118,7 +118,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             next: peer.next,
             in_flight: peer.bytes_in_flight(),
             active: self.now.since(peer.last_response) < self.settings.election_max_ms,
-            near_since: peer.near_since,
+            near_since: peer.caught_up_since,
             executed: peer.executed,
         };
         leader

@@ -75,7 +75,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     fn has_live_leader(&self, from: Slot, request: &VoteRequest) -> bool {
         let silence_ms = match (&self.role_state, self.leader) {
             (RoleState::Leader(_), _) => 0,
-            (_, Some(leader)) if leader != from => self.now.since(self.leader_heard),
+            (_, Some(leader)) if leader != from => self.now.since(self.last_leader_append),
             _ => return false,
         };
         self.rules

@@ -32,10 +32,10 @@ pub struct SimCommitStatement {
 /// The signatures that a host has collected, and the membership change that it was asked to make.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimCertificates {
-    wanted: Option<Configuration>,
+    requested_change: Option<Configuration>,
     signed: BTreeMap<SimCommitStatement, BTreeSet<Slot>>,
     /// This node's own signatures whose writes are not complete yet.
-    own: Vec<(PersistSeq, SimCommitStatement)>,
+    pending_own: Vec<(PersistSeq, SimCommitStatement)>,
     /// The highest certified height that has been reported to the engine.
     reported_height: Height,
 }
@@ -43,20 +43,20 @@ pub(super) struct SimCertificates {
 impl SimCertificates {
     /// Records a request to change the membership to `next`.
     pub(super) fn request_change(&mut self, next: Configuration) {
-        self.wanted = Some(next);
+        self.requested_change = Some(next);
     }
 
     /// Adds this node's own signature, which counts once the write `after` is complete.
     pub(super) fn sign(&mut self, own_slot: Slot, after: Option<PersistSeq>, statement: SimCommitStatement) {
         match after {
-            Some(seq) => self.own.push((seq, statement)),
+            Some(seq) => self.pending_own.push((seq, statement)),
             None => self.add_signature(own_slot, statement),
         }
     }
 
     /// Counts the local signatures that were waiting for writes up to `seq`.
     pub(super) fn on_written(&mut self, own_slot: Slot, seq: PersistSeq) {
-        for (after, statement) in std::mem::take(&mut self.own) {
+        for (after, statement) in std::mem::take(&mut self.pending_own) {
             self.sign(own_slot, Some(after).filter(|after| *after > seq), statement);
         }
     }
@@ -94,7 +94,7 @@ impl SimCertificates {
         let current = disk.configuration(proposal.membership).unwrap_or(genesis);
         match proposal.change {
             AllowedChange::None => None,
-            AllowedChange::Joint => self.wanted.take().map(|next| Configuration {
+            AllowedChange::Joint => self.requested_change.take().map(|next| Configuration {
                 outgoing: current.voters.clone(),
                 ..next
             }),

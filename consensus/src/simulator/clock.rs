@@ -8,7 +8,7 @@ pub(super) struct SimClock {
     /// The simulation time at which the clock showed `reading`. Since then it has run at `rate` thousandths of real
     /// speed.
     since: u64,
-    shown: u64,
+    reading: u64,
     rate: u64,
 }
 
@@ -16,7 +16,7 @@ impl Default for SimClock {
     fn default() -> Self {
         Self {
             since: 0,
-            shown: 0,
+            reading: 0,
             rate: 1000,
         }
     }
@@ -26,20 +26,20 @@ impl SimClock {
     /// The clock's reading at simulation time `now`.
     pub(super) fn read(&self, now: u64) -> Tick {
         let passed = now.saturating_sub(self.since).saturating_mul(self.rate);
-        Tick(self.shown.saturating_add(passed.checked_div(1000).unwrap_or(0)))
+        Tick(self.reading.saturating_add(passed.checked_div(1000).unwrap_or(0)))
     }
 
     /// Sets the clock's speed from `now` on, in thousandths of real speed.
     pub(super) fn set_rate(&mut self, now: u64, rate: u64) {
         *self = Self {
             since: now,
-            shown: self.read(now).0,
+            reading: self.read(now).0,
             rate,
         };
     }
 
     /// Moves the clock forward by `ms`.
     pub(super) fn jump(&mut self, ms: u64) {
-        self.shown = self.shown.saturating_add(ms);
+        self.reading = self.reading.saturating_add(ms);
     }
 }

@@ -36,14 +36,14 @@ pub(super) struct EngineContracts {
     /// The nonce in the engine's last `Hello`, which identifies this process.
     nonce: Option<u64>,
     /// Whether the engine has taken a step. The first step also outputs the writes staged at startup.
-    begun: bool,
+    has_stepped: bool,
     /// The engine's status after the last step.
     status: EngineStatus,
-    host: io::IoContract,
+    io: io::IoContract,
     votes: votes::VotingContract,
-    starts: startup::StartupContract,
-    leading: leader::LeaderContract,
-    stored: storage::StorageContract,
+    startup: startup::StartupContract,
+    leader: leader::LeaderContract,
+    storage: storage::StorageContract,
     /// The first violation found.
     first_violation: Option<Violation>,
 }
@@ -52,7 +52,7 @@ pub(super) struct EngineContracts {
 /// not distinguish two that behave identically.
 impl fmt::Debug for EngineContracts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.host.fmt(out)
+        self.io.fmt(out)
     }
 }
 
@@ -140,25 +140,25 @@ impl EngineContracts {
             members,
             sessions: BTreeMap::new(),
             nonce: None,
-            begun: false,
+            has_stepped: false,
             status,
-            host: io::IoContract::default(),
+            io: io::IoContract::default(),
             votes: votes::VotingContract::default(),
-            starts: startup::StartupContract::new(disk.recovering.is_some()),
-            leading: leader::LeaderContract::default(),
-            stored: storage::StorageContract::new(disk.signed),
+            startup: startup::StartupContract::new(disk.recovering.is_some()),
+            leader: leader::LeaderContract::default(),
+            storage: storage::StorageContract::new(disk.signed),
             first_violation: None,
         }
     }
 
     /// Records an event before the host processes it.
     pub(super) fn on_event<M>(&mut self, event: &ProcessEvent<M>) {
-        self.host.on_event(event);
+        self.io.on_event(event);
     }
 
     /// Checks a proposal that the engine offers.
     pub(super) fn on_proposal(&mut self, proposal: &Proposal) {
-        let result = self.host.check_proposal(proposal);
+        let result = self.io.check_proposal(proposal);
         self.record_result(result);
     }
 
@@ -181,11 +181,11 @@ impl EngineContracts {
                 StepInput::Other
             }
             Input::Loaded { blocks, .. } => {
-                self.host.record_block_sizes(blocks);
+                self.io.record_block_sizes(blocks);
                 StepInput::Loaded
             }
             Input::Damaged { height, hash } => {
-                self.stored.record_corruption(*height, *hash);
+                self.storage.record_corruption(*height, *hash);
                 StepInput::Other
             }
             Input::Receive { from, session, .. } if self.sessions.get(from) != Some(session) => StepInput::Void("H-9"),
@@ -243,19 +243,19 @@ impl EngineContracts {
             now,
             settings: &self.settings,
             cause,
-            first: !std::mem::replace(&mut self.begun, true),
+            first: !std::mem::replace(&mut self.has_stepped, true),
             before: &before,
             after: &self.status,
             outputs,
             members,
             sessions: &self.sessions,
         };
-        let result = (self.host.check_step(&step))
+        let result = (self.io.check_step(&step))
             .and_then(|()| responses::check_responses(&step))
             .and_then(|()| self.votes.check_step(&step))
-            .and_then(|()| self.starts.check_step(&step))
-            .and_then(|()| self.leading.check_step(&step, accepts_proposals, self.host.full))
-            .and_then(|()| self.stored.check_step(&step));
+            .and_then(|()| self.startup.check_step(&step))
+            .and_then(|()| self.leader.check_step(&step, accepts_proposals, self.io.disk_full))
+            .and_then(|()| self.storage.check_step(&step));
         self.record_result(result);
     }
 
@@ -272,7 +272,7 @@ impl EngineContracts {
 
     /// Runs the final checks for an event, and returns the first violation since the last call.
     pub(super) fn first_violation(&mut self) -> Option<Violation> {
-        let result = self.host.check_after_event(&self.status, self.settings.window_bytes);
+        let result = self.io.check_after_event(&self.status, self.settings.window_bytes);
         self.record_result(result);
         self.first_violation.take()
     }

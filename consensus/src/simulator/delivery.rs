@@ -50,7 +50,7 @@ impl<P: SimProcess> World<P> {
             let status = process.status();
             self.trace.record_status(node.status.as_ref(), &status);
             let digest = process.digest();
-            let waiting = node.held.len().saturating_add(node.disk.waiting());
+            let waiting = node.held_messages.len().saturating_add(node.disk.waiting());
             let backlog = process
                 .backlog()
                 .saturating_add(u64::try_from(waiting).unwrap_or(u64::MAX));
@@ -86,7 +86,7 @@ impl<P: SimProcess> World<P> {
         };
         if self.stats.backlog > MAX_BACKLOG {
             let detail = format!("{slot}: {} items are queued in memory", self.stats.backlog);
-            self.failed.get_or_insert(Violation {
+            self.violation.get_or_insert(Violation {
                 invariant: "L4",
                 detail,
             });
@@ -95,7 +95,7 @@ impl<P: SimProcess> World<P> {
         if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !lost_data {
             let detail = format!("{slot} is recovering, although its disk lost no synced writes");
             let invariant = "D-10";
-            self.failed.get_or_insert(Violation { invariant, detail });
+            self.violation.get_or_insert(Violation { invariant, detail });
         }
         let was = before.map(|before| before.role);
         if was == Some(status.role) && before.map(|before| before.term) == Some(status.term) {
@@ -133,8 +133,8 @@ impl<P: SimProcess> World<P> {
                 let Some(node) = self.nodes.get_mut(&slot) else {
                     return Ok(());
                 };
-                match after.filter(|seq| *seq > node.done) {
-                    Some(seq) => node.held.push((seq, to, session, message)),
+                match after.filter(|seq| *seq > node.completed_write) {
+                    Some(seq) => node.held_messages.push((seq, to, session, message)),
                     None => return self.transmit(slot, to, session, &message),
                 }
             }
@@ -228,12 +228,12 @@ impl<P: SimProcess> World<P> {
         if node.armed_fault == Some(Fault::CrashAfterWrite) {
             return self.trigger_crash(slot, Fault::CrashAfterWrite);
         }
-        node.done = seq;
+        node.completed_write = seq;
         node.mute = node.armed_fault == Some(Fault::CrashBeforeSend);
-        let (released, held) = std::mem::take(&mut node.held)
+        let (released, held) = std::mem::take(&mut node.held_messages)
             .into_iter()
             .partition(|(after, ..)| *after <= seq);
-        node.held = held;
+        node.held_messages = held;
         let released: Vec<(PersistSeq, Slot, SessionId, P::Message)> = released;
         for (_, to, session, message) in released {
             let result = self.transmit(slot, to, session, &message);

@@ -23,7 +23,7 @@ pub struct SimDisk<P: SimProcess> {
     /// Writes that have been submitted but have not completed.
     queue: VecDeque<(PersistSeq, P::Write, bool)>,
     /// How many of the queued writes are in the running batch.
-    draining: usize,
+    batch_len: usize,
 }
 
 impl<P: SimProcess> SimDisk<P> {
@@ -34,7 +34,7 @@ impl<P: SimProcess> SimDisk<P> {
             durable: image,
             cached: Vec::new(),
             queue: VecDeque::new(),
-            draining: 0,
+            batch_len: 0,
         }
     }
 
@@ -47,17 +47,17 @@ impl<P: SimProcess> SimDisk<P> {
     /// Starts a batch of all queued writes, with at most one fsync (group commit), and returns whether it syncs.
     /// Returns `None` if a batch is running or the queue is empty.
     pub fn begin(&mut self) -> Option<bool> {
-        if self.draining > 0 || self.queue.is_empty() {
+        if self.batch_len > 0 || self.queue.is_empty() {
             return None;
         }
-        self.draining = self.queue.len();
+        self.batch_len = self.queue.len();
         Some(self.queue.iter().any(|(_, _, sync)| *sync))
     }
 
     /// Completes the running batch and returns the number of its last write.
     pub fn complete(&mut self) -> Option<PersistSeq> {
-        let drained: Vec<_> = self.queue.drain(..self.draining).collect();
-        self.draining = 0;
+        let drained: Vec<_> = self.queue.drain(..self.batch_len).collect();
+        self.batch_len = 0;
         let last = drained.last().map(|(seq, _, _)| *seq);
         let sync = drained.iter().any(|(_, _, sync)| *sync);
         self.cached.extend(drained.into_iter().map(|(_, write, _)| write));
@@ -91,7 +91,7 @@ impl<P: SimProcess> SimDisk<P> {
     pub fn crash(&mut self, all_lost_permille: u64, random: &mut SimRng) -> Option<Fault> {
         let mut unsynced: Vec<P::Write> = std::mem::take(&mut self.cached);
         unsynced.extend(self.queue.drain(..).map(|(_, write, _)| write));
-        self.draining = 0;
+        self.batch_len = 0;
         let count = u64::try_from(unsynced.len()).unwrap_or(0);
         let surviving = if random.chance(all_lost_permille) {
             0

@@ -35,8 +35,8 @@ pub struct EngineDisk {
     unreadable: Option<Height>,
     /// The header records, which identify the correct block at each height.
     pub(super) links: Vec<ChainLink>,
-    pub(super) hint: Height,
-    pub(super) promises: BTreeMap<Slot, Watermark>,
+    pub(super) commit_hint: Height,
+    pub(super) peer_watermarks: BTreeMap<Slot, Watermark>,
     pub(super) watermark: Option<Watermark>,
     pub(super) signed: Option<(Term, BlockId)>,
 }
@@ -52,8 +52,8 @@ impl EngineDisk {
             links: vec![to_link(&genesis)],
             blocks: vec![genesis],
             unreadable: None,
-            hint: Height::ZERO,
-            promises: BTreeMap::new(),
+            commit_hint: Height::ZERO,
+            peer_watermarks: BTreeMap::new(),
             watermark: None,
             signed: None,
         }
@@ -69,12 +69,12 @@ impl EngineDisk {
                     self.links.extend(blocks.iter().map(to_link));
                     self.blocks.extend(blocks.iter().cloned());
                 }
-                LogOperation::CommitHint(height) => self.hint = *height,
+                LogOperation::CommitHint(height) => self.commit_hint = *height,
                 LogOperation::Remember {
                     peer,
                     promise: watermark,
                 } => {
-                    self.promises.insert(*peer, *watermark);
+                    self.peer_watermarks.insert(*peer, *watermark);
                 }
                 LogOperation::Watermark(watermark) => self.watermark = Some(*watermark),
                 LogOperation::Start(number) => self.starts = *number,
@@ -92,7 +92,7 @@ impl EngineDisk {
     }
 
     /// Applies a disk fault at height `at`, and returns whether it had any effect.
-    pub(super) fn damage(&mut self, damage: DiskFault, at: Height) -> bool {
+    pub(super) fn inject_fault(&mut self, damage: DiskFault, at: Height) -> bool {
         match damage {
             DiskFault::Readable => return self.unreadable.take().is_some(),
             _ if at == Height::ZERO || at > self.tip() => return false,
@@ -164,7 +164,7 @@ impl EngineDisk {
 
     fn lose_tail(&mut self, from: Height) {
         self.truncate(from);
-        self.hint = self.hint.min(self.tip());
+        self.commit_hint = self.commit_hint.min(self.tip());
     }
 
     /// Loads blocks for the engine. Stops at the first corrupt block and reports it.

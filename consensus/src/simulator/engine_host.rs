@@ -38,7 +38,7 @@ pub struct EngineHost<R> {
     executed: Height,
     /// The state digest at the executed height.
     state: Hash,
-    loads: Vec<SimFetchRequest>,
+    pending_fetches: Vec<SimFetchRequest>,
     contracts: EngineContracts,
     certificates: SimCertificates,
     /// The latest session with each peer.
@@ -97,13 +97,13 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
     }
 
     fn damage(disk: &mut EngineDisk, damage: DiskFault, at: Height) -> bool {
-        disk.damage(damage, at)
+        disk.inject_fault(damage, at)
     }
 
     fn start(setup: &Self::Setup, slot: Slot, disk: &mut EngineDisk, now: Tick, entropy: &mut dyn Entropy) -> Self {
         let base = disk
             .links
-            .get(height_index(disk.hint))
+            .get(height_index(disk.commit_hint))
             .map_or(BlockId::default(), |link| link.id);
         let mut blocks = Vec::new();
         let mut height = base.height.next();
@@ -136,9 +136,9 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
             terms,
             base,
             blocks,
-            commit_hint: disk.hint,
+            commit_hint: disk.commit_hint,
             configuration,
-            promises: disk.promises.clone(),
+            promises: disk.peer_watermarks.clone(),
             watermark: disk.watermark,
             recovering: disk.recovering,
             signed: disk.signed,
@@ -150,12 +150,12 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
             engine,
             waiting: Vec::new(),
             proposed: BTreeMap::new(),
-            committed: disk.hint,
-            executed: disk.hint,
+            committed: disk.commit_hint,
+            executed: disk.commit_hint,
             state: Hash::ZERO,
             window_bytes: setup.settings.window_bytes,
             large_one_of: setup.large_one_of,
-            loads: Vec::new(),
+            pending_fetches: Vec::new(),
             certificates: SimCertificates::default(),
             sessions: BTreeMap::new(),
             genesis_configuration: setup.configuration.clone(),
@@ -178,7 +178,7 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
         self.contracts.on_event(&event);
         self.on_host_event(&event);
         let mut inputs: Vec<Input<SimulatedBlock>> = Vec::new();
-        for fetch in std::mem::take(&mut self.loads) {
+        for fetch in std::mem::take(&mut self.pending_fetches) {
             disk.serve_fetch(fetch, &mut inputs);
         }
         if matches!(event, ProcessEvent::Tick) {
@@ -236,7 +236,7 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
     }
 
     fn remembered_start(disk: &EngineDisk, peer: Slot) -> u64 {
-        disk.promises.get(&peer).map_or(0, |watermark| watermark.start)
+        disk.peer_watermarks.get(&peer).map_or(0, |watermark| watermark.start)
     }
 
     fn digest(&self) -> Option<(Height, Hash)> {
@@ -245,7 +245,7 @@ impl<R: Rules + Clone> SimProcess for EngineHost<R> {
 
     fn backlog(&self) -> u64 {
         let count = self.proposed.len().saturating_add(self.waiting.len());
-        u64::try_from(count.saturating_add(self.loads.len())).unwrap_or(u64::MAX)
+        u64::try_from(count.saturating_add(self.pending_fetches.len())).unwrap_or(u64::MAX)
     }
 
     fn vote(disk: &EngineDisk) -> VoteRecord {
@@ -350,7 +350,7 @@ impl<R: Rules + Clone> EngineHost<R> {
                 max_bytes,
             } => {
                 effects.push(SimEffect::See(CoverageMark::Fetched));
-                self.loads.push(SimFetchRequest {
+                self.pending_fetches.push(SimFetchRequest {
                     fetch,
                     first,
                     last,

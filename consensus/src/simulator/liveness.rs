@@ -69,7 +69,7 @@ impl<P: SimProcess> Simulation<P> {
             term = self.established_leader_term(&conditions);
         }
         self.leader_after_ms = self.world.now.saturating_sub(healed_at);
-        if self.world.failed.is_some() {
+        if self.world.violation.is_some() {
             return;
         }
         if term.is_none() {
@@ -84,7 +84,7 @@ impl<P: SimProcess> Simulation<P> {
         let acknowledged = self.world.stats.acknowledged;
         self.world.stats.backlog = 0;
         self.run_until(self.world.now.saturating_add(self.options.watch_ms));
-        if self.world.failed.is_some() {
+        if self.world.violation.is_some() {
             return;
         }
         if self.world.stats.acknowledged == acknowledged {
@@ -273,7 +273,7 @@ impl<P: SimProcess> Simulation<P> {
                 .sum::<u64>()
         };
         let mut before = total_lag(self);
-        while before > MAX_LAG_RECOVERING && self.world.failed.is_none() {
+        while before > MAX_LAG_RECOVERING && self.world.violation.is_none() {
             self.run_until(self.world.now.saturating_add(self.options.watch_ms));
             let after = total_lag(self);
             if after >= before {
@@ -288,7 +288,7 @@ impl<P: SimProcess> Simulation<P> {
             // Allow time for the last blocks and for the handshake responses that end the recovery.
             self.run_until(self.world.now.saturating_add(self.options.election_ms));
         }
-        self.world.failed.is_none()
+        self.world.violation.is_none()
     }
 
     fn healed_nodes(&self, conditions: &BTreeMap<Slot, NodeCondition>) -> impl Iterator<Item = &SimNode<P>> {

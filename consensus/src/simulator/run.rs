@@ -144,7 +144,7 @@ pub fn run<P: SimProcess>(setup: P::Setup, members: Configuration, seed: u64, op
     RunReport {
         seed,
         hash: world.trace.hash(),
-        violation: world.failed,
+        violation: world.violation,
         simulated_ms: world.now,
         height: world.oracle.final_height().get(),
         elections: world.oracle.elections(),

@@ -39,7 +39,7 @@ pub struct World<P: SimProcess> {
     pub(super) trace: Trace,
     pub(super) coverage: Coverage,
     pub(super) stats: RunStats,
-    pub(super) failed: Option<Violation>,
+    pub(super) violation: Option<Violation>,
     /// Whether the fault phase has ended.
     pub(super) healed: bool,
     /// A sample of sent messages of any age, for replay faults.
@@ -91,9 +91,9 @@ pub(super) struct SimNode<P: SimProcess> {
     pub(super) lost_synced_data: bool,
     pub(super) entropy: SimRng,
     /// Messages that wait for a write.
-    pub(super) held: Vec<(PersistSeq, Slot, SessionId, P::Message)>,
+    pub(super) held_messages: Vec<(PersistSeq, Slot, SessionId, P::Message)>,
     /// The last write of the current process that has completed.
-    pub(super) done: PersistSeq,
+    pub(super) completed_write: PersistSeq,
 }
 
 impl<P: SimProcess> SimNode<P> {
@@ -114,8 +114,8 @@ impl<P: SimProcess> SimNode<P> {
             old_copy: None,
             lost_synced_data: false,
             entropy,
-            held: Vec::new(),
-            done: PersistSeq(0),
+            held_messages: Vec::new(),
+            completed_write: PersistSeq(0),
         }
     }
 
@@ -221,7 +221,7 @@ impl<P: SimProcess> World<P> {
             trace,
             coverage: Coverage::default(),
             stats: RunStats::default(),
-            failed: None,
+            violation: None,
             healed: false,
             archive: Vec::new(),
             requested_transfer: None,
@@ -261,7 +261,7 @@ impl<P: SimProcess> World<P> {
     /// `Some(Some(task))` if the caller must run a task.
     pub(super) fn advance(&mut self, until: u64) -> Option<Option<DriverTask>> {
         let entry = self.queue.first_entry().filter(|entry| entry.key().0 < until);
-        let Some(entry) = entry.filter(|_| self.failed.is_none()) else {
+        let Some(entry) = entry.filter(|_| self.violation.is_none()) else {
             self.now = self.now.max(until);
             return None;
         };
@@ -326,7 +326,7 @@ impl<P: SimProcess> World<P> {
         };
         let now = node.clock.read(self.now);
         node.life = node.life.saturating_add(1);
-        node.done = PersistSeq(0);
+        node.completed_write = PersistSeq(0);
         // Starting may truncate a corrupt tail, which the oracle must treat as lost.
         let before: Vec<_> = if node.lost_synced_data {
             P::chain(&node.disk.durable).iter().map(|link| link.id).collect()
@@ -366,7 +366,7 @@ impl<P: SimProcess> World<P> {
         let role = node.role();
         node.process = None;
         node.status = None;
-        node.held.clear();
+        node.held_messages.clear();
         node.paused_until = 0;
         node.armed_fault = None;
         node.mute = false;
@@ -432,7 +432,7 @@ impl<P: SimProcess> World<P> {
 
     pub(super) fn record_result(&mut self, result: InvariantResult) {
         if let Err(violation) = result {
-            self.failed.get_or_insert(violation);
+            self.violation.get_or_insert(violation);
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Locks {
     /// How many of its locks each transaction still waits for.
     waiting: Vec<AtomicUsize>,
     /// The transactions that are runnable from the start. `taken` counts those that threads have claimed.
-    free: Vec<usize>,
+    initially_runnable: Vec<usize>,
     taken: AtomicUsize,
 }
 
@@ -89,7 +89,7 @@ impl Locks {
         Self {
             requests,
             ends,
-            free: free.map(|(transaction, _)| transaction).collect(),
+            initially_runnable: free.map(|(transaction, _)| transaction).collect(),
             taken: AtomicUsize::new(0),
             waiting: waiting.into_iter().map(AtomicUsize::new).collect(),
             queued,
@@ -104,15 +104,17 @@ impl Locks {
     /// final release.
     pub(super) fn work(&self, mut run: impl FnMut(usize), mut on_final_release: impl FnMut(usize)) {
         let mut ready = Vec::new();
-        while let Some(transaction) = ready.pop().or_else(|| self.take()) {
+        while let Some(transaction) = ready.pop().or_else(|| self.claim_runnable()) {
             run(transaction);
             self.release(transaction, &mut ready, &mut on_final_release);
         }
     }
 
     /// Claims one of the transactions that were runnable from the start.
-    fn take(&self) -> Option<usize> {
-        self.free.get(self.taken.fetch_add(1, Ordering::Relaxed)).copied()
+    fn claim_runnable(&self) -> Option<usize> {
+        self.initially_runnable
+            .get(self.taken.fetch_add(1, Ordering::Relaxed))
+            .copied()
     }
 
     /// Releases the locks of a finished transaction. Transactions that become runnable are pushed to `ready`, and the

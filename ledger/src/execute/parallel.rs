@@ -130,7 +130,7 @@ pub(super) fn run_parallel<'b>(
         let on_final_release = |slot: usize| {
             cells
                 .as_slice()
-                .visit(slot, |slot| slot.update_state_hash(plan.digesting, &mut difference));
+                .visit(slot, |slot| slot.update_state_hash(plan.digest_mode, &mut difference));
         };
         locks.work(run, on_final_release);
         let mut done = done.lock();
@@ -141,8 +141,8 @@ pub(super) fn run_parallel<'b>(
     outputs.sort_unstable_by_key(|(number, _)| *number);
     let cells = cells.into_iter().map(Mutex::into_inner);
     BlockOutput {
-        settled: outputs.into_iter().map(|(_, output)| output).collect(),
-        slots: cells.collect(),
+        outputs: outputs.into_iter().map(|(_, output)| output).collect(),
+        cells: cells.collect(),
         difference,
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct KeyCell<'b> {
     pub(super) key: StateKey,
     pub(super) before: Option<PriorValue>,
     /// The value after the last write in `written`. Meaningless while `written` is empty.
-    pub(super) now: Option<StoredRef<'b>>,
+    pub(super) after: Option<StoredRef<'b>>,
     pub(super) written: Vec<KeyWrite>,
 }
 
@@ -37,7 +37,7 @@ impl KeyCell<'_> {
         let slot = |(key, before)| Self {
             key,
             before,
-            now: None,
+            after: None,
             written: Vec::new(),
         };
         cells.map(slot).collect()
@@ -47,7 +47,7 @@ impl KeyCell<'_> {
         if self.written.is_empty() {
             return self.before.as_ref().map(CurrentValue::Before);
         }
-        self.now.map(CurrentValue::Written)
+        self.after.map(CurrentValue::Written)
     }
 
     /// If the key was written, removes its old value from `difference` and adds its new one.
@@ -58,7 +58,7 @@ impl KeyCell<'_> {
         if let Some(before) = &self.before {
             difference.remove_element(&before.element(&self.key));
         }
-        if let Some(now) = self.now {
+        if let Some(now) = self.after {
             difference.add_element(&digest_mode.element(&self.key, now));
         }
     }
@@ -105,8 +105,8 @@ pub(super) struct TransactionOutput {
 
 /// The output of running all transactions of a block.
 pub(super) struct BlockOutput<'b> {
-    pub(super) settled: Vec<TransactionOutput>,
-    pub(super) slots: Vec<KeyCell<'b>>,
+    pub(super) outputs: Vec<TransactionOutput>,
+    pub(super) cells: Vec<KeyCell<'b>>,
     pub(super) difference: LtHash,
 }
 
@@ -121,7 +121,7 @@ pub(super) struct PendingWrite<'b> {
 pub(super) struct ExecutionPlan<'b> {
     height: Height,
     time: TimeMs,
-    pub(super) digesting: DigestMode,
+    pub(super) digest_mode: DigestMode,
     membership: &'b Membership,
     pub(super) transactions: Vec<PlannedTransaction<'b>>,
     /// For each operation of the block, in order, the index of its key's cell.
@@ -172,7 +172,7 @@ impl<'b> ExecutionPlan<'b> {
         let mut plan = Self {
             height: block.header().height,
             time: block.header().time,
-            digesting: block.header().digesting(),
+            digest_mode: block.header().digesting(),
             membership,
             transactions: Vec::with_capacity(ids.len()),
             operands,
@@ -296,7 +296,7 @@ impl<'b> ExecutionPlan<'b> {
                 Operation::Delete { .. } => None,
                 Operation::Require { condition, .. } => {
                     if !test_current_value(*slot, cells, pending, |current| {
-                        is_satisfied(condition, current, self.digesting)
+                        is_satisfied(condition, current, self.digest_mode)
                     }) {
                         return Err(Reason::RequirementFailed { operation: index });
                     }
@@ -319,7 +319,7 @@ impl<'b> ExecutionPlan<'b> {
                     operation: write.operation,
                     deleted: write.value.is_none(),
                 });
-                slot.now = write.value;
+                slot.after = write.value;
             });
         }
         Ok(())

@@ -87,7 +87,7 @@ pub fn entries_for_block<P: ActiveEntries>(
     let existing: Vec<&StateKey> = existing.map(|change| &change.key).collect();
     let mut before = active_entries.places(&existing)?.into_iter();
     let mut builder = EntryBuilder {
-        places: active_entries,
+        active_entries,
         height,
         entries: Vec::with_capacity(changes.len()),
         last: None,
@@ -101,7 +101,7 @@ pub fn entries_for_block<P: ActiveEntries>(
 
 /// Accumulates the entries of one block.
 struct EntryBuilder<'p, P> {
-    places: &'p mut P,
+    active_entries: &'p mut P,
     height: Height,
     entries: Vec<JournalEntry>,
     /// The index of the last active entry in `entries`.
@@ -145,7 +145,7 @@ impl<P: ActiveEntries> EntryBuilder<'_, P> {
         let reaches = |entry: &JournalEntry| entry.link.next.as_ref().is_none_or(|next| next >= key);
         let last = self.last.and_then(|last| self.entries.get(last));
         if !last.is_some_and(reaches) {
-            let (predecessor, ActiveEntry { index, link }) = self.places.below(key)?;
+            let (predecessor, ActiveEntry { index, link }) = self.active_entries.below(key)?;
             self.push(JournalEntry {
                 key: predecessor,
                 link,

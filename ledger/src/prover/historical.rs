@@ -48,7 +48,7 @@ pub(crate) struct HistoricalReader<'s> {
     size: u64,
     height: Height,
     /// The remaining budget of backward steps.
-    steps: Cell<usize>,
+    steps_left: Cell<usize>,
 }
 
 impl Store {
@@ -151,7 +151,7 @@ impl<'s> HistoricalReader<'s> {
             total,
             size,
             height,
-            steps: Cell::new(MAX_STEPS),
+            steps_left: Cell::new(MAX_STEPS),
         }
     }
 
@@ -179,8 +179,8 @@ impl<'s> HistoricalReader<'s> {
             superseded_by: None,
         };
         let mut after = self.height;
-        while let Some(remaining) = self.steps.get().checked_sub(1) {
-            self.steps.set(remaining);
+        while let Some(remaining) = self.steps_left.get().checked_sub(1) {
+            self.steps_left.set(remaining);
             let Some(height) = self.first_change(&found.entry, key, needs_successor, after)? else {
                 return self.rewind_to_size(found).map(Some);
             };

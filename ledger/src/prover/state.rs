@@ -74,7 +74,7 @@ impl Store {
         let trees = JournalTrees::at_height(&view, root_height)?;
         let total = view.journal_size()?;
         let builder = StateProofBuilder {
-            past: HistoricalReader::new(view, total, trees.size, height),
+            reader: HistoricalReader::new(view, total, trees.size, height),
             trees,
             limit: limit.clamp(1, MAX_PROOF_ENTRIES.saturating_sub(1)),
         };
@@ -227,7 +227,7 @@ fn subtree_leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Has
 
 /// Collects the entries of one state proof.
 struct StateProofBuilder<'s> {
-    past: HistoricalReader<'s>,
+    reader: HistoricalReader<'s>,
     trees: JournalTrees,
     limit: usize,
 }
@@ -237,7 +237,7 @@ impl StateProofBuilder<'_> {
     fn collect_entries(&self, query: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
         let start_key = query.start_key();
         let is_single_key = matches!(query, StateQuery::Key(_));
-        let Some(first) = self.past.find(&start_key, !is_single_key)? else {
+        let Some(first) = self.reader.find(&start_key, !is_single_key)? else {
             return Ok(None);
         };
         let mut next = first.entry.link.next.clone();
@@ -247,7 +247,7 @@ impl StateProofBuilder<'_> {
             if entries.len() > self.limit || bytes >= PAGE_BYTES {
                 break;
             }
-            let Some(found) = self.past.find(key.as_bytes(), true)? else {
+            let Some(found) = self.reader.find(key.as_bytes(), true)? else {
                 // A short page is still a valid proof, and the next page gets a new budget of steps.
                 return Ok((entries.len() > 1).then_some(entries));
             };
@@ -263,11 +263,13 @@ impl StateProofBuilder<'_> {
     fn prove_entry(&self, found: &HistoricalEntry, start_key: &[u8]) -> Result<ProofEntry, StoreError> {
         let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= start_key);
         let value = key
-            .map(|key| self.past.value(key, found.entry.link.version))
+            .map(|key| self.reader.value(key, found.entry.link.version))
             .transpose()?;
         Ok(ProofEntry {
-            entry: self.trees.prove_inclusion(&self.past.view, found.index, &found.entry)?,
-            held: self.trees.prove_validity(&self.past.view, found)?,
+            entry: self
+                .trees
+                .prove_inclusion(&self.reader.view, found.index, &found.entry)?,
+            held: self.trees.prove_validity(&self.reader.view, found)?,
             value: value.flatten(),
         })
     }

@@ -22,7 +22,7 @@ pub(crate) struct VoterPath<'s> {
     in_force: Height,
     /// The last term that the verifier trusts. A jump of [`RECOVERY_TERM_JUMP`] from it indicates a forced recovery.
     term: Term,
-    electorate: VoterSet,
+    voter_set: VoterSet,
     /// Whether the verifier knows that the membership block in force is committed.
     committed: bool,
     /// Whether the verifier has the complete membership block in force.
@@ -39,7 +39,7 @@ impl<'s> VoterPath<'s> {
             steps: Vec::new(),
             in_force,
             term: block.header().term,
-            electorate: block.electorate(),
+            voter_set: block.electorate(),
             committed: true,
             has_full_block: in_force == Height::ZERO,
         })
@@ -103,7 +103,7 @@ impl<'s> VoterPath<'s> {
 
     /// Whether enough trusted voters signed `certificate` for the verifier to accept the voters of `later`.
     fn can_skip_to(&self, later: &Block, certificate: &Certificate) -> bool {
-        check_voter_overlap(&self.electorate, self.committed, &later.electorate(), certificate).is_ok()
+        check_voter_overlap(&self.voter_set, self.committed, &later.electorate(), certificate).is_ok()
     }
 
     fn push_signed(&mut self, certified: CertifiedHeader, last: Height) -> Result<(), StoreError> {
@@ -133,7 +133,7 @@ impl<'s> VoterPath<'s> {
 
     fn set_trusted(&mut self, block: &Block, term: Term, committed: bool, has_full_block: bool) {
         (self.in_force, self.term) = (block.header().height, term);
-        self.electorate = block.electorate();
+        self.voter_set = block.electorate();
         (self.committed, self.has_full_block) = (committed, has_full_block);
     }
 

@@ -200,7 +200,7 @@ impl Certification {
             time: certified.header.time,
             signers: voters.signers(&self.certified.certificate),
             in_force: voters.in_force(),
-            proven_blocks: [voters.passed(), &[result.id, certified.id]].concat(),
+            proven_blocks: [voters.proven_blocks(), &[result.id, certified.id]].concat(),
             recoveries: voters.into_recoveries(),
         })
     }

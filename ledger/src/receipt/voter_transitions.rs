@@ -33,13 +33,13 @@ pub(crate) struct TrustedVoters {
     /// a forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
     /// and could have chosen any term.
     term: Term,
-    electorate: VoterSet,
+    voter_set: VoterSet,
     /// Whether the membership block is known to be committed. A forced recovery can abandon an uncommitted `Joint`
     /// block, so until then the next step also needs a majority of the outgoing voters.
     committed: bool,
     /// The complete membership block, if the verifier has it.
     block: Option<Block>,
-    passed: Vec<BlockId>,
+    proven_blocks: Vec<BlockId>,
     recoveries: Vec<RecoverySummary>,
 }
 
@@ -50,9 +50,9 @@ impl TrustedVoters {
             network: genesis.header().network,
             in_force: genesis.id(),
             term: genesis.header().term,
-            electorate: genesis.electorate(),
+            voter_set: genesis.electorate(),
             committed: true,
-            passed: vec![genesis.id()],
+            proven_blocks: vec![genesis.id()],
             recoveries: Vec::new(),
             block: Some(genesis),
         }
@@ -77,7 +77,7 @@ impl TrustedVoters {
         if trust != Some((trusted.height, trusted.hash)) {
             return Err(ReceiptError::NeedsTrust(trusted));
         }
-        voters.passed.push(trusted);
+        voters.proven_blocks.push(trusted);
         Ok(voters)
     }
 
@@ -103,7 +103,7 @@ impl TrustedVoters {
             let (block, later) = voter_proof.verify(anchor)?;
             if block != self.in_force {
                 self.check_reachable(block)?;
-                check_voter_overlap(&self.electorate, self.committed, &later, certificate).map_err(|error| {
+                check_voter_overlap(&self.voter_set, self.committed, &later, certificate).map_err(|error| {
                     let height = certificate.height;
                     ReceiptError::Strangers { height, fault: error }
                 })?;
@@ -126,9 +126,9 @@ impl TrustedVoters {
 
     fn advance_to(&mut self, in_force: BlockId, voter_set: VoterSet) {
         (self.in_force, self.term) = (in_force, in_force.term);
-        self.electorate = voter_set;
+        self.voter_set = voter_set;
         (self.committed, self.block) = (true, None);
-        self.passed.push(in_force);
+        self.proven_blocks.push(in_force);
     }
 
     /// Advances to the next membership block after checking it by the block validity rules.
@@ -156,9 +156,9 @@ impl TrustedVoters {
             _ => return Err(ReceiptError::NotDecided(height)),
         }
         self.in_force = block.id();
-        self.electorate = block.electorate();
-        self.committed = self.electorate.outgoing.is_empty();
-        self.passed.push(block.id());
+        self.voter_set = block.electorate();
+        self.committed = self.voter_set.outgoing.is_empty();
+        self.proven_blocks.push(block.id());
         self.recoveries.extend(RecoverySummary::of(&block));
         self.block = Some(block);
         Ok(self)
@@ -187,7 +187,7 @@ impl TrustedVoters {
     ) -> Result<DecodedHeader, ReceiptError> {
         let decoded = self.verify_anchor(anchor)?;
         let height = decoded.id.height;
-        certificate::verify_with_voter_set(certificate, &decoded.header, &self.electorate, false)
+        certificate::verify_with_voter_set(certificate, &decoded.header, &self.voter_set, false)
             .map_err(|error| ReceiptError::Certificate { height, fault: error })?;
         Ok(decoded)
     }
@@ -214,13 +214,13 @@ impl TrustedVoters {
 
     /// The signers of a certificate that has been verified.
     pub(super) fn signers(&self, certificate: &Certificate) -> Vec<Signer> {
-        let signer = |entry: &SignatureEntry| self.electorate.signer(entry).map(Signer::from_voter);
+        let signer = |entry: &SignatureEntry| self.voter_set.signer(entry).map(Signer::from_voter);
         certificate.signatures.iter().filter_map(signer).collect()
     }
 
     /// The keys and names of the voter in `slot`. There are two keys during a key rotation.
     pub(crate) fn keys(&self, slot: Slot) -> Vec<(PublicKey, Signer)> {
-        let voters = self.electorate.in_slot(slot);
+        let voters = self.voter_set.in_slot(slot);
         voters.map(|voter| (voter.key, Signer::from_voter(voter))).collect()
     }
 
@@ -230,8 +230,8 @@ impl TrustedVoters {
     }
 
     /// The genesis block, the trusted checkpoint if any, and every membership block verified so far.
-    pub(super) fn passed(&self) -> &[BlockId] {
-        &self.passed
+    pub(super) fn proven_blocks(&self) -> &[BlockId] {
+        &self.proven_blocks
     }
 
     pub(super) fn into_recoveries(self) -> Vec<RecoverySummary> {

@@ -16,7 +16,7 @@ use crate::membership::Membership;
 /// The proposer signatures of many headers, collected for batch verification.
 #[derive(Debug, Default)]
 pub struct ProposerSignatures {
-    claims: Vec<SignedHash>,
+    signed_hashes: Vec<SignedHash>,
     origins: Vec<(Height, Slot)>,
 }
 
@@ -40,7 +40,7 @@ impl ProposerSignatures {
             .ok_or(BlockValidationError::UnknownProposer(header.proposer))?;
         // During joint consensus a slot may have two keys. Use the second if it verifies the signature.
         let other = keys.find(|key| *key != first && signature::verify(key, &hash, &signature));
-        self.claims.push(SignedHash {
+        self.signed_hashes.push(SignedHash {
             key: other.unwrap_or(first),
             hash,
             signature,
@@ -54,23 +54,23 @@ impl ProposerSignatures {
     pub fn discard_up_to(&mut self, last: Height) {
         let count = self.origins.partition_point(|(height, _)| *height <= last);
         self.origins.drain(..count);
-        self.claims.drain(..count);
+        self.signed_hashes.drain(..count);
     }
 
-    pub(super) fn claims(&self) -> &[SignedHash] {
-        &self.claims
+    pub(super) fn signed_hashes(&self) -> &[SignedHash] {
+        &self.signed_hashes
     }
 
     /// The number of signatures in the batch.
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.claims.len()
+        self.signed_hashes.len()
     }
 
     /// Whether the batch has no signatures.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.claims.is_empty()
+        self.signed_hashes.is_empty()
     }
 
     /// Verifies all signatures.
@@ -78,10 +78,10 @@ impl ProposerSignatures {
     /// # Errors
     /// The height and error of the first invalid one.
     pub fn check(&self) -> Result<(), (Height, BlockValidationError)> {
-        if signature::verify_batch(&self.claims) {
+        if signature::verify_batch(&self.signed_hashes) {
             return Ok(());
         }
-        let results = signature::verify_each(&self.claims);
+        let results = signature::verify_each(&self.signed_hashes);
         match self.origins.iter().zip(results).find(|(_, valid)| !valid) {
             Some(((height, proposer), _)) => Err((*height, BlockValidationError::WrongSignature(*proposer))),
             None => Ok(()),

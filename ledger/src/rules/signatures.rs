@@ -105,7 +105,7 @@ pub fn collect_signatures(
     proposers: &ProposerSignatures,
     mut verified: impl FnMut(&SignedTransaction) -> bool,
 ) -> Option<Vec<SignedHash>> {
-    let mut signed_hashes = proposers.claims().to_vec();
+    let mut signed_hashes = proposers.signed_hashes().to_vec();
     for block in blocks {
         for transaction in block.transactions() {
             if transaction.body().network != block.header().network {

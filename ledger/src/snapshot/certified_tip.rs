@@ -21,7 +21,7 @@ use crate::sync::HeaderBatch;
 pub struct CertifiedTip {
     store: Store,
     tip: ChainTip,
-    known: VerifiedHeaders,
+    verified: VerifiedHeaders,
 }
 
 impl CertifiedTip {
@@ -34,7 +34,7 @@ impl CertifiedTip {
         Ok(Self {
             store: store.clone(),
             tip: chain_tip(store, from)?,
-            known: VerifiedHeaders::default(),
+            verified: VerifiedHeaders::default(),
         })
     }
 
@@ -51,20 +51,20 @@ impl CertifiedTip {
     pub fn add(&mut self, batch: HeaderBatch) -> Result<(), StateSyncError> {
         let verified = batch.verify(&self.tip, self).map_err(InvalidSyncData::from)?;
         self.tip = verified.tip;
-        self.known.headers.extend(verified.known.headers);
-        self.known.memberships.extend(verified.known.memberships);
+        self.verified.headers.extend(verified.decoded.headers);
+        self.verified.memberships.extend(verified.decoded.memberships);
         Ok(())
     }
 }
 
 impl Ancestors for CertifiedTip {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let verified = self.known.headers.get(&height).cloned();
+        let verified = self.verified.headers.get(&height).cloned();
         verified.or_else(|| Ancestors::header(&self.store, height))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let verified = self.known.memberships.get(&height).cloned();
+        let verified = self.verified.memberships.get(&height).cloned();
         verified.or_else(|| self.store.membership(height))
     }
 }

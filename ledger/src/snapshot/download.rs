@@ -23,11 +23,11 @@ use crate::store::{BlockCorruption, Executor, Gap, LogChange, Store, StoreError,
 use crate::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 
 /// The subdirectory with the staging store.
-const STORE: &str = "store";
+const STAGING_STORE_DIR: &str = "store";
 /// The file with the manifest of the snapshot being downloaded.
-const MANIFEST: &str = "manifest";
+const STAGED_MANIFEST_FILE: &str = "manifest";
 /// The subdirectory with the downloaded chunks, each named by its hash.
-const CHUNKS: &str = "chunks";
+const CHUNKS_DIR: &str = "chunks";
 
 /// What a [`SnapshotDownload`] needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,8 +76,8 @@ impl SnapshotDownload {
     /// # Errors
     /// If a store or file operation fails.
     pub fn open(dir: &Path, current: &Store, options: &StoreOptions) -> Result<Self, StateSyncError> {
-        let store_dir = dir.join(STORE);
-        fs::create_dir_all(dir.join(CHUNKS)).map_err(file_error(dir))?;
+        let store_dir = dir.join(STAGING_STORE_DIR);
+        fs::create_dir_all(dir.join(CHUNKS_DIR)).map_err(file_error(dir))?;
         let existing = Store::open_with(&store_dir, options).ok();
         let store = match existing.filter(|store| is_resumable(store, current)) {
             Some(store) => store,
@@ -98,7 +98,7 @@ impl SnapshotDownload {
             base,
             committed: committed_height(current)?,
         };
-        if let Ok(bytes) = fs::read(dir.join(MANIFEST)) {
+        if let Ok(bytes) = fs::read(dir.join(STAGED_MANIFEST_FILE)) {
             download.manifest = SignedManifest::decode(&bytes).ok();
             download.find_missing_chunks();
         }
@@ -175,7 +175,7 @@ impl SnapshotDownload {
         if signed.manifest.network != self.store.network() || !is_from_sender {
             return Err(InvalidSyncData::Manifest.into());
         }
-        let path = self.dir.join(MANIFEST);
+        let path = self.dir.join(STAGED_MANIFEST_FILE);
         save(&path, &signed.encode())?;
         self.manifest = Some(signed);
         self.find_missing_chunks();
@@ -241,7 +241,7 @@ impl SnapshotDownload {
             dir, store, backfill, ..
         } = self;
         drop((store, backfill, current));
-        super::install::exchange(&dir.join(STORE), data, keep_files)?;
+        super::install::exchange(&dir.join(STAGING_STORE_DIR), data, keep_files)?;
         fs::remove_dir_all(&dir).map_err(file_error(&dir))
     }
 
@@ -265,7 +265,7 @@ impl SnapshotDownload {
     /// # Errors
     /// If the manifest file cannot be removed.
     pub fn forget_manifest(&mut self) -> Result<(), StateSyncError> {
-        let path = self.dir.join(MANIFEST);
+        let path = self.dir.join(STAGED_MANIFEST_FILE);
         fs::remove_file(&path).map_err(file_error(&path))?;
         self.manifest = None;
         self.missing.clear();
@@ -279,7 +279,7 @@ impl SnapshotDownload {
     pub fn forget_other_chunks(&self) -> Result<(), StateSyncError> {
         let listed = self.manifest.iter().flat_map(|signed| &signed.manifest.chunks);
         let listed: BTreeSet<PathBuf> = listed.map(|hash| self.chunk_file(*hash)).collect();
-        let chunks = self.dir.join(CHUNKS);
+        let chunks = self.dir.join(CHUNKS_DIR);
         for entry in fs::read_dir(&chunks).map_err(file_error(&chunks))? {
             let path = entry.map_err(file_error(&chunks))?.path();
             if !listed.contains(&path) {
@@ -295,7 +295,7 @@ impl SnapshotDownload {
             dir, store, backfill, ..
         } = self;
         drop((store, backfill));
-        let store_dir = dir.join(STORE);
+        let store_dir = dir.join(STAGING_STORE_DIR);
         fs::remove_dir_all(&store_dir).map_err(file_error(&store_dir))?;
         Self::open(&dir, current, options)
     }
@@ -305,7 +305,7 @@ impl SnapshotDownload {
     }
 
     pub(super) fn chunk_file(&self, hash: Hash) -> PathBuf {
-        self.dir.join(CHUNKS).join(hash.to_string())
+        self.dir.join(CHUNKS_DIR).join(hash.to_string())
     }
 
     fn find_missing_chunks(&mut self) {

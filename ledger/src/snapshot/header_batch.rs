@@ -61,7 +61,7 @@ pub(crate) struct VerifiedHeaderBatch {
     /// The commit certificate of the last header.
     pub(crate) certificate: Certificate,
     /// The same headers in decoded form, for verifying later batches.
-    pub(super) known: VerifiedHeaders,
+    pub(super) decoded: VerifiedHeaders,
 }
 
 impl Store {
@@ -178,7 +178,7 @@ impl HeaderBatch {
             tip,
             links,
             certificate: self.certificate,
-            known: ancestors.known,
+            decoded: ancestors.verified,
         })
     }
 }
@@ -193,36 +193,33 @@ pub(super) struct VerifiedHeaders {
 /// The stored chain, extended by the headers verified so far.
 struct ExtendedAncestors<'a> {
     stored: &'a dyn Ancestors,
-    known: VerifiedHeaders,
+    verified: VerifiedHeaders,
 }
 
 impl<'a> ExtendedAncestors<'a> {
     fn new(stored: &'a dyn Ancestors) -> Self {
         let verified = VerifiedHeaders::default();
-        Self {
-            stored,
-            known: verified,
-        }
+        Self { stored, verified }
     }
 
     fn extend(&mut self, tip: &ChainTip) {
         let id = tip.id();
-        self.known.headers.insert(id.height, (id.hash, tip.header().clone()));
+        self.verified.headers.insert(id.height, (id.hash, tip.header().clone()));
         if tip.header().kind == BlockKind::Membership {
             let membership = Arc::clone(tip.membership());
-            self.known.memberships.insert(id.height, membership);
+            self.verified.memberships.insert(id.height, membership);
         }
     }
 }
 
 impl Ancestors for ExtendedAncestors<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let verified = self.known.headers.get(&height).cloned();
+        let verified = self.verified.headers.get(&height).cloned();
         verified.or_else(|| self.stored.header(height))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let verified = self.known.memberships.get(&height).cloned();
+        let verified = self.verified.memberships.get(&height).cloned();
         verified.or_else(|| self.stored.membership(height))
     }
 }

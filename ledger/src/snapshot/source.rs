@@ -20,7 +20,7 @@ pub struct StateSnapshot<'s> {
     manifest: SnapshotManifest,
     /// The column family and first key of each chunk.
     chunk_starts: BTreeMap<Hash, (Family, Box<[u8]>)>,
-    _offered: SnapshotPin<'s>,
+    _pin: SnapshotPin<'s>,
 }
 
 impl<'s> StateSnapshot<'s> {
@@ -65,7 +65,7 @@ impl<'s> StateSnapshot<'s> {
             view,
             manifest,
             chunk_starts,
-            _offered: pin,
+            _pin: pin,
         }))
     }
 

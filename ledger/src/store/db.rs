@@ -26,7 +26,7 @@ use crate::store::schema::{FORMAT_VERSION, Family, meta};
 /// instead of an iterator.
 pub(super) const MAX_ITERATED_TABLES: usize = 64;
 /// The share of execution's reads that fill the block cache. See [`Database::scattered_read`].
-const KEEP_ONE_IN: u32 = 16;
+const CACHE_ONE_READ_IN: u32 = 16;
 /// 2^32 divided by the golden ratio. Unlike a plain counter, its multiples do not correlate with a periodic read
 /// pattern.
 const GOLDEN_STEP: u32 = 0x9e37_79b9;
@@ -219,7 +219,9 @@ impl Database {
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut options = ReadOptions::default();
         if matches!(family, Family::State | Family::Places) {
-            options.fill_cache(self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
+            options.fill_cache(
+                self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / CACHE_ONE_READ_IN,
+            );
         }
         options
     }

@@ -86,7 +86,7 @@ impl ExportSource {
     pub fn open(dir: &Path) -> Result<Self, ExportSourceError> {
         let database = verify::find_database(dir).map_err(|error| match error {
             RawOpenError::Error(error) => ExportSourceError::Place(error),
-            RawOpenError::Damage(finding) => ExportSourceError::Damaged(finding),
+            RawOpenError::Corrupt(finding) => ExportSourceError::Damaged(finding),
         })?;
         let scratch = tempfile::tempdir().map_err(ExportSourceError::Scratch)?;
         let store = Store::open_read_only(&database, scratch.path())?;
@@ -128,7 +128,7 @@ impl ExportSource {
     #[must_use]
     pub fn blocks(&self) -> ExportBlocks<'_> {
         ExportBlocks {
-            chain: self,
+            source: self,
             buffered: VecDeque::new(),
             next: Some(Height::ZERO),
         }
@@ -146,7 +146,7 @@ impl ExportSource {
 
 /// An iterator that reads a store's blocks in batches. It ends after the first error.
 pub struct ExportBlocks<'s> {
-    chain: &'s ExportSource,
+    source: &'s ExportSource,
     /// The blocks that have been read but not yet yielded.
     buffered: VecDeque<Block>,
     /// The next height to read, or `None` at the end.
@@ -156,8 +156,8 @@ pub struct ExportBlocks<'s> {
 impl ExportBlocks<'_> {
     /// Reads a batch of blocks starting at `first`.
     fn read_batch(&mut self, first: Height) -> Result<(), StoreError> {
-        let last = self.chain.last.height;
-        let (_, blocks) = self.chain.store.blocks(first, last, BLOCK_BATCH_BYTES)?;
+        let last = self.source.last.height;
+        let (_, blocks) = self.source.store.blocks(first, last, BLOCK_BATCH_BYTES)?;
         let read = blocks.last().map(|block| block.header().height);
         let read = read.ok_or(StoreError::DamagedBlock {
             height: first,
@@ -180,7 +180,7 @@ impl<'s> Iterator for ExportBlocks<'s> {
             return Some(Err(error));
         }
         let block = self.buffered.pop_front()?;
-        let newest = self.chain.certificate.as_ref();
+        let newest = self.source.certificate.as_ref();
         let certificate = newest.filter(|newest| newest.height == block.header().height);
         Some(Ok((block, certificate)))
     }

@@ -132,11 +132,11 @@ impl BlockSource for StoredBlocks<'_> {
 
 fn read_finding(error: RecordReadError, height: Height, family: Family) -> AuditFinding {
     match error {
-        RecordReadError::Damage(text) => {
+        RecordReadError::Database(text) => {
             let detail = format!("it cannot be read from {}: {text}", family.name());
             FindingKind::DamagedDatabase.at_height(height, detail)
         }
-        RecordReadError::Stray(key) => {
+        RecordReadError::UnexpectedKey(key) => {
             let key = format!("{}/{}", family.name(), key.escape_ascii());
             FindingKind::ExtraRecord.at_key(key, "the key is not a valid height")
         }

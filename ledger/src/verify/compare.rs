@@ -97,8 +97,8 @@ pub fn compare(
         network: genesis.header().network,
         common: None,
         ended: false,
-        sides: None,
-        lies: Vec::new(),
+        branches: None,
+        equivocations: Vec::new(),
     };
     let report = run_source(&mut source, genesis, options, progress)?;
     Ok((report, source.into_comparison()))
@@ -139,7 +139,7 @@ impl OpenedCopy {
                 _scratch: scratch,
             })),
             Err(RawOpenError::Error(error)) => Err(error),
-            Err(RawOpenError::Damage(finding)) => Ok(Err(finding)),
+            Err(RawOpenError::Corrupt(finding)) => Ok(Err(finding)),
         }
     }
 
@@ -173,8 +173,8 @@ struct ComparingSource<'s> {
     /// Whether `ours` has no more blocks.
     ended: bool,
     /// The branches of `ours` and `theirs` above the last common block.
-    sides: Option<[ForkBranch; 2]>,
-    lies: Vec<Misbehaviour>,
+    branches: Option<[ForkBranch; 2]>,
+    equivocations: Vec<Misbehaviour>,
 }
 
 /// What is kept of one chain above the fork.
@@ -218,7 +218,7 @@ impl ComparingSource<'_> {
         self.ended = ours.is_none();
         match (&ours, theirs) {
             (None, None) => {}
-            (Some(one), Some(other)) if self.sides.is_none() && one.header == other.header => {
+            (Some(one), Some(other)) if self.branches.is_none() && one.header == other.header => {
                 self.common = ours.map(|ours| (height, ours.header));
             }
             (one, other) => self.record_divergence(height, [one.as_ref(), other]),
@@ -234,7 +234,7 @@ impl ComparingSource<'_> {
             };
             Some(id(block.decode_at(*height).ok()?.header()))
         });
-        let sides = self.sides.get_or_insert_with(|| [below; 2].map(ForkBranch::above));
+        let sides = self.branches.get_or_insert_with(|| [below; 2].map(ForkBranch::above));
         // Once `ours` has ended, there is nothing to compare beyond each branch's first block.
         for (side, block) in sides.iter_mut().zip(blocks) {
             if let Some(block) = block.filter(|_| side.first.is_none() || !self.ended) {
@@ -243,15 +243,15 @@ impl ComparingSource<'_> {
         }
         let [ours, theirs] = blocks.map(|block| block.and_then(|block| block.certificate.as_ref()));
         if let (Some(ours), Some(theirs)) = (ours, theirs)
-            && self.lies.len() < MAX_SUSPECTED_EQUIVOCATIONS
+            && self.equivocations.len() < MAX_SUSPECTED_EQUIVOCATIONS
         {
-            self.lies
+            self.equivocations
                 .extend(Misbehaviour::in_certificates(self.network, ours, theirs));
         }
     }
 
     fn into_comparison(self) -> Comparison {
-        let [ours, theirs] = self.sides.unwrap_or_default();
+        let [ours, theirs] = self.branches.unwrap_or_default();
         let signed = |side: &ForkBranch| {
             let (header, signature) = side.first.clone()?;
             Some(SignedHeader {
@@ -260,7 +260,7 @@ impl ComparingSource<'_> {
             })
         };
         let first = signed(&ours).zip(signed(&theirs));
-        let mut equivocations = self.lies;
+        let mut equivocations = self.equivocations;
         equivocations.extend(first.and_then(|(one, other)| Misbehaviour::in_headers(one, other)));
         for (term, (one, our_parent)) in &ours.openings {
             let Some((other, their_parent)) = theirs.openings.get(term) else {

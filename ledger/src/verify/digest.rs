@@ -36,7 +36,7 @@ pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
         if has_journal {
             let place = places.next().transpose()?;
             match place {
-                Some((found, _)) if found < bytes => return changed(Family::Places, &found, STRAY),
+                Some((found, _)) if found < bytes => return changed(Family::Places, &found, ENTRY_WITHOUT_VALUE),
                 Some((found, place)) if found == bytes && matches_value(&place, &stored) => {}
                 _ => return changed(Family::State, &bytes, "does not match its entry in the state journal"),
             }
@@ -44,12 +44,12 @@ pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
         lthash.add_element(&header.digesting().element(&key, stored.as_ref()));
     }
     match places.next().transpose()? {
-        Some((key, _)) => changed(Family::Places, &key, STRAY),
+        Some((key, _)) => changed(Family::Places, &key, ENTRY_WITHOUT_VALUE),
         None => Ok(Ok(lthash.digest())),
     }
 }
 
-const STRAY: &str = "has an entry in the state journal, and no value in the state";
+const ENTRY_WITHOUT_VALUE: &str = "has an entry in the state journal, and no value in the state";
 
 fn matches_value(entry: &[u8], stored: &StoredValue) -> bool {
     let expected = (stored.version, Some(value_hash(&stored.value)));

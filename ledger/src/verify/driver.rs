@@ -45,7 +45,7 @@ pub(super) struct Audit<'a> {
     /// `None` if transactions are not executed.
     pub(super) replay: Option<Replay>,
     /// The block up to which an earlier run has verified the chain, or block 0.
-    pub(super) checked: SavedProgress,
+    pub(super) saved_progress: SavedProgress,
     /// The number of finished jobs.
     pub(super) jobs: u32,
     pub(super) chain_findings: Findings,
@@ -53,7 +53,7 @@ pub(super) struct Audit<'a> {
     pub(super) report: VerifyReport,
     /// The copy's executed height, at which its records are compared with the replay. `None` if the copy never executed
     /// anything, or crashed before its first flush.
-    pub(super) stored_at: Option<Height>,
+    pub(super) executed_height: Option<Height>,
     /// The last block whose body is absent and might hold election votes. Only a certificate can vouch for it.
     pub(super) last_without_body: Option<Height>,
     /// The signed snapshot to check against the replay, if any.
@@ -78,12 +78,12 @@ impl<'a> Audit<'a> {
             batch: ValidatedBatch::default(),
             deferred_signatures: DeferredSignatures::default(),
             replay: None,
-            checked: SavedProgress::default(),
+            saved_progress: SavedProgress::default(),
             jobs: 0,
             chain_findings: Findings::new(options.max_findings),
             record_findings: Findings::new(options.max_findings),
             report: VerifyReport::empty(options.level),
-            stored_at: None,
+            executed_height: None,
             last_without_body: None,
             snapshot_check: None,
             options,
@@ -96,20 +96,21 @@ impl<'a> Audit<'a> {
         if !self.check_genesis()? {
             return Ok(());
         }
-        let mut pipeline = BlockPipeline::new(self.options.level, self.checked.height, self.threads.clone());
+        let mut pipeline = BlockPipeline::new(self.options.level, self.saved_progress.height, self.threads.clone());
         while let Some(job) = pipeline.next(self.source, &self.tip)? {
-            for prepared in job.opened {
+            for prepared in job.prepared {
                 if let Err(finding) = self.accept(prepared)? {
                     self.execute_batch()?;
                     self.check_deferred_signatures();
                     self.end_at(finding);
                     return Ok(());
                 }
-                if self.tip.id().height == self.checked.height && self.tip.id().hash != self.checked.hash {
+                if self.tip.id().height == self.saved_progress.height && self.tip.id().hash != self.saved_progress.hash
+                {
                     return Err(self.scratch_mismatch_error());
                 }
                 self.check_snapshot()?;
-                if Some(self.tip.id().height) == self.stored_at {
+                if Some(self.tip.id().height) == self.executed_height {
                     self.execute_batch()?;
                     self.compare_records()?;
                 }
@@ -125,7 +126,7 @@ impl<'a> Audit<'a> {
         }
         match pipeline.end() {
             (_, Some(finding)) => self.end_at(finding),
-            _ if self.tip.id().height < self.checked.height => return Err(self.scratch_mismatch_error()),
+            _ if self.tip.id().height < self.saved_progress.height => return Err(self.scratch_mismatch_error()),
             (end, None) => self.check_end(end),
         }
         self.save_progress(true)
@@ -135,15 +136,15 @@ impl<'a> Audit<'a> {
     fn resume(&mut self) -> Result<(), VerifyError> {
         let scratch = self.options.scratch.as_deref();
         let saved = scratch.and_then(|dir| SavedProgress::read(dir, self.options.level));
-        let executed = self.replay.as_ref().map(|replay| replay.checked);
-        self.checked = match self.options.level {
+        let executed = self.replay.as_ref().map(|replay| replay.saved_progress);
+        self.saved_progress = match self.options.level {
             Level::Replay => executed,
             Level::Headers | Level::Bodies => saved,
         }
         .unwrap_or_default();
-        self.report.resumed = self.checked.height;
+        self.report.resumed = self.saved_progress.height;
         let genesis = self.tip.id().hash;
-        if self.checked.height == Height::ZERO && ![Hash::ZERO, genesis].contains(&self.checked.hash) {
+        if self.saved_progress.height == Height::ZERO && ![Hash::ZERO, genesis].contains(&self.saved_progress.hash) {
             return Err(self.scratch_mismatch_error());
         }
         Ok(())
@@ -153,7 +154,7 @@ impl<'a> Audit<'a> {
     fn save_progress(&mut self, at_end: bool) -> Result<(), VerifyError> {
         self.jobs = self.jobs.saturating_add(1);
         let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(SAVE_INTERVAL_JOBS);
-        let has_advanced = self.tip.id().height > self.checked.height;
+        let has_advanced = self.tip.id().height > self.saved_progress.height;
         let Some(scratch) = self.options.scratch.as_deref().filter(|_| due && has_advanced) else {
             return Ok(());
         };
@@ -171,15 +172,15 @@ impl<'a> Audit<'a> {
     fn scratch_mismatch_error(&self) -> VerifyError {
         VerifyError::OtherScratch {
             dir: self.options.scratch.clone().unwrap_or_default(),
-            height: self.checked.height,
-            hash: self.checked.hash,
+            height: self.saved_progress.height,
+            hash: self.saved_progress.hash,
         }
     }
 
     /// Ends the verification because the next block is invalid.
     fn end_at(&mut self, finding: AuditFinding) {
         self.chain_findings.push(finding);
-        if self.tip.id().height < self.checked.height {
+        if self.tip.id().height < self.saved_progress.height {
             let text = "signatures below the first finding: they were skipped because an earlier verification had \
                  checked a valid chain up to a later block";
             self.report.unchecked.push(text.to_owned());
@@ -210,7 +211,7 @@ impl<'a> Audit<'a> {
         }
         self.report.tip = self.tip.id().hash;
         self.check_expected_block();
-        if self.stored_at == Some(Height::ZERO) {
+        if self.executed_height == Some(Height::ZERO) {
             self.compare_records()?;
         }
         Ok(true)
@@ -243,14 +244,14 @@ impl<'a> Audit<'a> {
         let height = self.tip.id().height.next();
         let to_finding = |error| AuditFinding::from_rule_violation(height, &error);
         let is_signature_checked = prepared.signed_under == Some(self.tip.membership_height());
-        let tip = match prepared.read {
+        let tip = match prepared.decoded {
             DecodedBlock::Whole(block) => {
                 let tip = match is_signature_checked {
                     true => self.tip.check_except_signature(&block, &self.ancestors),
                     false => self.tip.check_with_ancestors(&block, &self.ancestors),
                 };
                 let tip = tip.map_err(to_finding)?;
-                if let Some(finding) = prepared.bad {
+                if let Some(finding) = prepared.invalid_transaction {
                     return Err(finding);
                 }
                 self.batch.blocks.push(block);
@@ -269,7 +270,7 @@ impl<'a> Audit<'a> {
                 if is_opening || self.options.level != Level::Headers {
                     self.last_without_body = Some(height);
                 }
-                let is_checked = self.options.level == Level::Headers && height <= self.checked.height;
+                let is_checked = self.options.level == Level::Headers && height <= self.saved_progress.height;
                 if !is_signature_checked && !is_checked {
                     let deferred = &mut self.deferred_signatures;
                     deferred
@@ -375,7 +376,7 @@ impl<'a> Audit<'a> {
         self.ancestors.check().map_err(scratch_io_error)?;
         // Report corruption that was seen when opening the copy, even if no read ran into it.
         let no_findings = self.chain_findings.is_empty() && self.record_findings.is_empty();
-        let corruption = self.copy.and_then(|copy| copy.damage.as_ref());
+        let corruption = self.copy.and_then(|copy| copy.open_error.as_ref());
         if let Some(text) = corruption.filter(|_| no_findings) {
             let detail = format!("the database is damaged: {text}");
             self.chain_findings

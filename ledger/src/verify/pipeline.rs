@@ -34,7 +34,7 @@ pub(super) struct BlockPipeline {
     max_in_flight: usize,
     ended: bool,
     /// The finding with which the source ended, if any.
-    flaw: Option<AuditFinding>,
+    source_finding: Option<AuditFinding>,
 }
 
 /// Consecutive blocks that one thread decodes and checks.
@@ -45,20 +45,20 @@ pub(super) struct DecodeJob {
     packed: Vec<PackedBlock>,
     /// The membership in force when the job was created, followed by the height of its block.
     membership: Arc<Membership>,
-    in_force: Height,
+    membership_height: Height,
     /// The decoded blocks in order, up to the first that cannot be decoded.
-    pub(super) opened: Vec<Result<PreparedBlock, AuditFinding>>,
+    pub(super) prepared: Vec<Result<PreparedBlock, AuditFinding>>,
 }
 
 /// A decoded block with the results of its signature checks.
 pub(super) struct PreparedBlock {
-    pub(super) read: DecodedBlock,
+    pub(super) decoded: DecodedBlock,
     /// The block's own certificate, not yet verified.
     pub(super) certificate: Option<Certificate>,
     /// The height of the membership under which the proposer's signature was verified, or `None` if it was not.
     pub(super) signed_under: Option<Height>,
     /// The finding for the block's first invalid transaction, if any.
-    pub(super) bad: Option<AuditFinding>,
+    pub(super) invalid_transaction: Option<AuditFinding>,
 }
 
 impl BlockPipeline {
@@ -72,7 +72,7 @@ impl BlockPipeline {
             next: Height::ZERO.next(),
             in_flight: VecDeque::new(),
             ended: false,
-            flaw: None,
+            source_finding: None,
         }
     }
 
@@ -90,7 +90,7 @@ impl BlockPipeline {
 
     /// The height above the last block, and the source's finding at that height, if any.
     pub(super) fn end(self) -> (Height, Option<AuditFinding>) {
-        (self.next, self.flaw)
+        (self.next, self.source_finding)
     }
 
     fn submit_job(&mut self, source: &mut dyn BlockSource, tip: &ChainTip) {
@@ -100,8 +100,8 @@ impl BlockPipeline {
             first: self.next,
             packed: Vec::new(),
             membership: Arc::clone(tip.membership()),
-            in_force: tip.membership_height(),
-            opened: Vec::new(),
+            membership_height: tip.membership_height(),
+            prepared: Vec::new(),
         };
         let mut bytes = 0_usize;
         while bytes < JOB_BYTES && job.packed.len() < JOB_BLOCKS && !self.ended {
@@ -112,7 +112,7 @@ impl BlockPipeline {
                     self.next = self.next.next();
                 }
                 Ok(None) => self.ended = true,
-                Err(finding) => (self.ended, self.flaw) = (true, Some(finding)),
+                Err(finding) => (self.ended, self.source_finding) = (true, Some(finding)),
             }
         }
         if job.packed.is_empty() {
@@ -129,7 +129,7 @@ impl DecodeJob {
         for packed in std::mem::take(&mut self.packed) {
             let prepared = packed.unpack(height).and_then(|raw| self.decode_block(raw, height));
             let readable = prepared.is_ok();
-            self.opened.push(prepared);
+            self.prepared.push(prepared);
             if !readable {
                 break;
             }
@@ -146,10 +146,10 @@ impl DecodeJob {
         }
         let certificate = raw.certificate.take();
         Ok(PreparedBlock {
-            read: raw.decode_at(height)?,
+            decoded: raw.decode_at(height)?,
             certificate,
             signed_under: None,
-            bad: None,
+            invalid_transaction: None,
         })
     }
 
@@ -157,8 +157,8 @@ impl DecodeJob {
     fn check_proposers(&mut self) {
         let mut batch = ProposerSignatures::default();
         let mut batched = Vec::new();
-        for prepared in self.opened.iter_mut().flatten() {
-            let (header, hash, signature) = match &prepared.read {
+        for prepared in self.prepared.iter_mut().flatten() {
+            let (header, hash, signature) = match &prepared.decoded {
                 DecodedBlock::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
                 // A later certificate may make this check unnecessary.
                 DecodedBlock::Header { .. } if self.level == Level::Headers => continue,
@@ -168,7 +168,7 @@ impl DecodeJob {
                     signature,
                 } => (header.as_ref(), *hash, *signature),
             };
-            let has_keys = header.kind != BlockKind::Membership && header.membership == self.in_force;
+            let has_keys = header.kind != BlockKind::Membership && header.membership == self.membership_height;
             // Check this even in a resumed range: a block's hash covers its transactions, but not the proposer's
             // signature.
             if has_keys && batch.push(&self.membership, header, hash, signature).is_ok() {
@@ -178,26 +178,26 @@ impl DecodeJob {
         // If the batch fails, each signature is checked again when its block is validated.
         if batch.check().is_ok() {
             for signed_under in batched {
-                *signed_under = Some(self.in_force);
+                *signed_under = Some(self.membership_height);
             }
         }
     }
 
     fn check_transactions(&mut self) {
         let unchecked = self
-            .opened
+            .prepared
             .iter()
             .flatten()
-            .filter_map(|prepared| match &prepared.read {
+            .filter_map(|prepared| match &prepared.decoded {
                 DecodedBlock::Whole(block) => Some(block).filter(|block| block.header().height > self.checked),
                 DecodedBlock::Header { .. } => None,
             });
         let Err(invalid) = signatures::check(&unchecked.collect::<Vec<&Block>>()) else {
             return;
         };
-        let mut blocks = self.opened.iter_mut().flatten();
-        if let Some(prepared) = blocks.find(|prepared| prepared.read.header().height == invalid.height) {
-            prepared.bad = Some(AuditFinding {
+        let mut blocks = self.prepared.iter_mut().flatten();
+        if let Some(prepared) = blocks.find(|prepared| prepared.decoded.header().height == invalid.height) {
+            prepared.invalid_transaction = Some(AuditFinding {
                 place: FindingLocation::Height(invalid.height),
                 kind: invalid.fault.code(),
                 detail: format!("transaction {} ({}): {}", invalid.position, invalid.id, invalid.fault),

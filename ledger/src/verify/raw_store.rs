@@ -25,9 +25,9 @@ const MAX_CURRENT_BYTES: u64 = 256;
 pub(super) struct RawStore {
     db: DB,
     /// RocksDB's error, if the copy could only be opened by ignoring corruption.
-    pub(super) damage: Option<String>,
+    pub(super) open_error: Option<String>,
     /// The first error that was caused by the environment.
-    environment: OnceLock<String>,
+    environment_error: OnceLock<String>,
 }
 
 /// Why a copy could not be opened.
@@ -35,22 +35,22 @@ pub(crate) enum RawOpenError {
     /// Verification cannot run. This says nothing about the copy's validity.
     Error(VerifyError),
     /// The copy is too corrupt to read.
-    Damage(AuditFinding),
+    Corrupt(AuditFinding),
 }
 
 fn unreadable_format(reason: &str) -> RawOpenError {
-    RawOpenError::Damage(FindingKind::DamagedDatabase.at_key("meta/format", format!("the record {reason}")))
+    RawOpenError::Corrupt(FindingKind::DamagedDatabase.at_key("meta/format", format!("the record {reason}")))
 }
 
 fn unreadable(reason: &str) -> RawOpenError {
-    RawOpenError::Damage(FindingKind::DamagedDatabase.at(
+    RawOpenError::Corrupt(FindingKind::DamagedDatabase.at(
         FindingLocation::Copy,
         format!("the database cannot be opened: {reason}"),
     ))
 }
 
 /// Classifies an error of opening the database in `dir`.
-fn not_opened(dir: &Path, message: &str) -> RawOpenError {
+fn classify_open_failure(dir: &Path, message: &str) -> RawOpenError {
     if is_environmental(message) {
         return environment_error(dir.to_owned(), message);
     }
@@ -61,16 +61,16 @@ fn not_opened(dir: &Path, message: &str) -> RawOpenError {
 #[derive(Clone, Debug)]
 pub(super) enum RecordReadError {
     /// RocksDB returned this error.
-    Damage(String),
+    Database(String),
     /// There is an unexpected record with this key.
-    Stray(Vec<u8>),
+    UnexpectedKey(Vec<u8>),
 }
 
 impl fmt::Display for RecordReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Damage(text) => f.write_str(text),
-            Self::Stray(key) => write!(f, "there is an unexpected key {}", key.escape_ascii()),
+            Self::Database(text) => f.write_str(text),
+            Self::UnexpectedKey(key) => write!(f, "there is an unexpected key {}", key.escape_ascii()),
         }
     }
 }
@@ -108,7 +108,7 @@ impl RawStore {
         let mut strict = options(scratch);
         // Detect missing or truncated WAL files.
         strict.set_track_and_verify_wals_in_manifest(true);
-        let families = DB::list_cf(&strict, dir).map_err(|error| not_opened(dir, error.as_ref()))?;
+        let families = DB::list_cf(&strict, dir).map_err(|error| classify_open_failure(dir, error.as_ref()))?;
         for family in Family::ALL {
             if !families.iter().any(|name| name == family.name()) {
                 return Err(unreadable(&format!("the column family {} is missing", family.name())));
@@ -124,7 +124,7 @@ impl RawStore {
         // Only corruption inside tables and WAL files may be ignored. If the files that list them are corrupt, RocksDB
         // would open some other state of the database, or nothing.
         if is_environmental(&error) || !is_about_contents(&error) {
-            return Err(not_opened(dir, &error));
+            return Err(classify_open_failure(dir, &error));
         }
         // Corrupt tables then fail only when they are read, and a corrupt WAL ends at its last readable record.
         let mut tolerant = options(scratch);
@@ -142,14 +142,14 @@ impl RawStore {
     fn new(db: DB, open_error: Option<String>) -> Self {
         Self {
             db,
-            damage: open_error,
-            environment: OnceLock::new(),
+            open_error,
+            environment_error: OnceLock::new(),
         }
     }
 
     /// Fails if a read has failed for a reason outside the copy. Findings about the copy are then meaningless.
     pub(super) fn check_environment(&self) -> Result<(), VerifyError> {
-        self.environment.get().map_or(Ok(()), |reason| {
+        self.environment_error.get().map_or(Ok(()), |reason| {
             Err(VerifyError::Forbidden {
                 path: self.db.path().to_owned(),
                 reason: reason.clone(),
@@ -161,9 +161,9 @@ impl RawStore {
     fn on_read_error(&self, error: rocksdb::Error) -> RecordReadError {
         let message = error.into_string();
         if is_environmental(&message) {
-            self.environment.get_or_init(|| message.clone());
+            self.environment_error.get_or_init(|| message.clone());
         }
-        RecordReadError::Damage(message)
+        RecordReadError::Database(message)
     }
 
     /// A note for the report on what stays unchecked, if any column family has to be read by point lookups.
@@ -192,11 +192,11 @@ impl RawStore {
     /// table is read.
     pub(super) fn wal_corruption(&self) -> Option<&str> {
         let is_about_table = |text: &&str| [".sst", ".blob"].iter().any(|suffix| text.contains(suffix));
-        self.damage.as_deref().filter(|text| !is_about_table(text))
+        self.open_error.as_deref().filter(|text| !is_about_table(text))
     }
 
     fn family(&self, family: Family) -> Result<&ColumnFamily, RecordReadError> {
-        let missing = || RecordReadError::Damage(format!("the column family {} is missing", family.name()));
+        let missing = || RecordReadError::Database(format!("the column family {} is missing", family.name()));
         self.db.cf_handle(family.name()).ok_or_else(missing)
     }
 
@@ -244,8 +244,8 @@ impl RawCursor<'_> {
     pub(super) fn take(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if let Some((found, value)) = self.iterator.item() {
             return match found.cmp(key) {
-                Ordering::Less => Err(RecordReadError::Stray(found.to_vec())),
-                Ordering::Greater => self.passed_over(key),
+                Ordering::Less => Err(RecordReadError::UnexpectedKey(found.to_vec())),
+                Ordering::Greater => self.get_skipped(key),
                 Ordering::Equal => {
                     let value = value.to_vec();
                     self.iterator.next();
@@ -254,7 +254,7 @@ impl RawCursor<'_> {
             };
         }
         if self.item().is_ok() {
-            return self.passed_over(key);
+            return self.get_skipped(key);
         }
         let value = self.copy.get(self.family, key)?;
         self.iterator.seek([key, &[0]].concat());
@@ -263,7 +263,7 @@ impl RawCursor<'_> {
 
     /// Returns the value of a key that sorts before the cursor. An iterator skips nothing, so the key is absent, but a
     /// scan by point lookups can miss a record whose two neighbours are missing.
-    fn passed_over(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
+    fn get_skipped(&self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if self.iterator.uses_lookups() {
             return self.copy.get(self.family, key);
         }

@@ -76,7 +76,7 @@ pub(super) fn compare(
     let mut stored = match copy.cursor(family) {
         Ok(cursor) => cursor,
         Err(read_error) => {
-            findings.push(damaged(family, next.as_ref(), &read_error));
+            findings.push(unreadable_finding(family, next.as_ref(), &read_error));
             return Ok(());
         }
     };
@@ -167,13 +167,13 @@ fn first_unreadable(
             Ok(Some(found)) if found == value.as_ref() => next = advance(expected)?,
             Ok(Some(_)) => return Ok(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
             Ok(None) => return Ok(finding(FindingKind::MissingRecord, family, key, MISSING)),
-            Err(error) => return Ok(damaged(family, next.as_ref(), &error)),
+            Err(error) => return Ok(unreadable_finding(family, next.as_ref(), &error)),
         }
     }
-    Ok(damaged(family, None, error))
+    Ok(unreadable_finding(family, None, error))
 }
 
-fn damaged(family: Family, at: Option<&RawRecord>, error: &RecordReadError) -> AuditFinding {
+fn unreadable_finding(family: Family, at: Option<&RawRecord>, error: &RecordReadError) -> AuditFinding {
     match at {
         Some((key, _)) => finding(
             FindingKind::DamagedDatabase,
@@ -255,7 +255,7 @@ pub(super) fn compare_meta(
             Ok(Some(found)) if found == value.as_ref() => {}
             Ok(Some(_)) => findings.push(finding(FindingKind::ChangedRecord, Family::Meta, &key, CHANGED)),
             Ok(None) => findings.push(finding(FindingKind::MissingRecord, Family::Meta, &key, MISSING)),
-            Err(read_error) => findings.push(damaged(Family::Meta, Some(&(key, value)), &read_error)),
+            Err(read_error) => findings.push(unreadable_finding(Family::Meta, Some(&(key, value)), &read_error)),
         }
     }
     Ok(())
@@ -270,7 +270,7 @@ pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Fin
     }
     let mut records = match copy.cursor(Family::Meta) {
         Ok(records) => records,
-        Err(error) => return findings.push(damaged(Family::Meta, None, &error)),
+        Err(error) => return findings.push(unreadable_finding(Family::Meta, None, &error)),
     };
     loop {
         match records.item() {
@@ -280,7 +280,7 @@ pub(super) fn check_meta(copy: &RawStore, network: NetworkId, findings: &mut Fin
                 }
             }
             Ok(None) => return,
-            Err(error) => return findings.push(damaged(Family::Meta, None, &error)),
+            Err(error) => return findings.push(unreadable_finding(Family::Meta, None, &error)),
         }
         records.advance();
     }

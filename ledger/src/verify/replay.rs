@@ -25,11 +25,11 @@ pub(super) struct Replay {
     executor: Executor,
     /// The computed execution commitments, from the last height that a header committed to onwards.
     commitments: VecDeque<ExecutionCommitment>,
-    named: Height,
+    last_claimed: Height,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
-    pub(super) checked: SavedProgress,
+    pub(super) saved_progress: SavedProgress,
 }
 
 impl Replay {
@@ -38,7 +38,7 @@ impl Replay {
     /// `last` is the height at which a copy will be compared. Write-only records are checksummed if it is given, and
     /// dropped otherwise.
     pub(super) fn scratch(dir: &Path, genesis: &Block, last: Option<Height>) -> Result<Self, VerifyError> {
-        let (dir, settings) = (dir.join("replay"), settings());
+        let (dir, settings) = (dir.join("replay"), replay_store_options());
         if let Some(resumed) = Self::resume(&dir, &settings, last) {
             return Ok(resumed);
         }
@@ -60,7 +60,7 @@ impl Replay {
             dir,
             genesis,
             Incarnation::default(),
-            &settings(),
+            &replay_store_options(),
             WriteOnlyPolicy::Stored,
         )
     }
@@ -86,9 +86,9 @@ impl Replay {
             store,
             executor,
             commitments,
-            named: Height::ZERO,
+            last_claimed: Height::ZERO,
             keeps_bodies: false,
-            checked: SavedProgress {
+            saved_progress: SavedProgress {
                 height: checked.height,
                 hash: checked.hash,
             },
@@ -127,9 +127,9 @@ impl Replay {
             store,
             executor,
             commitments,
-            named: Height::ZERO,
+            last_claimed: Height::ZERO,
             keeps_bodies: false,
-            checked: SavedProgress {
+            saved_progress: SavedProgress {
                 height: Height::ZERO,
                 hash: genesis.hash(),
             },
@@ -148,7 +148,7 @@ impl Replay {
         blocks: &[Block],
         certificates: &[Certificate],
     ) -> Result<Vec<AuditFinding>, VerifyError> {
-        let new = |block: &&Block| block.header().height > self.checked.height;
+        let new = |block: &&Block| block.header().height > self.saved_progress.height;
         let new: Vec<Block> = blocks.iter().filter(new).cloned().collect();
         let appended = if self.keeps_bodies {
             let append = new.into_iter().map(LogChange::Append);
@@ -162,7 +162,7 @@ impl Replay {
         for block in blocks {
             let height = block.header().height;
             findings.extend(self.check_commitment(block.header()));
-            let executed = if height > self.checked.height {
+            let executed = if height > self.saved_progress.height {
                 self.executor.execute(block).map(|done| Some(done.executed))
             } else {
                 self.store.executed_at(height)
@@ -187,10 +187,10 @@ impl Replay {
     /// require it to equal the one already checked.
     fn check_commitment(&mut self, header: &Header) -> Option<AuditFinding> {
         let claimed = header.executed;
-        if claimed.height == self.named {
+        if claimed.height == self.last_claimed {
             return None;
         }
-        self.named = claimed.height;
+        self.last_claimed = claimed.height;
         while self
             .commitments
             .front()
@@ -217,7 +217,7 @@ impl Replay {
 }
 
 /// The options of a short-lived replay store: little memory, and no early flushes because of the WAL's size.
-fn settings() -> StoreOptions {
+fn replay_store_options() -> StoreOptions {
     StoreOptions {
         block_cache: 64 * 1024 * 1024,
         write_buffers: 64 * 1024 * 1024,

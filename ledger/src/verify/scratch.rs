@@ -26,7 +26,7 @@ const PROGRESS_HEADER: &str = "quipu-checked 1\n";
 
 /// A scratch directory that this process has locked.
 pub(super) struct ScratchDir {
-    place: ScratchLocation,
+    location: ScratchLocation,
     /// Held for as long as the directory is used.
     _lock: File,
 }
@@ -84,7 +84,7 @@ impl ScratchDir {
             std::fs::write(&path, LOCK_CONTENTS)?;
         }
         Ok(Self {
-            place: ScratchLocation::Kept(dir.to_owned()),
+            location: ScratchLocation::Kept(dir.to_owned()),
             _lock: lock,
         })
     }
@@ -104,13 +104,13 @@ impl ScratchDir {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         std::fs::rename(&unlocked, dir.path().join(LOCK))?;
         Ok(Self {
-            place: ScratchLocation::Temporary(dir),
+            location: ScratchLocation::Temporary(dir),
             _lock: lock,
         })
     }
 
     pub(super) fn path(&self) -> &Path {
-        match &self.place {
+        match &self.location {
             ScratchLocation::Temporary(dir) => dir.path(),
             ScratchLocation::Kept(dir) => dir,
         }

@@ -25,7 +25,7 @@ pub enum SnapshotVerdict {
 pub(super) struct SnapshotCheck {
     signed: SignedManifest,
     signer: Option<VerifiedEvidence>,
-    is_true: Option<bool>,
+    matches_replay: Option<bool>,
 }
 
 impl SnapshotCheck {
@@ -33,7 +33,7 @@ impl SnapshotCheck {
         Self {
             signed,
             signer: None,
-            is_true: None,
+            matches_replay: None,
         }
     }
 
@@ -44,7 +44,7 @@ impl SnapshotCheck {
     }
 
     pub(super) fn verdict(self) -> SnapshotVerdict {
-        match (self.signer, self.is_true) {
+        match (self.signer, self.matches_replay) {
             (Some(signer), Some(false)) => SnapshotVerdict::False(Box::new(signer)),
             (Some(_), Some(true)) => SnapshotVerdict::True,
             _ => SnapshotVerdict::Open,
@@ -67,7 +67,7 @@ impl Audit<'_> {
         if let (Some(replay), Some(check)) = (&self.replay, &mut self.snapshot_check) {
             let snapshot =
                 StateSnapshot::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
-            check.is_true = Some(snapshot.is_some_and(|snapshot| *snapshot.manifest() == check.signed.manifest));
+            check.matches_replay = Some(snapshot.is_some_and(|snapshot| *snapshot.manifest() == check.signed.manifest));
         }
         Ok(())
     }

@@ -182,7 +182,7 @@ struct ClientInner {
 
 /// A request and its routing options.
 struct RoutedRequest<'a> {
-    call: &'a AnyRequestBody,
+    body: &'a AnyRequestBody,
     /// The only node to send it to, if any.
     only: Option<Slot>,
     /// The transaction's id, if the request is a submission.
@@ -194,7 +194,7 @@ struct RoutedRequest<'a> {
 impl<'a> RoutedRequest<'a> {
     const fn new(body: &'a AnyRequestBody, only: Option<Slot>) -> Self {
         Self {
-            call: body,
+            body,
             only,
             transaction: None,
             returns_busy: false,
@@ -407,7 +407,7 @@ impl Client {
         };
         let response = self.run_request(request, timeout).await;
         let router = self.router();
-        if router.strayed.swap(false, Ordering::Relaxed) {
+        if router.has_failed_over.swap(false, Ordering::Relaxed) {
             tokio::spawn(return_to_leader_later(Arc::downgrade(&router)));
         }
         response
@@ -447,12 +447,12 @@ impl Client {
                 let result = match only {
                     Some(node) => {
                         router
-                            .call_single_node(node, request.call, &mut attempts, deadline, follow_from)
+                            .call_single_node(node, request.body, &mut attempts, deadline, follow_from)
                             .await
                     }
                     None => {
                         router
-                            .call_with_failover(request.call, &mut attempts, deadline, follow_from)
+                            .call_with_failover(request.body, &mut attempts, deadline, follow_from)
                             .await
                     }
                 };

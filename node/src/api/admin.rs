@@ -69,8 +69,8 @@ pub struct AdminServer {
 struct AdminState {
     health: Health,
     logs: LogFilter,
-    guard: Arc<AccessControl>,
-    visitors: Arc<ClientLimits>,
+    access: Arc<AccessControl>,
+    limits: Arc<ClientLimits>,
 }
 
 impl AdminServer {
@@ -99,14 +99,14 @@ impl AdminServer {
         let state = AdminState {
             health,
             logs,
-            guard: Arc::new(AccessControl::new(&settings, credentials.clone())),
-            visitors: Arc::new(ClientLimits::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
+            access: Arc::new(AccessControl::new(&settings, credentials.clone())),
+            limits: Arc::new(ClientLimits::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
         };
         let (stop, stopped) = watch::channel(false);
         let context = listener::ListenerContext {
             credentials,
             proxy: Proxy::default(),
-            visitors: Arc::clone(&state.visitors),
+            limits: Arc::clone(&state.limits),
             router: routes(state),
         };
         tokio::spawn(listener::serve(listener, context, stopped));
@@ -143,7 +143,7 @@ async fn not_found() -> Problem {
 
 /// Middleware that applies the per-address rate limit before any handler runs.
 async fn rate_limit(State(state): State<AdminState>, client: ClientAddr, request: Request, next: Next) -> Response {
-    match state.visitors.check_rate(client) {
+    match state.limits.check_rate(client) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }
@@ -206,7 +206,7 @@ async fn set_filter(
     request: Request,
 ) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let caller = state.guard.authorise_write(client, &head)?;
+    let caller = state.access.authorise_write(client, &head)?;
     let text = read_filter_body(body).await?;
     let before = state.logs.current();
     let set = state.logs.set(text.trim());

@@ -123,7 +123,7 @@ pub struct HttpNodeInfo {
 struct Api(Arc<ApiState>);
 
 struct ApiState {
-    about: HttpNodeInfo,
+    node_info: HttpNodeInfo,
     access: AccessControl,
     limits: Arc<ClientLimits>,
     service: Arc<ClientService>,
@@ -160,7 +160,7 @@ impl Api {
             peer_statuses: PeerStatusCache::new(node_info.key.clone()),
             hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
-            about: node_info,
+            node_info,
             service,
         }))
     }
@@ -190,9 +190,9 @@ impl Api {
 /// A running HTTP API server.
 pub struct HttpServer {
     address: SocketAddr,
-    feed: Arc<Subscriptions>,
+    subscriptions: Arc<Subscriptions>,
     stop: watch::Sender<bool>,
-    serving: JoinHandle<()>,
+    listener_task: JoinHandle<()>,
     runtime: Option<Runtime>,
 }
 
@@ -244,16 +244,16 @@ impl HttpServer {
         let listener_context = listener::ListenerContext {
             credentials,
             proxy,
-            visitors: Arc::clone(&api.limits),
+            limits: Arc::clone(&api.limits),
             router: router(settings, &api),
         };
         let serving = runtime.spawn(listener::serve(listener, listener_context, stopped));
         drop(context);
         Ok(Self {
             address,
-            feed: subscriptions,
+            subscriptions,
             stop,
-            serving,
+            listener_task: serving,
             runtime: Some(runtime),
         })
     }
@@ -266,9 +266,9 @@ impl HttpServer {
 
     /// Stops accepting connections, ends the event streams, and waits briefly for responses in progress.
     pub async fn close(mut self) {
-        self.feed.close();
+        self.subscriptions.close();
         let _already_stopped = self.stop.send(true);
-        let _join_result = (&mut self.serving).await;
+        let _join_result = (&mut self.listener_task).await;
     }
 }
 

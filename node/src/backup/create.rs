@@ -37,7 +37,7 @@ pub(super) enum CreateBackupError {
     )]
     NoSpace { dir: PathBuf, room: DiskSpace, floor: u64 },
     #[error("{}: {source}", path.display())]
-    System { path: PathBuf, source: io::Error },
+    Io { path: PathBuf, source: io::Error },
     #[error("the store could not be copied: {0}")]
     Store(#[from] StoreError),
     #[error(transparent)]
@@ -108,7 +108,7 @@ fn remove(dir: &Path) -> Result<(), CreateBackupError> {
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> CreateBackupError + use<> {
     let path = path.to_owned();
-    move |source| CreateBackupError::System { path, source }
+    move |source| CreateBackupError::Io { path, source }
 }
 
 #[cfg(test)]

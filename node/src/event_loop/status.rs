@@ -24,7 +24,7 @@ impl EventLoop {
             tracing::info!(role = role_name(status.role), term = %status.term, leader, tip = %status.tip,
                 "role, term or leader changed");
         }
-        self.handles.status.set_time(self.replica.time(self.ticks.now()));
+        self.handles.status.set_time(self.replica.time(self.clock.now()));
         let clock = self.replica.clock();
         if clock.wrong != self.clock_wrong {
             self.clock_wrong = clock.wrong;

@@ -85,7 +85,7 @@ impl CertifiedFork {
 pub struct ForkTracker {
     /// Oldest first.
     headers: VecDeque<(Hash, SignedHeader)>,
-    found: Option<CertifiedFork>,
+    fork: Option<CertifiedFork>,
 }
 
 impl ForkTracker {
@@ -119,7 +119,7 @@ impl ForkTracker {
     /// result.
     pub fn observe_certificate(&mut self, stored: &dyn Ancestors, tip_height: Height, certificate: &Certificate) {
         if let Some(fork) = self.find_fork(stored, tip_height, certificate) {
-            self.found = Some(fork);
+            self.fork = Some(fork);
         }
     }
 
@@ -152,6 +152,6 @@ impl ForkTracker {
 
     /// Returns the fork detected since the last call, if any.
     pub fn take(&mut self) -> Option<CertifiedFork> {
-        self.found.take()
+        self.fork.take()
     }
 }

@@ -33,7 +33,7 @@ const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
 /// Maximum total size of a connection's reserved and unwritten responses, in bytes.
 const RESPONSE_BUDGET: usize = 32 * 1024 * 1024;
 /// Maximum number of long-polling requests ([`RequestBody::waits`]) per connection.
-const MAX_AWAITS: usize = 64;
+const MAX_LONG_POLLS: usize = 64;
 /// Maximum size of a response that carries no value, page, proof or block, in bytes.
 const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 /// Maximum size of the response to [`RequestBody::Measures`], with all histogram buckets and threads present.
@@ -45,28 +45,28 @@ const _: () = assert!(MAX_PENDING_REQUESTS * SMALL_RESPONSE_BYTES <= RESPONSE_BU
 
 /// The resource limits of one connection.
 struct ConnectionBudget {
-    waiting: Arc<Semaphore>,
-    requests: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
-    awaits: Arc<Semaphore>,
-    refusals: Arc<Semaphore>,
+    pending: Arc<Semaphore>,
+    request_bytes: Arc<Semaphore>,
+    response_bytes: Arc<Semaphore>,
+    long_polls: Arc<Semaphore>,
+    busy_responses: Arc<Semaphore>,
 }
 
 /// A pending request's share of the connection's limits, released on drop.
 struct RequestPermit {
-    _waiting: OwnedSemaphorePermit,
-    _request: OwnedSemaphorePermit,
-    _await: Option<OwnedSemaphorePermit>,
+    _pending: OwnedSemaphorePermit,
+    _request_bytes: OwnedSemaphorePermit,
+    _long_poll: Option<OwnedSemaphorePermit>,
 }
 
 impl ConnectionBudget {
     fn new() -> Self {
         Self {
-            waiting: Arc::new(Semaphore::new(MAX_PENDING_REQUESTS)),
-            requests: Arc::new(Semaphore::new(REQUEST_BUDGET)),
-            answers: Arc::new(Semaphore::new(RESPONSE_BUDGET)),
-            awaits: Arc::new(Semaphore::new(MAX_AWAITS)),
-            refusals: Arc::new(Semaphore::new(RESPONSE_BATCH)),
+            pending: Arc::new(Semaphore::new(MAX_PENDING_REQUESTS)),
+            request_bytes: Arc::new(Semaphore::new(REQUEST_BUDGET)),
+            response_bytes: Arc::new(Semaphore::new(RESPONSE_BUDGET)),
+            long_polls: Arc::new(Semaphore::new(MAX_LONG_POLLS)),
+            busy_responses: Arc::new(Semaphore::new(RESPONSE_BATCH)),
         }
     }
 
@@ -75,10 +75,10 @@ impl ConnectionBudget {
         let bytes = u32::try_from(bytes).ok()?;
         let is_long_poll = body.is_long_poll();
         Some(RequestPermit {
-            _waiting: Arc::clone(&self.waiting).try_acquire_owned().ok()?,
-            _request: Arc::clone(&self.requests).try_acquire_many_owned(bytes).ok()?,
-            _await: if is_long_poll {
-                Some(Arc::clone(&self.awaits).try_acquire_owned().ok()?)
+            _pending: Arc::clone(&self.pending).try_acquire_owned().ok()?,
+            _request_bytes: Arc::clone(&self.request_bytes).try_acquire_many_owned(bytes).ok()?,
+            _long_poll: if is_long_poll {
+                Some(Arc::clone(&self.long_polls).try_acquire_owned().ok()?)
             } else {
                 None
             },
@@ -89,8 +89,8 @@ impl ConnectionBudget {
 /// A response queued for the writer. It holds its permits until it is written, which bounds the queue.
 struct QueuedResponse {
     frame: Bytes,
-    _place: Option<RequestPermit>,
-    _room: Option<OwnedSemaphorePermit>,
+    _request_permit: Option<RequestPermit>,
+    _response_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Serves a client until it disconnects, its key is revoked or the network is closed.
@@ -114,7 +114,7 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, caller: PublicKey, connec
     let mut tasks = JoinSet::new();
     let mut client = ClientConnection {
         caller,
-        handler: Arc::clone(&context.calls),
+        handler: Arc::clone(&context.handler),
         budget: ConnectionBudget::new(),
         outgoing,
     };
@@ -184,14 +184,14 @@ impl ClientConnection {
                 let (_request_permit, _response_permit) = (Some(permit), None);
                 let _gone = outgoing.send(QueuedResponse {
                     frame,
-                    _place: _request_permit,
-                    _room: _response_permit,
+                    _request_permit,
+                    _response_permit,
                 });
             });
             return self.handler.submit(caller, transaction, reply);
         }
         let handler = Arc::clone(&self.handler);
-        let response_budget = Arc::clone(&self.budget.answers);
+        let response_budget = Arc::clone(&self.budget.response_bytes);
         tasks.spawn(async move {
             let Ok(mut reservation) = response_budget.acquire_many_owned(max_response_bytes(&body)).await else {
                 return;
@@ -207,8 +207,8 @@ impl ClientConnection {
             let (_request_permit, _response_permit) = (Some(permit), Some(reservation));
             let _gone = outgoing.send(QueuedResponse {
                 frame,
-                _place: _request_permit,
-                _room: _response_permit,
+                _request_permit,
+                _response_permit,
             });
         });
     }
@@ -221,14 +221,14 @@ impl ClientConnection {
             }),
             _ => ResponseBody::Unavailable(Unavailable::Busy),
         };
-        let _response_permit = Some(Arc::clone(&self.budget.refusals).acquire_owned().await.ok()?);
+        let _response_permit = Some(Arc::clone(&self.budget.busy_responses).acquire_owned().await.ok()?);
         let frame = encode(number, response);
         let _request_permit = None;
         self.outgoing
             .send(QueuedResponse {
                 frame,
-                _place: _request_permit,
-                _room: _response_permit,
+                _request_permit,
+                _response_permit,
             })
             .ok()
     }

@@ -31,7 +31,7 @@ pub(crate) struct NetworkContext {
     pub(crate) directory: watch::Receiver<Arc<ConnectionDirectory>>,
     pub(crate) events: mpsc::Sender<PeerEvent>,
     pub(crate) peers: Peers,
-    pub(crate) calls: Arc<dyn RequestHandler>,
+    pub(crate) handler: Arc<dyn RequestHandler>,
     pub(crate) clients: Arc<ClientConnections>,
     /// The close code, once the network is closing.
     pub(crate) closing: watch::Receiver<Option<CloseCode>>,
@@ -85,14 +85,14 @@ pub(crate) struct ClientConnections(Mutex<ConnectionCounts>);
 
 #[derive(Debug, Default)]
 struct ConnectionCounts {
-    all: usize,
+    total: usize,
     by_key: HashMap<PublicKey, usize>,
 }
 
 impl ClientConnections {
     /// The total number of client connections.
     pub(crate) fn count(&self) -> usize {
-        self.0.lock().all
+        self.0.lock().total
     }
 
     /// Counts a connection until the returned permit is dropped. Returns `None` if the total has reached `max`, or the
@@ -100,10 +100,10 @@ impl ClientConnections {
     pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientPermit> {
         let mut counts = self.0.lock();
         let key_count = counts.by_key.get(&key).copied().unwrap_or_default();
-        if counts.all >= max || key_count >= MAX_CONNECTIONS_PER_CLIENT {
+        if counts.total >= max || key_count >= MAX_CONNECTIONS_PER_CLIENT {
             return None;
         }
-        counts.all = counts.all.saturating_add(1);
+        counts.total = counts.total.saturating_add(1);
         counts.by_key.insert(key, key_count.saturating_add(1));
         Some(ClientPermit {
             clients: Arc::clone(self),
@@ -122,7 +122,7 @@ pub(crate) struct ClientPermit {
 impl Drop for ClientPermit {
     fn drop(&mut self) {
         let mut counts = self.clients.0.lock();
-        counts.all = counts.all.saturating_sub(1);
+        counts.total = counts.total.saturating_sub(1);
         let remaining = counts
             .by_key
             .get(&self.key)

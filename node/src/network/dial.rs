@@ -44,7 +44,7 @@ pub(crate) enum DialError {
     #[error(transparent)]
     Dns(#[from] DnsError),
     #[error("the node at {0} has an unexpected key, {1}")]
-    OtherKey(SocketAddr, PublicKey),
+    KeyMismatch(SocketAddr, PublicKey),
     #[error("no answer")]
     NoResponse,
     #[error("closed with {0:?}")]
@@ -206,7 +206,7 @@ async fn handshake(
     let connecting = socket.connect_with(config, address, SERVER_NAME);
     let connected = connecting.map_err(|error| refused(&error))?.await;
     connected.map_err(|error| match unexpected_key.get() {
-        Some(key) => DialError::OtherKey(address, *key),
+        Some(key) => DialError::KeyMismatch(address, *key),
         None => dial_error(&error),
     })
 }

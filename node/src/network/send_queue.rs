@@ -17,8 +17,8 @@ const FRAME_OVERHEAD: usize = 64;
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     cap: usize,
-    waiting: Mutex<QueuedFrames>,
-    filled: Notify,
+    queued: Mutex<QueuedFrames>,
+    not_empty: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -33,14 +33,14 @@ impl SendQueue {
     pub(crate) fn new(cap: usize) -> Self {
         Self {
             cap,
-            waiting: Mutex::default(),
-            filled: Notify::new(),
+            queued: Mutex::default(),
+            not_empty: Notify::new(),
         }
     }
 
     /// Appends a frame. Returns false if it does not fit.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
-        let mut queued = self.waiting.lock();
+        let mut queued = self.queued.lock();
         let bytes = queued.bytes.saturating_add(cost(&frame));
         if bytes > self.cap {
             return false;
@@ -48,13 +48,13 @@ impl SendQueue {
         queued.bytes = bytes;
         queued.frames.push_back(frame);
         drop(queued);
-        self.filled.notify_one();
+        self.not_empty.notify_one();
         true
     }
 
     /// The queued bytes, including the overhead per frame.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.waiting.lock().bytes
+        self.queued.lock().bytes
     }
 
     /// Waits until the queue is not empty, and removes a batch of the oldest frames.
@@ -64,12 +64,12 @@ impl SendQueue {
             if !batch.is_empty() {
                 return batch;
             }
-            self.filled.notified().await;
+            self.not_empty.notified().await;
         }
     }
 
     fn take_now(&self) -> Vec<Bytes> {
-        let mut queued = self.waiting.lock();
+        let mut queued = self.queued.lock();
         let mut batch = Vec::new();
         let mut bytes = 0_usize;
         while bytes < TAKE_BYTES {

@@ -36,9 +36,9 @@ impl Capacity {
     }
 
     fn remove(&mut self, bytes: usize) {
-        const NO_MORE: &str = "no more capacity is released than was acquired";
-        self.items = self.items.checked_sub(1).expect(NO_MORE);
-        self.bytes = self.bytes.checked_sub(bytes).expect(NO_MORE);
+        const NO_UNDERFLOW: &str = "no more capacity is released than was acquired";
+        self.items = self.items.checked_sub(1).expect(NO_UNDERFLOW);
+        self.bytes = self.bytes.checked_sub(bytes).expect(NO_UNDERFLOW);
     }
 }
 

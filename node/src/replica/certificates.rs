@@ -41,7 +41,7 @@ pub(super) struct CertificateCollector {
     /// The block that the engine wants signed, and the write that must be durable before the signature is sent.
     to_sign: Option<(Arc<ChainTip>, Option<PersistSeq>)>,
     /// On the leader: its own signatures, and the write that must be durable before they count.
-    own: Option<(PersistSeq, Vec<CommitSignature>)>,
+    own_signatures: Option<(PersistSeq, Vec<CommitSignature>)>,
     /// Writes up to this one are durable.
     durable: Option<PersistSeq>,
     /// On the leader: each voter's latest signature and its block, keyed by `(slot, outgoing)`.
@@ -60,7 +60,7 @@ impl CertificateCollector {
             header: None,
             carried: Height::ZERO,
             to_sign: None,
-            own: None,
+            own_signatures: None,
             durable: None,
             signatures: BTreeMap::new(),
             requested_at: Tick(0),
@@ -85,7 +85,7 @@ impl CertificateCollector {
     /// Discards the signatures collected in earlier terms.
     pub(super) fn begin_term(&mut self) {
         self.signatures.clear();
-        self.own = None;
+        self.own_signatures = None;
         self.is_collecting = false;
     }
 }
@@ -124,7 +124,7 @@ impl Replica {
                 tip: Arc::clone(&tip),
                 entry,
             };
-            self.certificates.own = Some((after.unwrap_or(PersistSeq(0)), entries.map(signed).collect()));
+            self.certificates.own_signatures = Some((after.unwrap_or(PersistSeq(0)), entries.map(signed).collect()));
         } else if let Some((leader, session)) = self.leader_session() {
             out.extend(entries.map(|entry| {
                 let signed = PeerFrame::Signed {
@@ -146,7 +146,7 @@ impl Replica {
     /// On the leader: counts its own signatures once the signed block is locally durable.
     pub(super) fn count_own_signature(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
-        if let Some((_, own)) = self.certificates.own.take_if(|(after, _)| *after <= durable) {
+        if let Some((_, own)) = self.certificates.own_signatures.take_if(|(after, _)| *after <= durable) {
             own.into_iter()
                 .for_each(|signed| self.on_commit_signature(context, signed, out));
         }

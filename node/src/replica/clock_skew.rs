@@ -19,7 +19,7 @@ const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
 const JUMP_HOLD_MS: u64 = 10_000;
 /// How long a leader's clock must be wrong before each attempt to transfer leadership. The delay allows for late
 /// reports from peers.
-const HANDOVER_AFTER_MS: u64 = 2_000;
+const TRANSFER_AFTER_MS: u64 = 2_000;
 
 /// The local and peer clocks. Each is stored as its offset from the monotonic clock in milliseconds, so a jump of one
 /// does not disturb the others.
@@ -96,7 +96,7 @@ impl ClockTracker {
     pub(super) fn is_transfer_due(&mut self, now: Tick) -> bool {
         let is_wrong = are_far_apart(self.own(), self.median(self.own()));
         self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
-        let is_due = |since: &mut Tick| now.since(*since) >= HANDOVER_AFTER_MS;
+        let is_due = |since: &mut Tick| now.since(*since) >= TRANSFER_AFTER_MS;
         self.wrong_since.take_if(is_due).is_some()
     }
 

@@ -208,10 +208,10 @@ impl Replica {
     /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
     /// time.
     pub(super) fn sweep_pending(&mut self, context: &StepContext<'_>, out: &mut Vec<Action>) {
-        if context.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
+        if context.now.0.saturating_sub(self.waiting.swept_at.0) < FORWARD_AGAIN_MS / 4 {
             return;
         }
-        self.waiting.swept = context.now;
+        self.waiting.swept_at = context.now;
         let executed_time = self.executed_time;
         let time = self.time(context.now);
         // If the outbox is not empty, no leader is reachable, so there is no point in adding resends.

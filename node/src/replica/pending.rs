@@ -70,7 +70,7 @@ pub(super) struct PendingTransactions {
     /// The transactions to send at the next opportunity.
     pub(super) outbox: Vec<PendingSeq>,
     /// When the pending transactions were last checked for timeouts and expiry.
-    pub(super) swept: Tick,
+    pub(super) swept_at: Tick,
 }
 
 impl Default for PendingTransactions {
@@ -81,7 +81,7 @@ impl Default for PendingTransactions {
             last: PendingSeq::default(),
             quotas: Quotas::new(PENDING_CAPACITY),
             outbox: Vec::new(),
-            swept: Tick::default(),
+            swept_at: Tick::default(),
         }
     }
 }

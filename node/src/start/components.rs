@@ -81,7 +81,7 @@ impl Components {
             height: startup.base.membership_height(),
             membership: Arc::clone(startup.base.membership()),
         };
-        let publisher = MembershipPublisher::new(own_keys(prepared, identity), committed, peer_membership.clone())
+        let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
             .with_contacts(&prepared.config.contacts);
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
@@ -221,7 +221,7 @@ impl ListenerIdentity<'_> {
 }
 
 /// This node's slot and public keys, for the membership publisher.
-fn own_keys(prepared: &PreparedNode, NodeIdentity { node, keys, .. }: &NodeIdentity) -> LocalNodeKeys {
+fn local_keys(prepared: &PreparedNode, NodeIdentity { node, keys, .. }: &NodeIdentity) -> LocalNodeKeys {
     LocalNodeKeys {
         slot: node.slot,
         key: keys.in_use().public(),

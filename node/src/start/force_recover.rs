@@ -150,7 +150,7 @@ impl Survivor {
         let chain = load::read_chain(&store, executed).map_err(|error| store_error(&store, &error))?;
         let tip = load::last_tip(&chain.base, &chain.blocks);
         let height = tip.id().height;
-        let member = identity::own_node(prepared, tip.membership()).cloned();
+        let member = identity::find_local_node(prepared, tip.membership()).cloned();
         let node = member.ok_or(RecoverError::NoMember(height))?;
         let keys = Keyring::new(prepared.key.clone(), prepared.next_key.clone());
         let key = keys.find(&node.key).cloned().ok_or_else(|| StartError::OtherKey {
@@ -169,7 +169,7 @@ impl Survivor {
             certificate: load::read_certificate(&store, &tip),
             lost: (!is_stored).then_some(recorded.accepted),
             watermark_starts: recorded.start,
-            first_corrupt: chain.cut,
+            first_corrupt: chain.first_corrupt,
             membership_block: membership_block.ok_or(RecoverError::NoMember(height))?,
             node,
             tip,

@@ -72,7 +72,7 @@ pub(super) async fn find(prepared: &PreparedNode, store: &Store) -> Result<NodeI
     loop {
         for key in keys() {
             if let Some(reported) = fetch_membership(prepared, membership_block.as_ref(), key).await
-                && let Some(node) = own_node(prepared, &reported.membership).cloned()
+                && let Some(node) = find_local_node(prepared, &reported.membership).cloned()
             {
                 return with_local_keys(
                     prepared,
@@ -121,7 +121,7 @@ fn with_local_keys(
 
 /// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
 /// the old key still counts.
-pub(super) fn own_node<'m>(prepared: &PreparedNode, membership: &'m Membership) -> Option<&'m Node> {
+pub(super) fn find_local_node<'m>(prepared: &PreparedNode, membership: &'m Membership) -> Option<&'m Node> {
     let mut nodes = membership.outgoing.iter().chain(&membership.nodes);
     nodes.find(|node| node.incarnation == prepared.incarnation)
 }
@@ -133,7 +133,7 @@ fn search_local_chain(prepared: &PreparedNode, store: &Store) -> Result<LocalMem
     let mut at = store.tip().height;
     loop {
         let current = membership_at(store, at)?;
-        if let Some(node) = own_node(prepared, &current.membership) {
+        if let Some(node) = find_local_node(prepared, &current.membership) {
             return Ok(removed.map_or_else(
                 || LocalMembershipStatus::Listed(node.clone()),
                 LocalMembershipStatus::Removed,

@@ -137,7 +137,11 @@ fn read_state<S: StartupStorage>(
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> LoadResult<StartupState, S> {
-    let StoredChain { base, blocks, cut } = read_chain(storage, executed.height)?;
+    let StoredChain {
+        base,
+        blocks,
+        first_corrupt: cut,
+    } = read_chain(storage, executed.height)?;
     let lacking = if has_accepted_loss(options, &base) {
         None
     } else {
@@ -190,7 +194,7 @@ pub(super) struct StoredChain {
     /// The valid blocks above `base`.
     pub(super) blocks: Vec<ChainBlock>,
     /// The height of the first corrupt block, if any.
-    pub(super) cut: Option<Height>,
+    pub(super) first_corrupt: Option<Height>,
 }
 
 /// Reads the committed tip and the blocks above it. `executed` is the last executed height.
@@ -201,7 +205,11 @@ pub(super) fn read_chain<S: StartupStorage>(storage: &S, executed: Height) -> Lo
     let base = chain_tip(storage, committed).or_else(|_| chain_tip(storage, executed))?;
     let base = Arc::new(base);
     let (blocks, cut) = blocks_above(storage, &base)?;
-    Ok(StoredChain { base, blocks, cut })
+    Ok(StoredChain {
+        base,
+        blocks,
+        first_corrupt: cut,
+    })
 }
 
 /// The tip of the chain formed by `blocks` on top of `base`.

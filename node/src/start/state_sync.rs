@@ -82,7 +82,7 @@ pub(super) async fn run(
     let job = StateSyncJob {
         dir: dir.clone(),
         data: prepared.dir.join(DATA_DIR),
-        settings: prepared.config.store(),
+        store_options: prepared.config.store(),
         threads: prepared.config.execution.threads,
         min_lag: prepared.config.history.snapshot_blocks,
         has_certificates: latest.membership.parameters.certificates,
@@ -172,7 +172,7 @@ impl Drop for StopOnDrop {
 struct StateSyncJob {
     dir: PathBuf,
     data: PathBuf,
-    settings: StoreOptions,
+    store_options: StoreOptions,
     threads: usize,
     /// The lag, in blocks, from which a snapshot is preferred to replication.
     min_lag: u64,
@@ -249,7 +249,7 @@ impl StateSyncJob {
         // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
         // busy machine.
         crate::priority::lower_thread_priority();
-        let download = SnapshotDownload::open(&self.dir, &local_store, &self.settings)?;
+        let download = SnapshotDownload::open(&self.dir, &local_store, &self.store_options)?;
         let Some(download) = self.fetch(download, &local_store, &mut peers)? else {
             return Ok(Some(local_store));
         };
@@ -309,7 +309,7 @@ impl StateSyncJob {
             }
             if needed == NextFetch::Nothing {
                 let workers = ExecutionPool::new(self.threads)?;
-                download = match download.assemble(local_store, &self.settings, workers)? {
+                download = match download.assemble(local_store, &self.store_options, workers)? {
                     RestoreOutcome::Whole(download) => return Ok(Some(download)),
                     RestoreOutcome::Deceived(download, signed, invalid) => {
                         peers.ban_for_invalid_data(&invalid, signed.signer);

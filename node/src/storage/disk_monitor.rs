@@ -68,7 +68,7 @@ pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &Share
 #[derive(Default)]
 struct WriteStallDetector {
     /// The number of background errors when writes were last unblocked. Those errors do not explain a later stall.
-    failed: u64,
+    known_errors: u64,
     since: Option<Instant>,
 }
 
@@ -90,9 +90,9 @@ impl WriteStallDetector {
 
     fn has_timed_out(&mut self, stopped: bool, failed: u64, now: Instant) -> bool {
         if !stopped {
-            (self.failed, self.since) = (failed, None);
+            (self.known_errors, self.since) = (failed, None);
         }
-        if failed <= self.failed {
+        if failed <= self.known_errors {
             return false;
         }
         let since = *self.since.get_or_insert(now);

@@ -183,7 +183,7 @@ fn parent_hash(store: &Store, height: Height, hash: Hash) -> Option<Hash> {
 struct ScrubThrottle {
     bytes_per_second: u64,
     /// The time at which the bytes read so far are within the rate limit.
-    paid: Instant,
+    within_rate_at: Instant,
     /// This thread's total run-queue wait when it last slept.
     waited: Duration,
 }
@@ -192,7 +192,7 @@ impl ScrubThrottle {
     fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second,
-            paid: Instant::now(),
+            within_rate_at: Instant::now(),
             waited: process::run_queue_wait(),
         }
     }
@@ -210,9 +210,9 @@ impl ScrubThrottle {
     fn sleep_time(&mut self, bytes: u64, now: Instant, total_wait: Duration) -> Duration {
         let cost = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second);
         let cost = Duration::from_micros(cost.unwrap_or_default());
-        let paid = self.paid.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
-        self.paid = paid.checked_add(cost).unwrap_or(paid);
-        let rate_delay = self.paid.saturating_duration_since(now);
+        let paid = self.within_rate_at.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
+        self.within_rate_at = paid.checked_add(cost).unwrap_or(paid);
+        let rate_delay = self.within_rate_at.saturating_duration_since(now);
         let backoff = total_wait
             .saturating_sub(self.waited)
             .saturating_mul(CPU_BACKOFF_FACTOR);
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn it_keeps_its_pace_and_does_not_make_up_for_an_hour_in_which_it_read_nothing() {
         let mut budget = ScrubThrottle::new(1000);
-        let begin = budget.paid;
+        let begin = budget.within_rate_at;
         assert_eq!(budget.sleep_time(1000, begin, budget.waited), SECOND);
         assert_eq!(budget.sleep_time(500, begin + SECOND, budget.waited), SECOND / 2);
         assert_eq!(
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn it_gives_way_in_proportion_but_gets_on_on_the_busiest_machine() {
         let mut budget = ScrubThrottle::new(u64::MAX);
-        let (begin, before) = (budget.paid, budget.waited);
+        let (begin, before) = (budget.within_rate_at, budget.waited);
         assert_eq!(budget.sleep_time(1, begin, before), Duration::ZERO);
         assert_eq!(
             budget.sleep_time(1, begin, before + Duration::from_millis(10)),

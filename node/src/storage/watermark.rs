@@ -124,7 +124,7 @@ impl WatermarkFile {
             incarnation,
             number: last.number,
         };
-        Ok((opened, Some(last.promise)))
+        Ok((opened, Some(last.watermark)))
     }
 
     /// Overwrites the older slot with a new watermark, without an fsync.
@@ -136,7 +136,7 @@ impl WatermarkFile {
         let slot = WatermarkSlot {
             number,
             incarnation: self.incarnation,
-            promise: *watermark,
+            watermark: *watermark,
         };
         self.file.write_all_at(&slot.encode(), offset(number))?;
         self.number = number;
@@ -157,7 +157,7 @@ fn create(path: &Path, incarnation: Incarnation) -> io::Result<File> {
     let first = WatermarkSlot {
         number: 0,
         incarnation,
-        promise: Watermark::default(),
+        watermark: Watermark::default(),
     };
     let mut bytes = first.encode().to_vec();
     bytes.resize(FILE_BYTES, 0);
@@ -189,7 +189,7 @@ fn read_slot(file: &File, number: u64) -> io::Result<Option<WatermarkSlot>> {
 struct WatermarkSlot {
     number: u64,
     incarnation: Incarnation,
-    promise: Watermark,
+    watermark: Watermark,
 }
 
 impl WatermarkSlot {
@@ -199,7 +199,7 @@ impl WatermarkSlot {
             vote,
             accepted,
             accepted_in,
-        } = &self.promise;
+        } = &self.watermark;
         let content = [
             VERSION.to_be_bytes().as_slice(),
             &self.number.to_be_bytes(),
@@ -241,7 +241,7 @@ impl WatermarkSlot {
         Some(Self {
             number: sequence,
             incarnation,
-            promise: Watermark {
+            watermark: Watermark {
                 start,
                 vote,
                 accepted: BlockId { height, term, hash },
@@ -285,7 +285,7 @@ mod tests {
         (numbers, any::<[u8; 16]>(), any::<[u8; 32]>()).prop_map(|(numbers, incarnation, hash)| WatermarkSlot {
             number: numbers.0,
             incarnation: Incarnation(incarnation),
-            promise: Watermark {
+            watermark: Watermark {
                 start: numbers.1,
                 vote: Term(numbers.2),
                 accepted: BlockId {

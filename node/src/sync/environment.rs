@@ -17,7 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bytes that must arrive in each period of [`call_while_arriving`]. Keep-alive packets amount to far less.
-const LEAST_PROGRESS_BYTES: u64 = 64 * 1024;
+const MIN_PROGRESS_BYTES: u64 = 64 * 1024;
 /// The number of periods after which a request times out regardless. It allows for the largest response at the minimum
 /// rate.
 const MAX_PERIODS: u32 = 64;
@@ -77,7 +77,8 @@ impl SyncEnvironment for NetworkEnvironment {
     fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>> {
         let tasks = nodes.iter().map(|node| {
             let (client, node, request) = (self.client.clone(), *node, request.clone());
-            self.runtime.spawn(call_while_arriving(client, node, request, period))
+            self.runtime
+                .spawn(call_with_progress_timeout(client, node, request, period))
         });
         let tasks: Vec<_> = tasks.collect();
         let responses = tasks.into_iter().map(|task| match self.runtime.block_on(task) {
@@ -98,7 +99,7 @@ impl SyncEnvironment for NetworkEnvironment {
 
 /// Sends a request, and gives up if fewer than [`LEAST_PROGRESS_BYTES`] arrive in any `period`. A fixed
 /// timeout would not do, because a chunk of several megabytes takes minutes on a slow link.
-async fn call_while_arriving(
+async fn call_with_progress_timeout(
     client: Client,
     node: Slot,
     request: RequestBody,
@@ -110,7 +111,7 @@ async fn call_while_arriving(
         if let Ok(response) = tokio::time::timeout(period, &mut response).await {
             return Some(response);
         }
-        if client.received_bytes(node).saturating_sub(before) < LEAST_PROGRESS_BYTES {
+        if client.received_bytes(node).saturating_sub(before) < MIN_PROGRESS_BYTES {
             return None;
         }
     }

@@ -45,7 +45,7 @@ pub struct SyncPeers<O = NetworkEnvironment> {
     /// Since when the current peer has responded only with "not ready".
     not_ready_since: Option<Instant>,
     /// The time spent waiting for the current peer, and the bytes received from it, in this throughput window.
-    waited: (Duration, usize),
+    throughput: (Duration, usize),
     /// The keys of the banned peers.
     banned: BTreeSet<PublicKey>,
 }
@@ -82,7 +82,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             peers,
             cursor: 0,
             not_ready_since: None,
-            waited: (Duration::ZERO, 0),
+            throughput: (Duration::ZERO, 0),
             banned: BTreeSet::new(),
         }
     }
@@ -192,13 +192,13 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// Records a response, and switches peers if the throughput is too low. A trickle could otherwise stall the sync
     /// forever.
     fn record_response(&mut self, elapsed: Duration, bytes: usize) {
-        let (waited, received) = self.waited;
-        self.waited = (waited.saturating_add(elapsed), received.saturating_add(bytes));
-        if self.waited.0 >= THROUGHPUT_WINDOW {
-            if self.waited.1 < MIN_BYTES_PER_WINDOW {
+        let (waited, received) = self.throughput;
+        self.throughput = (waited.saturating_add(elapsed), received.saturating_add(bytes));
+        if self.throughput.0 >= THROUGHPUT_WINDOW {
+            if self.throughput.1 < MIN_BYTES_PER_WINDOW {
                 self.next_peer();
             }
-            self.waited = (Duration::ZERO, 0);
+            self.throughput = (Duration::ZERO, 0);
         }
     }
 
@@ -233,7 +233,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         let at = self.peers.iter().position(|peer| Some(peer.slot) == current);
         self.cursor = at.map_or(0, |at| at.saturating_add(1));
         self.not_ready_since = None;
-        self.waited = (Duration::ZERO, 0);
+        self.throughput = (Duration::ZERO, 0);
     }
 
     /// The number of peers that are not banned.

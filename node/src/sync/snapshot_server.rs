@@ -39,7 +39,7 @@ struct Inner {
 /// A request for the chunk with the given hash, or for the manifest if `chunk` is `None`.
 struct SnapshotRequest {
     chunk: Option<Hash>,
-    answer: oneshot::Sender<ResponseBody>,
+    reply: oneshot::Sender<ResponseBody>,
 }
 
 impl SnapshotServer {
@@ -54,7 +54,7 @@ impl SnapshotServer {
     /// [`SyncResponse::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> ResponseBody {
         let (reply, receiver) = oneshot::channel();
-        if !self.enqueue(SnapshotRequest { chunk, answer: reply }) {
+        if !self.enqueue(SnapshotRequest { chunk, reply }) {
             return ResponseBody::Unavailable(Unavailable::Busy);
         }
         match tokio::time::timeout(LONG_POLL_TIMEOUT, receiver).await {
@@ -102,7 +102,7 @@ impl Inner {
         let signed = snapshot.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
-        while let Ok(SnapshotRequest { chunk, answer: reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
+        while let Ok(SnapshotRequest { chunk, reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
             let response = build_response(&snapshot, &signed, chunk).unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot read the state snapshot");
                 ResponseBody::Unavailable(Unavailable::Store(error.to_string()))
@@ -127,7 +127,7 @@ fn build_response(
 
 fn fail_queued_requests(requests: &Receiver<SnapshotRequest>, reason: &str) {
     tracing::error!(reason, "cannot create a state snapshot");
-    for SnapshotRequest { answer: reply, .. } in requests.try_iter() {
+    for SnapshotRequest { reply, .. } in requests.try_iter() {
         let _gone = reply.send(ResponseBody::Unavailable(Unavailable::Store(reason.to_owned())));
     }
 }

@@ -28,11 +28,11 @@ pub struct SharedStatus {
     /// Recently executed blocks with their transactions' outcomes, oldest first.
     recent: Mutex<VecDeque<(Block, Vec<Outcome>)>>,
     certified: watch::Sender<Height>,
-    began: Instant,
+    started_at: Instant,
     /// When the event loop last ticked, in milliseconds since `started_at`.
     last_tick_ms: AtomicU64,
     /// The replica's estimate of the time at `started_at`, or 0 before the event loop's first tick.
-    began_time: AtomicU64,
+    start_time_ms: AtomicU64,
     applied: AtomicU64,
     failed: AtomicU64,
     leader_changes: AtomicU64,
@@ -50,9 +50,9 @@ impl SharedStatus {
             executed,
             recent: Mutex::default(),
             certified,
-            began: Instant::now(),
+            started_at: Instant::now(),
             last_tick_ms: AtomicU64::new(0),
-            began_time: AtomicU64::new(0),
+            start_time_ms: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
@@ -65,19 +65,19 @@ impl SharedStatus {
     }
 
     fn age_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Publishes the replica's estimate of the current time.
     pub(crate) fn set_time(&self, time: TimeMs) {
         let start_time = time.get().saturating_sub(self.age_ms());
-        self.began_time.store(start_time, Ordering::Relaxed);
+        self.start_time_ms.store(start_time, Ordering::Relaxed);
     }
 
     /// Returns the current time by the replica's estimate, which is right even if this node's wall clock alone is
     /// wrong.
     pub(crate) fn time(&self) -> TimeMs {
-        match self.began_time.load(Ordering::Relaxed) {
+        match self.start_time_ms.load(Ordering::Relaxed) {
             0 => clock::wall(),
             start_time => TimeMs(start_time).plus(self.age_ms()),
         }
@@ -92,7 +92,7 @@ impl SharedStatus {
     #[must_use]
     pub fn since_last_tick(&self) -> Duration {
         let last_tick = Duration::from_millis(self.last_tick_ms.load(Ordering::Relaxed));
-        self.began.elapsed().saturating_sub(last_tick)
+        self.started_at.elapsed().saturating_sub(last_tick)
     }
 
     /// Counts a change of the known leader, including a change to or from no leader.

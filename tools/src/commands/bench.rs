@@ -263,16 +263,16 @@ impl Bench {
         Ok(LoadGenerator {
             connections,
             plan: Arc::clone(plan),
-            supply: queue,
+            queue,
             clients: self.clients,
             rate: self.rate,
-            until: is_timed.then(|| Duration::from_secs(u64::from(self.seconds))),
+            duration: is_timed.then(|| Duration::from_secs(u64::from(self.seconds))),
             consistency: if self.local_reads {
                 Consistency::Local
             } else {
                 Consistency::Linearizable
             },
-            wait: timeout,
+            timeout,
         })
     }
 

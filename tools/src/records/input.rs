@@ -22,7 +22,7 @@ struct InputState {
     name: PathBuf,
     /// The input itself, or the copy of a pipe.
     file: File,
-    origin: InputKind,
+    kind: InputKind,
 }
 
 enum InputKind {
@@ -53,7 +53,7 @@ impl RecordInput {
         Ok(Self(Arc::new(InputState {
             name: path.to_owned(),
             file,
-            origin: InputKind::File(Box::new(metadata)),
+            kind: InputKind::File(Box::new(metadata)),
         })))
     }
 
@@ -66,7 +66,7 @@ impl RecordInput {
         Ok(Self(Arc::new(InputState {
             name: name.to_owned(),
             file: tempfile::tempfile().map_err(|error| CliError::file(name, "read", &copy_failed(&error)))?,
-            origin: InputKind::Pipe(Mutex::new(pipe)),
+            kind: InputKind::Pipe(Mutex::new(pipe)),
         })))
     }
 
@@ -86,7 +86,7 @@ impl RecordInput {
 
     /// Fails if the file was written to since it was opened, for example by an export that is still running.
     pub(crate) fn check_unchanged(&self) -> Result<(), CliError> {
-        let InputKind::File(before) = &self.0.origin else {
+        let InputKind::File(before) = &self.0.kind else {
             return Ok(());
         };
         let now = self
@@ -122,7 +122,7 @@ pub(super) struct InputReader {
 
 impl Read for InputReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let InputState { file, origin, .. } = &*self.input.0;
+        let InputState { file, kind: origin, .. } = &*self.input.0;
         if let InputKind::Pipe(pipe) = origin {
             let mut pipe = pipe.lock();
             if self.position >= pipe.copied {

@@ -18,7 +18,7 @@ pub(super) struct CsvRecords {
     columns: Arc<Columns>,
     /// The number of fields that each row must have, and the line that set it. The first data row sets it.
     width: Option<(usize, u64)>,
-    suspects: RowHeuristics,
+    heuristics: RowHeuristics,
 }
 
 impl CsvRecords {
@@ -66,7 +66,7 @@ impl CsvRecords {
         let (key_column, _) = *key_index.and_then(|index| columns.get(index)).ok_or_else(missing)?;
         Ok(Self {
             reader: rows_below(open, &header)?,
-            suspects: RowHeuristics::new(&header, key_column, options),
+            heuristics: RowHeuristics::new(&header, key_column, options),
             columns: Arc::new(Columns {
                 header_line: line,
                 names: columns,
@@ -88,11 +88,11 @@ impl CsvRecords {
 
     pub(super) fn next(&mut self, findings: &mut InputDiagnostics) -> Result<Option<Row>, InputError> {
         while let Some(row) = self.reader.next()? {
-            if row.filled_count() == 0 || self.suspects.is_repeated_header(&row, findings)? {
+            if row.filled_count() == 0 || self.heuristics.is_repeated_header(&row, findings)? {
                 continue;
             }
             self.check_width(&row)?;
-            self.suspects.check(&row, findings)?;
+            self.heuristics.check(&row, findings)?;
             return Ok(Some(Row::from_cells(row.line, Arc::clone(&self.columns), row.cells)));
         }
         Ok(None)

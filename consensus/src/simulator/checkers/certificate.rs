@@ -33,22 +33,22 @@ impl Oracle {
             );
         }
         let key = (slot, term, block.height);
-        let first = *self.signed.statements.entry(key).or_insert(block.hash);
+        let first = *self.signatures.statements.entry(key).or_insert(block.hash);
         if first != block.hash {
             return violation(
                 "I17",
                 format!("{slot} signed {block} after signing {first} at that height in term {term}"),
             );
         }
-        if !self.signed.signers.contains_key(&block) && contains_block(node.chain, block) {
+        if !self.signatures.signers.contains_key(&block) && contains_block(node.chain, block) {
             let members = self.configuration_at(node, block.height).clone();
-            self.signed.signers.insert(block, (members, BTreeSet::new()));
+            self.signatures.signers.insert(block, (members, BTreeSet::new()));
         }
-        let Some((members, signers)) = self.signed.signers.get_mut(&block) else {
+        let Some((members, signers)) = self.signatures.signers.get_mut(&block) else {
             return Ok(());
         };
         signers.insert(slot);
-        if quorum::is_quorum(members, |slot| signers.contains(&slot)) && self.signed.certified.insert(block) {
+        if quorum::is_quorum(members, |slot| signers.contains(&slot)) && self.signatures.certified.insert(block) {
             return self.check_certified_is_final(block);
         }
         Ok(())

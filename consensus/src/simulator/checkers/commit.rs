@@ -69,7 +69,7 @@ impl Oracle {
             height: common.next(),
             ..BlockId::default()
         };
-        for block in self.signed.certified.range(first..) {
+        for block in self.signatures.certified.range(first..) {
             self.check_certified_is_final(*block)?;
         }
         Ok(has_older_terms)

@@ -27,10 +27,10 @@ impl Oracle {
     /// Checks I1, I3 and I16 when a node first appears as the leader of a term.
     pub(super) fn check_election_safety(&mut self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         let history = self.nodes.entry(node.slot).or_default();
-        if history.leads == Some(status.term) {
+        if history.leader_term == Some(status.term) {
             return Ok(());
         }
-        history.leads = Some(status.term);
+        history.leader_term = Some(status.term);
         history.compared = 0;
         let first = *self.leaders.entry(status.term).or_insert(node.slot);
         if first != node.slot {
@@ -52,7 +52,7 @@ impl Oracle {
             return violation("I1", detail);
         }
         self.check_leader_completeness(node, status)?;
-        let mut certified = self.signed.certified.iter().filter(|id| id.term < status.term);
+        let mut certified = self.signatures.certified.iter().filter(|id| id.term < status.term);
         if let Some(lost) = certified.find(|id| !contains_block(node.chain, **id)) {
             return violation("I16", format!("{} leads without {lost}, which is certified", node.slot));
         }

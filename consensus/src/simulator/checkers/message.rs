@@ -95,7 +95,7 @@ impl Oracle {
                 format!("{slot} acknowledged {id} to {to}, which did not lead term {term} with that block"),
             );
         }
-        let highest = self.accepted.entry((slot, term)).or_default();
+        let highest = self.acknowledged_heights.entry((slot, term)).or_default();
         *highest = id.height.max(*highest);
         Ok(())
     }

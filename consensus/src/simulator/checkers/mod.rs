@@ -73,12 +73,12 @@ pub struct Oracle {
     /// The log of each term's leader when last observed. It only grows during the term.
     leader_logs: BTreeMap<Term, Vec<BlockId>>,
     /// The greatest height that each node ever acknowledged in a term.
-    accepted: BTreeMap<(Slot, Term), Height>,
+    acknowledged_heights: BTreeMap<(Slot, Term), Height>,
     /// For each pending read, the commit height when it began. It must not be served from a lower height.
     reads: BTreeMap<u64, Height>,
     /// The state digest at each height, from the first node that executed it.
     executed: BTreeMap<Height, Hash>,
-    signed: certificate::SignatureHistory,
+    signatures: certificate::SignatureHistory,
     /// Whether any log has ever had a membership block.
     membership_changed: bool,
     nodes: BTreeMap<Slot, NodeHistory>,
@@ -99,7 +99,7 @@ struct NodeHistory {
     executed: Height,
     vote: VoteRecord,
     /// The term in which the node was last seen as the leader, or `None` if it is not the leader now.
-    leads: Option<Term>,
+    leader_term: Option<Term>,
     /// How many committed blocks have been checked against its log since it became leader.
     compared: usize,
 }
@@ -138,7 +138,7 @@ impl Oracle {
         let history = self.nodes.entry(slot).or_default();
         history.commit = Height::ZERO;
         history.executed = Height::ZERO;
-        history.leads = None;
+        history.leader_term = None;
         history.truncated.clear();
     }
 
@@ -162,7 +162,7 @@ impl Oracle {
             self.check_match_acknowledged(node, status)?;
             self.check_match_durable(node, status, view_of)?;
         } else {
-            self.nodes.entry(node.slot).or_default().leads = None;
+            self.nodes.entry(node.slot).or_default().leader_term = None;
         }
         Ok(())
     }

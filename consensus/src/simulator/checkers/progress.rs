@@ -18,7 +18,7 @@ impl Oracle {
     pub(super) fn check_match_acknowledged(&self, node: SimNodeView<'_>, status: &EngineStatus) -> InvariantResult {
         for (slot, peer) in &status.peers {
             let acknowledged = self
-                .accepted
+                .acknowledged_heights
                 .get(&(*slot, status.term))
                 .copied()
                 .unwrap_or(Height::ZERO);

@@ -21,21 +21,21 @@ pub(super) struct IoContract {
     /// The number of reads that the engine has confirmed or failed.
     answered: u64,
     /// Whether the engine was told that a write failed.
-    failed: bool,
+    write_failed: bool,
     /// Whether the engine was told that the disk is full.
-    pub(super) full: bool,
+    pub(super) disk_full: bool,
     /// The last term in which the engine offered a proposal.
     opened: Term,
     /// The size of the largest block that the engine has sent or loaded for sending.
-    largest: u64,
+    largest_block: u64,
 }
 
 impl IoContract {
     pub(super) fn on_event<M>(&mut self, event: &ProcessEvent<M>) {
         match event {
             ProcessEvent::Read(_) => self.reads = self.reads.saturating_add(1),
-            ProcessEvent::WriteFailed(_) => self.failed = true,
-            ProcessEvent::DiskFull(full) => self.full = *full,
+            ProcessEvent::WriteFailed(_) => self.write_failed = true,
+            ProcessEvent::DiskFull(full) => self.disk_full = *full,
             _ => {}
         }
     }
@@ -54,7 +54,7 @@ impl IoContract {
     /// Records the sizes of blocks that the engine sends, or counts as sent although the session has just ended.
     pub(super) fn record_block_sizes(&mut self, blocks: &[SimulatedBlock]) {
         let sizes = blocks.iter().map(|block| block.size);
-        self.largest = sizes.fold(self.largest, u64::max);
+        self.largest_block = sizes.fold(self.largest_block, u64::max);
     }
 
     pub(super) fn check_step(&mut self, step: &EngineStep<'_>) -> InvariantResult {
@@ -72,7 +72,7 @@ impl IoContract {
             LogOperation::Append(blocks) => blocks.first(),
             _ => None,
         });
-        match appended.next().filter(|_| self.full) {
+        match appended.next().filter(|_| self.disk_full) {
             Some(block) => contract_violation("D-8", format!("{} is appended to a full disk", block.id)),
             None => Ok(()),
         }
@@ -85,10 +85,10 @@ impl IoContract {
             let detail = format!("a {role:?} has responded to {answered} of {reads} reads");
             return contract_violation("C-7r", detail);
         }
-        if self.failed {
+        if self.write_failed {
             return contract_violation("P9", "the engine kept running after a failed write".to_owned());
         }
-        let limit = window_bytes.saturating_add(self.largest);
+        let limit = window_bytes.saturating_add(self.largest_block);
         match status.peers.iter().find(|(_, peer)| peer.in_flight > limit) {
             Some((slot, peer)) => {
                 let bytes = peer.in_flight;

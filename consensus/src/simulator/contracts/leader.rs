@@ -24,11 +24,11 @@ pub(super) struct LeaderContract {
     /// The number of outstanding requests to load blocks from the store.
     pending_fetches: usize,
     /// Since when the commit height has been ahead of the leader's disk while it accepted proposals.
-    behind: Option<Tick>,
+    disk_lags_since: Option<Tick>,
     /// The time of the leader's last step.
     last_step: Tick,
     /// Since when it has refused proposals although all blocks are committed.
-    idle: Option<Tick>,
+    refusing_since: Option<Tick>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -125,10 +125,10 @@ impl LeaderContract {
             peer.matched = progress.matched;
         }
         let behind = status.durable.height < status.commit.height && accepts_proposals && !clock_jumped;
-        self.behind = self.behind.or(Some(now)).filter(|_| behind);
+        self.disk_lags_since = self.disk_lags_since.or(Some(now)).filter(|_| behind);
         let idle =
             status.tip == status.commit && !accepts_proposals && !disk_full && step.members.is_voter(status.slot);
-        self.idle = self.idle.or(Some(now)).filter(|_| idle && !clock_jumped);
+        self.refusing_since = self.refusing_since.or(Some(now)).filter(|_| idle && !clock_jumped);
     }
 
     /// A response that leaves nothing in flight must make the leader send the missing blocks or another probe.
@@ -196,11 +196,11 @@ impl LeaderContract {
             );
         }
         let limit = election_max_ms.saturating_mul(3);
-        if self.idle.is_some_and(|since| now.since(since) > limit) {
+        if self.refusing_since.is_some_and(|since| now.since(since) > limit) {
             return contract_violation("V-12", format!("the leader has refused proposals for {limit} ms"));
         }
         let limit = step.settings.stall_ms.saturating_mul(2).saturating_add(election_max_ms);
-        if self.behind.is_some_and(|since| now.since(since) > limit) {
+        if self.disk_lags_since.is_some_and(|since| now.since(since) > limit) {
             let detail = format!("the leader's disk has lagged behind the commit height for {limit} ms");
             return contract_violation("D-9", detail);
         }

@@ -23,13 +23,13 @@ pub(super) struct StartupContract {
     recovery_on_disk: bool,
     /// Whether this process has recorded the end of a recovery.
     recovered: bool,
-    claimed: bool,
+    start_recorded: bool,
     /// The peers that have sent a `Welcome` to this process.
-    answered: BTreeSet<Slot>,
+    responded: BTreeSet<Slot>,
     /// Those of them that were active.
     active_peers: BTreeSet<Slot>,
     /// When each peer was last sent a `Hello`.
-    asked: BTreeMap<Slot, Tick>,
+    hello_sent_at: BTreeMap<Slot, Tick>,
 }
 
 impl StartupContract {
@@ -37,10 +37,10 @@ impl StartupContract {
         Self {
             recovery_on_disk,
             recovered: false,
-            claimed: false,
-            answered: BTreeSet::new(),
+            start_recorded: false,
+            responded: BTreeSet::new(),
             active_peers: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            hello_sent_at: BTreeMap::new(),
         }
     }
 
@@ -48,17 +48,17 @@ impl StartupContract {
         let role = step.after.role;
         let inactive = matches!(role, Role::Waiting | Role::Recovering);
         if let StepInput::Welcome(from, is_active) = step.cause {
-            self.answered.insert(*from);
+            self.responded.insert(*from);
             self.active_peers.extend(is_active.then_some(*from));
         }
         for (to, message) in step.sent_messages() {
             if matches!(message, Message::Hello(_)) {
-                self.asked.insert(to, step.now);
+                self.hello_sent_at.insert(to, step.now);
             }
         }
         for operation in step.log_operations() {
             match operation {
-                LogOperation::Start(_) => self.claimed = true,
+                LogOperation::Start(_) => self.start_recorded = true,
                 LogOperation::Recover(Some(_)) => self.recovery_on_disk = true,
                 LogOperation::Recover(None) => {
                     (self.recovery_on_disk, self.recovered) = (false, true);
@@ -82,7 +82,7 @@ impl StartupContract {
         if role == Role::Recovering && !self.recovery_on_disk && !self.recovered {
             return contract_violation("D-10", "the recovery is not recorded on disk".to_owned());
         }
-        if role == Role::Waiting && !self.claimed && matches!(step.cause, StepInput::Tick) {
+        if role == Role::Waiting && !self.start_recorded && matches!(step.cause, StepInput::Tick) {
             return self.check_hello_resent(step);
         }
         Ok(())
@@ -104,9 +104,9 @@ impl StartupContract {
     fn check_hello_resent(&self, step: &EngineStep<'_>) -> InvariantResult {
         let timeout_ms = step.settings.heartbeat_ms.saturating_mul(2);
         let voters = step.members.voters.union(&step.members.outgoing);
-        let mut silent = voters.filter(|slot| step.sessions.contains_key(slot) && !self.answered.contains(slot));
+        let mut silent = voters.filter(|slot| step.sessions.contains_key(slot) && !self.responded.contains(slot));
         let late = |slot: &&Slot| {
-            let sent_at = self.asked.get(slot);
+            let sent_at = self.hello_sent_at.get(slot);
             sent_at.is_some_and(|sent_at| step.now.since(*sent_at) > timeout_ms)
         };
         match silent.find(late) {

@@ -52,9 +52,12 @@ impl Compactor {
         let worker = CompactionWorker {
             database: Arc::clone(database),
             stopped: Arc::clone(&stopped),
-            damaged: BTreeSet::new(),
+            corrupt_tables: BTreeSet::new(),
         };
-        let has_backlog = worker.level0().into_iter().any(|tables| tables > MAX_ITERATED_TABLES);
+        let has_backlog = worker
+            .level0_counts()
+            .into_iter()
+            .any(|tables| tables > MAX_ITERATED_TABLES);
         let (first_pass, first_pass_ended) = mpsc::channel();
         let thread = thread::Builder::new().name("compactor".to_owned());
         let thread = thread.spawn(move || worker.run(trigger, first_pass));
@@ -94,7 +97,7 @@ struct CompactionWorker {
     database: Arc<Database>,
     stopped: Arc<AtomicBool>,
     /// Names of the tables in groups that could not be read.
-    damaged: BTreeSet<String>,
+    corrupt_tables: BTreeSet<String>,
 }
 
 impl CompactionWorker {
@@ -104,11 +107,11 @@ impl CompactionWorker {
         // The level-0 tables that the last pass had to leave, which must not trigger the next one.
         let mut remaining = [0_usize; 3];
         while !self.is_stopped() {
-            let mut tables = self.level0().into_iter().zip(remaining);
+            let mut tables = self.level0_counts().into_iter().zip(remaining);
             if tables.any(|(now, remaining)| now.abs_diff(remaining) >= trigger.max(1)) {
-                self.pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
-                remaining = self.level0();
-                self.pass(|layout, _| layout.coalesce());
+                self.run_pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
+                remaining = self.level0_counts();
+                self.run_pass(|layout, _| layout.coalesce());
             }
             drop(first_pass.take());
             thread::park_timeout(POLL_INTERVAL);
@@ -119,12 +122,12 @@ impl CompactionWorker {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    fn level0(&self) -> [usize; 3] {
+    fn level0_counts(&self) -> [usize; 3] {
         let tables = |family| self.database.scan_source(family).map_or(0, ScanSource::level0_tables);
         [Family::Headers, Family::Bodies, Family::Journal].map(tables)
     }
 
-    fn pass(&mut self, choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>) {
+    fn run_pass(&mut self, choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>) {
         for family in APPEND_ONLY {
             // The next pass tries again. If the disk keeps failing, the store's writers report it.
             let _retried_later = self.compact_family(family, &choose);
@@ -139,7 +142,7 @@ impl CompactionWorker {
         let mut previous = None;
         while !self.is_stopped() {
             let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
-            let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.damaged);
+            let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.corrupt_tables);
             // RocksDB's C API does not report a failed compaction: it shows as the same step coming up again.
             let Some(step) = choose(&layout, family).filter(|step| previous.as_ref() != Some(step)) else {
                 break;
@@ -165,7 +168,7 @@ impl CompactionWorker {
                 Ok(()) => {}
                 Err(error) if error.is_environmental() && !error.is_device_error() => return Err(error),
                 Err(_) => {
-                    self.damaged.extend(group.names.iter().cloned());
+                    self.corrupt_tables.extend(group.names.iter().cloned());
                     return Ok(false);
                 }
             }

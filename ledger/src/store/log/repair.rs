@@ -22,7 +22,7 @@ pub(crate) struct LogEnd {
     /// The last stored header or, if that is corrupt, the last of the valid headers that follow the executed height.
     pub(crate) tip: BlockId,
     /// Whether there are corrupt records above `tip`.
-    pub(crate) damaged: bool,
+    pub(crate) has_corrupt_tail: bool,
 }
 
 /// Finds the end of the log. If the last header is corrupt, scans upwards from `executed` to the last valid one.
@@ -39,7 +39,12 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, 
     };
     if let Some(last) = last {
         match log::read_id(database, last) {
-            Ok(tip) => return Ok(LogEnd { tip, damaged: false }),
+            Ok(tip) => {
+                return Ok(LogEnd {
+                    tip,
+                    has_corrupt_tail: false,
+                });
+            }
             Err(error) if last <= executed || error.is_transient() => return Err(error),
             Err(_) => {}
         }
@@ -49,7 +54,12 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, 
         match log::read_id(database, tip.height.next()) {
             Ok(next) => tip = next,
             Err(error) if error.is_transient() => return Err(error),
-            Err(_) => return Ok(LogEnd { tip, damaged: true }),
+            Err(_) => {
+                return Ok(LogEnd {
+                    tip,
+                    has_corrupt_tail: true,
+                });
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ const CACHE_BYTES: usize = 1024 * 1024;
 /// Blocks are read in order, so few tables need to be open.
 const OPEN_FILES: i32 = 32;
 /// The maximum number of times that one read reopens the database because a compaction removed a table.
-const REOPENS: usize = 4;
+const MAX_REOPENS: usize = 4;
 
 /// A reader of the flushed headers and bodies that bypasses the store's caches.
 pub struct UncachedReader {
@@ -82,7 +82,7 @@ impl UncachedReader {
 
     fn get(&self, family: Family, height: Height) -> Result<Option<Vec<u8>>, StoreError> {
         let mut database = self.database.lock();
-        for _ in 0..REOPENS {
+        for _ in 0..MAX_REOPENS {
             match database.get(family, &height_key(height)) {
                 Err(error) if error.message().is_some_and(is_missing_file) => {}
                 read => return read,
@@ -106,7 +106,7 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
     // Bypass the page cache too, if the file system supports direct I/O.
     let attempt = || open(true).or_else(|_| open(false));
     let mut opened = attempt();
-    for _ in 0..REOPENS {
+    for _ in 0..MAX_REOPENS {
         if opened.as_ref().is_err_and(|error| is_missing_file(&error.to_string())) {
             opened = attempt();
         }

@@ -33,7 +33,7 @@ use crate::store::{Store, corrupt_record, log, read_executed, read_meta, require
 pub struct Executor {
     store: Store,
     derived: DerivedWriter,
-    workers: ExecutionPool,
+    pool: ExecutionPool,
     progress: ExecutionProgress,
     frontier: Frontier,
     /// None in a network without state proofs.
@@ -88,7 +88,7 @@ impl Executor {
             return Self::execute_genesis(store, pool, policy);
         };
         let resume_state = ResumeState::read(database)?;
-        let lthash = read_meta(database, meta::LATTICE, decode_lattice)?;
+        let lthash = read_meta(database, meta::LATTICE, decode_lthash)?;
         let lthash = required(lthash, Family::Meta, meta::LATTICE)?;
         let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
         let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
@@ -120,7 +120,7 @@ impl Executor {
                 resume_state.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
                 true,
             ),
-            workers: pool,
+            pool,
             progress: ExecutionProgress {
                 executed,
                 lattice: lthash,
@@ -145,7 +145,7 @@ impl Executor {
         let mut executor = Self {
             store: store.clone(),
             derived,
-            workers: pool,
+            pool,
             progress: ExecutionProgress::genesis(),
             frontier,
             last: block.id(),
@@ -219,7 +219,7 @@ impl Executor {
             self.membership = membership_of(block)?;
         }
         let pre_state = PreState::new(self.derived.reader(), self.journal.is_some());
-        let effects = execute::execute_with(&self.workers, &pre_state, block, &self.membership)?;
+        let effects = execute::execute_with(&self.pool, &pre_state, block, &self.membership)?;
         let cached_entries = pre_state.into_journal_entries();
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
@@ -335,7 +335,7 @@ fn read_required<T>(
     read(store, height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
-fn decode_lattice(bytes: &[u8]) -> Result<LtHash, codec::DecodeError> {
+fn decode_lthash(bytes: &[u8]) -> Result<LtHash, codec::DecodeError> {
     let bytes: &[u8; LTHASH_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
     Ok(LtHash::from_bytes(bytes))
 }

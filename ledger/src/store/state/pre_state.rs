@@ -23,7 +23,7 @@ pub(crate) type CachedJournalEntries = HashMap<StateKey, ActiveEntry>;
 pub(crate) struct PreState<'d> {
     reader: DerivedReader<'d>,
     has_journal: bool,
-    places: Mutex<CachedJournalEntries>,
+    cached_entries: Mutex<CachedJournalEntries>,
 }
 
 impl<'d> PreState<'d> {
@@ -31,13 +31,13 @@ impl<'d> PreState<'d> {
         Self {
             reader,
             has_journal,
-            places: Mutex::default(),
+            cached_entries: Mutex::default(),
         }
     }
 
     /// Returns the entries read so far, so that the journal update need not read them again.
     pub(crate) fn into_journal_entries(self) -> CachedJournalEntries {
-        self.places.into_inner()
+        self.cached_entries.into_inner()
     }
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
@@ -46,7 +46,7 @@ impl<'d> PreState<'d> {
             let entry = decoded(Family::Places, key.as_bytes(), schema::decode_place(bytes))?;
             let hash = required(entry.link.value, Family::Places, key.as_bytes())?;
             let (key, version, stand_in) = (key.clone(), entry.link.version, hash.as_bytes().to_vec());
-            self.places.lock().insert(key, entry);
+            self.cached_entries.lock().insert(key, entry);
             Ok(Some(PriorValue { version, stand_in }))
         })
     }

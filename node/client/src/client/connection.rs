@@ -70,9 +70,9 @@ pub(crate) enum OverloadPolicy {
 pub(crate) struct NodeConnection {
     pub(crate) connection: quinn::Connection,
     outgoing: mpsc::Sender<Bytes>,
-    waiting: Arc<InFlightRequests>,
+    in_flight: Arc<InFlightRequests>,
     permits: Semaphore,
-    next: AtomicU64,
+    next_number: AtomicU64,
     tasks: [JoinHandle<()>; 3],
 }
 
@@ -84,7 +84,7 @@ struct InFlightRequests {
     /// The tick at which a response, or a part of one, last arrived.
     last_progress_tick: AtomicU32,
     /// Response channels by request number. `None` once the connection is closed.
-    calls: Mutex<Option<HashMap<u64, oneshot::Sender<ResponseBody>>>>,
+    responders: Mutex<Option<HashMap<u64, oneshot::Sender<ResponseBody>>>>,
     /// The node's protocol violation, if there was one.
     protocol_error: Mutex<Option<String>>,
     /// Unanswered probes. Invariant: at most [`MAX_PROBES`].
@@ -105,7 +105,7 @@ impl NodeConnection {
         let in_flight = Arc::new(InFlightRequests {
             ticks: AtomicU32::new(0),
             last_progress_tick: AtomicU32::new(0),
-            calls: Mutex::new(Some(HashMap::new())),
+            responders: Mutex::new(Some(HashMap::new())),
             protocol_error: Mutex::new(None),
             probes: AtomicU32::new(0),
         });
@@ -114,29 +114,29 @@ impl NodeConnection {
         let reader = tokio::spawn(read_responses(recv_stream, connection.clone(), Arc::clone(&in_flight)));
         let monitor = LivenessMonitor {
             connection: connection.clone(),
-            waiting: Arc::clone(&in_flight),
+            in_flight: Arc::clone(&in_flight),
             outgoing: outgoing.clone(),
-            silence: silence_timeout,
+            silence_timeout,
         };
         let monitor = tokio::spawn(monitor.run());
         Self {
             connection,
             outgoing,
-            waiting: in_flight,
+            in_flight,
             permits: Semaphore::new(MAX_IN_FLIGHT),
-            next: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             tasks: [writer, reader, monitor],
         }
     }
 
     /// Whether the connection can no longer carry requests.
     pub(crate) fn is_closed(&self) -> bool {
-        self.connection.close_reason().is_some() || self.waiting.calls.lock().is_none()
+        self.connection.close_reason().is_some() || self.in_flight.responders.lock().is_none()
     }
 
     /// Describes the node's protocol violation, if there was one.
     pub(crate) fn protocol_error(&self) -> Option<String> {
-        self.waiting.protocol_error.lock().clone()
+        self.in_flight.protocol_error.lock().clone()
     }
 
     /// Sends the encoded request `body` and waits for its response. Sets `sent` once the node may have received it.
@@ -156,16 +156,16 @@ impl NodeConnection {
             OverloadPolicy::Reject => Some(self.permits.try_acquire().map_err(|_| NodeConnectionError::Full)?),
             OverloadPolicy::Bypass => None,
         };
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (sender, mut response) = oneshot::channel();
-        self.waiting
-            .calls
+        self.in_flight
+            .responders
             .lock()
             .as_mut()
             .ok_or(NodeConnectionError::Closed)?
             .insert(number, sender);
         let _guard = InFlightGuard {
-            waiting: &self.waiting,
+            in_flight: &self.in_flight,
             number,
         };
         // The canonical encoding of a request is its number followed by its body.
@@ -179,14 +179,14 @@ impl NodeConnection {
         let Some(mut timeout) = timeout else {
             return response.await.map_err(|_| NodeConnectionError::Closed);
         };
-        let sent_tick = self.waiting.ticks.load(Ordering::Relaxed);
+        let sent_tick = self.in_flight.ticks.load(Ordering::Relaxed);
         let (mut stalled_for, base_timeout) = (Duration::ZERO, timeout);
         loop {
             tokio::select! {
                 response = &mut response => return response.map_err(|_| NodeConnectionError::Closed),
                 () = sleep(timeout.saturating_sub(stalled_for).max(TICK)) => {}
             }
-            stalled_for = self.waiting.time_without_progress(sent_tick);
+            stalled_for = self.in_flight.time_without_progress(sent_tick);
             timeout = base_timeout.saturating_add(self.transit_time(body.len()));
             if stalled_for >= timeout {
                 return Err(NodeConnectionError::TimedOut(timeout));
@@ -222,7 +222,7 @@ impl InFlightRequests {
         }
         self.on_progress();
         let caller = self
-            .calls
+            .responders
             .lock()
             .as_mut()
             .and_then(|calls| calls.remove(&response.number));
@@ -247,13 +247,13 @@ impl InFlightRequests {
 
 /// Removes a request from the pending set when it completes or is cancelled.
 struct InFlightGuard<'a> {
-    waiting: &'a InFlightRequests,
+    in_flight: &'a InFlightRequests,
     number: u64,
 }
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        if let Some(calls) = self.waiting.calls.lock().as_mut() {
+        if let Some(calls) = self.in_flight.responders.lock().as_mut() {
             calls.remove(&self.number);
         }
     }
@@ -286,9 +286,9 @@ async fn write_requests(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes
 /// acknowledgements may be sitting unread.
 struct LivenessMonitor {
     connection: quinn::Connection,
-    waiting: Arc<InFlightRequests>,
+    in_flight: Arc<InFlightRequests>,
     outgoing: mpsc::Sender<Bytes>,
-    silence: Duration,
+    silence_timeout: Duration,
 }
 
 impl LivenessMonitor {
@@ -305,13 +305,13 @@ impl LivenessMonitor {
             if tick_start.elapsed() >= LATE_TICK {
                 continue;
             }
-            self.waiting.ticks.fetch_add(1, Ordering::Relaxed);
+            self.in_flight.ticks.fetch_add(1, Ordering::Relaxed);
             let stats = self.connection.stats();
             // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
             let frames_sent = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
             let has_pending = self
-                .waiting
-                .calls
+                .in_flight
+                .responders
                 .lock()
                 .as_ref()
                 .is_some_and(|calls| !calls.is_empty());
@@ -329,9 +329,9 @@ impl LivenessMonitor {
             } else if has_pending && quiet_ticks >= TICKS_BEFORE_PROBE {
                 self.send_probe();
             }
-            let timeout = self.silence.max(stats.path.rtt.saturating_mul(4));
+            let timeout = self.silence_timeout.max(stats.path.rtt.saturating_mul(4));
             if has_pending && TICK.saturating_mul(unacked_ticks) >= timeout.max(TICK.saturating_mul(grace_ticks)) {
-                drop(self.waiting.calls.lock().take());
+                drop(self.in_flight.responders.lock().take());
                 self.connection.close(quinn::VarInt::from_u32(0), b"");
                 return;
             }
@@ -339,14 +339,14 @@ impl LivenessMonitor {
     }
 
     fn send_probe(&self) {
-        if self.waiting.probes.load(Ordering::Relaxed) >= MAX_PROBES {
+        if self.in_flight.probes.load(Ordering::Relaxed) >= MAX_PROBES {
             return;
         }
         let mut frame = codec::encode(&PROBE_NUMBER);
         frame.extend_from_slice(&codec::encode(&RequestBody::Status));
         // If the queue is full, the node has enough to acknowledge without a probe.
         if self.outgoing.try_send(frame.into()).is_ok() {
-            self.waiting.probes.fetch_add(1, Ordering::Relaxed);
+            self.in_flight.probes.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -369,5 +369,5 @@ async fn read_responses(stream: RecvStream, connection: quinn::Connection, in_fl
         close(&connection, CloseCode::Protocol);
     }
     // Dropping the senders tells every caller that the connection is closed.
-    drop(in_flight.calls.lock().take());
+    drop(in_flight.responders.lock().take());
 }

@@ -61,7 +61,10 @@ pub(super) enum KeyProofError {
     #[error("the node sent no proof of that key")]
     NoProof,
     #[error("the node's proof of that key is not valid: {fault}{}", restore_hint(cache.as_deref()))]
-    Invalid { fault: ProofFault, cache: Option<PathBuf> },
+    Invalid {
+        fault: InvalidProofReason,
+        cache: Option<PathBuf>,
+    },
     #[error("the node's chain contains no key change")]
     NoKeyChange,
     #[error("the node did not send the membership block that it proved")]
@@ -70,7 +73,7 @@ pub(super) enum KeyProofError {
 
 /// What is wrong with a proof.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProofFault {
+pub(super) enum InvalidProofReason {
     #[error(transparent)]
     Decode(DecodeError),
     #[error("it does not start from the membership that this client knows")]
@@ -199,15 +202,15 @@ impl KnownNetwork {
         let ResponseBody::Proof { receipt } = response else {
             return Err(KeyProofError::NoProof);
         };
-        let proof: Certification =
-            codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.invalid_proof(ProofFault::Decode(error)))?;
+        let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES)
+            .map_err(|error| self.invalid_proof(InvalidProofReason::Decode(error)))?;
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         if self.trusted_checkpoint().is_some() && proof.since.is_none() {
-            return Err(self.invalid_proof(ProofFault::WrongStart));
+            return Err(self.invalid_proof(InvalidProofReason::WrongStart));
         }
         proof
             .verify(&self.genesis, self.trusted_checkpoint())
-            .map_err(|error| self.invalid_proof(ProofFault::Verify(error)))
+            .map_err(|error| self.invalid_proof(InvalidProofReason::Verify(error)))
     }
 
     /// Whether the network produces commit certificates.
@@ -244,7 +247,7 @@ impl KnownNetwork {
         Ok(())
     }
 
-    fn invalid_proof(&self, error: ProofFault) -> KeyProofError {
+    fn invalid_proof(&self, error: InvalidProofReason) -> KeyProofError {
         let cache = self.cache.clone().filter(|file| file.exists());
         KeyProofError::Invalid { fault: error, cache }
     }

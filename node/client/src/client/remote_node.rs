@@ -87,7 +87,7 @@ pub(crate) struct RemoteNode {
     /// Every `host:port` to try, the endpoint's first.
     pub(super) names: Vec<String>,
     /// The address at which a connection attempt last found an unexpected key, and that key.
-    pub(crate) other_key: Mutex<Option<(SocketAddr, PublicKey)>>,
+    pub(crate) unexpected_key: Mutex<Option<(SocketAddr, PublicKey)>>,
     link: RwLock<Option<Arc<NodeConnection>>>,
     throttle: Throttle,
     connecting: tokio::sync::Mutex<Option<(Instant, AttemptError)>>,
@@ -104,7 +104,7 @@ impl RemoteNode {
         Self {
             endpoint,
             names,
-            other_key: Mutex::new(None),
+            unexpected_key: Mutex::new(None),
             link: RwLock::new(None),
             throttle: Throttle::default(),
             connecting: tokio::sync::Mutex::new(None),
@@ -195,7 +195,7 @@ impl RemoteNode {
             }
             Err(failure) => {
                 if let AttemptError::KeyMismatch(address, key) = failure {
-                    *self.other_key.lock() = Some((address, key));
+                    *self.unexpected_key.lock() = Some((address, key));
                 }
                 *last_failure = Some((Instant::now(), failure.clone()));
                 Err(failure)

@@ -51,7 +51,7 @@ pub(crate) struct RetryState<'a> {
     /// Whether a node may have accepted the transaction.
     maybe_accepted: bool,
     /// The latest non-final response. It is returned if no node gives a better one.
-    last: Option<ResponseBody>,
+    last_response: Option<ResponseBody>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
     returns_busy: bool,
 }
@@ -62,7 +62,7 @@ impl<'a> RetryState<'a> {
             nodes: nodes.map(|node| (node, NodeAttemptState::Untried)).collect(),
             transaction,
             maybe_accepted: false,
-            last: None,
+            last_response: None,
             returns_busy: false,
         }
     }
@@ -156,13 +156,13 @@ impl<'a> RetryState<'a> {
                     return RetryAction::Return(response);
                 }
                 self.set_node_state(node, NodeAttemptState::Unavailable(reason.to_string()));
-                self.last = Some(response);
+                self.last_response = Some(response);
                 RetryAction::TryNextNode
             }
             ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
                 let wait = *retry_after_ms;
                 self.set_node_state(node, NodeAttemptState::Unavailable("busy".to_owned()));
-                self.last = Some(response);
+                self.last_response = Some(response);
                 RetryAction::RetryAfter(wait)
             }
             ResponseBody::Rejected(rejection) if self.maybe_accepted && !is_stateless_rejection(rejection) => {
@@ -175,7 +175,7 @@ impl<'a> RetryState<'a> {
                     node,
                     NodeAttemptState::Unavailable("accepted, not executed yet".to_owned()),
                 );
-                self.last = Some(response);
+                self.last_response = Some(response);
                 RetryAction::TryNextNode
             }
             _ => RetryAction::Return(response),
@@ -206,7 +206,7 @@ impl<'a> RetryState<'a> {
         if let Some(id) = self.transaction
             && self.maybe_accepted
         {
-            return match self.last {
+            return match self.last_response {
                 Some(ResponseBody::Pending) => Ok(ResponseBody::Pending),
                 _ => Err(ClientError::Unresolved {
                     id,
@@ -226,7 +226,7 @@ impl<'a> RetryState<'a> {
                 key,
             });
         }
-        if let Some(last) = self.last {
+        if let Some(last) = self.last_response {
             return Ok(last);
         }
         for (node, state) in &self.nodes {

@@ -46,7 +46,7 @@ pub(super) struct RequestRouter {
     /// failover.
     pub(super) preferred: AtomicUsize,
     /// Whether requests have failed over and no search for the leader has been scheduled yet.
-    pub(super) strayed: AtomicBool,
+    pub(super) has_failed_over: AtomicBool,
 }
 
 /// Why routing ended without a response.
@@ -68,7 +68,7 @@ impl RequestRouter {
             dialler,
             key,
             preferred: AtomicUsize::new(0),
-            strayed: AtomicBool::new(false),
+            has_failed_over: AtomicBool::new(false),
         })
     }
 
@@ -90,13 +90,13 @@ impl RequestRouter {
     /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
     /// `from` has been reached.
     fn should_follow_key_rotation(&self, from: Option<Instant>) -> bool {
-        let has_unexpected_key = |node: &RemoteNode| node.other_key.lock().is_some();
+        let has_unexpected_key = |node: &RemoteNode| node.unexpected_key.lock().is_some();
         from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has_unexpected_key)
     }
 
     /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
     pub(super) fn take_key_mismatches(&self) -> Vec<(SocketAddr, PublicKey)> {
-        let take = |node: &RemoteNode| node.other_key.lock().take();
+        let take = |node: &RemoteNode| node.unexpected_key.lock().take();
         self.nodes.iter().filter_map(take).collect()
     }
 
@@ -258,7 +258,7 @@ impl RequestRouter {
             .preferred
             .compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_ok() {
-            self.strayed.store(true, Ordering::Relaxed);
+            self.has_failed_over.store(true, Ordering::Relaxed);
         }
     }
 
@@ -300,7 +300,7 @@ pub(super) async fn return_to_leader_later(router: Weak<RequestRouter>) {
     if let Some(router) = router.upgrade()
         && router.return_to_leader().await.is_none()
     {
-        router.strayed.store(true, Ordering::Relaxed);
+        router.has_failed_over.store(true, Ordering::Relaxed);
     }
 }
 

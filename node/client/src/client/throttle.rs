@@ -40,9 +40,9 @@ struct ThrottleState {
     /// How many submissions may be sent now.
     credits: u32,
     /// Completions since the last extra credit; below [`EXTRA_CREDIT_EVERY`].
-    finished: u32,
+    completions: u32,
     /// When a submission was last let through without a credit.
-    probed: Instant,
+    last_probe: Instant,
 }
 
 impl Throttle {
@@ -59,7 +59,7 @@ impl Throttle {
         } else if let Some(remaining) = busy.credits.checked_sub(1) {
             busy.credits = remaining;
         } else {
-            busy.probed = now;
+            busy.last_probe = now;
         }
         Ok(())
     }
@@ -84,8 +84,8 @@ impl Throttle {
                     last_busy: now,
                     retry_after_ms: *retry_after_ms,
                     credits: INITIAL_CREDITS,
-                    finished: 0,
-                    probed: now,
+                    completions: 0,
+                    last_probe: now,
                 });
             }
             (_, Some(busy)) => busy.on_completion(),
@@ -100,16 +100,16 @@ impl ThrottleState {
     }
 
     fn should_reject(&self, now: Instant) -> bool {
-        let is_probe_due = now.saturating_duration_since(self.probed) >= PROBE_INTERVAL;
+        let is_probe_due = now.saturating_duration_since(self.last_probe) >= PROBE_INTERVAL;
         self.credits == 0 && !is_probe_due && !self.has_cooled_down(now)
     }
 
     /// Adds a credit for a completed submission, and periodically an extra one.
     fn on_completion(&mut self) {
-        self.finished = self.finished.saturating_add(1);
+        self.completions = self.completions.saturating_add(1);
         let mut earned = 1_u32;
-        if self.finished >= EXTRA_CREDIT_EVERY {
-            self.finished = 0;
+        if self.completions >= EXTRA_CREDIT_EVERY {
+            self.completions = 0;
             earned = 2;
         }
         self.credits = self.credits.saturating_add(earned).min(MAX_CREDITS);

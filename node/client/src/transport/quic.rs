@@ -57,7 +57,7 @@ pub struct ConnectionTimeouts {
     pub keep_alive: Option<Duration>,
 }
 
-fn base(timeouts: ConnectionTimeouts) -> TransportConfig {
+fn base_config(timeouts: ConnectionTimeouts) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MAX_PACKET_BYTES);
     let mut congestion = CubicConfig::default();
@@ -79,14 +79,14 @@ fn base(timeouts: ConnectionTimeouts) -> TransportConfig {
 
 /// The parameters of accepted connections: no streams and a small window, until the key is authorised.
 pub fn accept_config(timeouts: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(timeouts);
+    let mut config = base_config(timeouts);
     config.receive_window(VarInt::from_u32(UNAUTHORISED_WINDOW));
     config
 }
 
 /// The parameters of connections that this node dials to a peer.
 pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(timeouts);
+    let mut config = base_config(timeouts);
     config
         .receive_window(VarInt::from_u32(PEER_WINDOW))
         .max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
@@ -95,7 +95,7 @@ pub fn dial_config(timeouts: ConnectionTimeouts) -> TransportConfig {
 
 /// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
 pub fn client_config(timeouts: ConnectionTimeouts) -> TransportConfig {
-    let mut config = base(timeouts);
+    let mut config = base_config(timeouts);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
     config
 }

@@ -33,7 +33,7 @@ struct DnsEntry {
     /// Why the last look-up failed.
     error: Option<String>,
     /// When the running look-up started, if one is running.
-    asked_at: Option<Instant>,
+    lookup_started: Option<Instant>,
 }
 
 /// Why a name has no address.
@@ -56,9 +56,9 @@ pub async fn resolve(names: &[String], max_wait: Duration) -> Result<Vec<SocketA
     let (mut addresses, mut error) = (Vec::new(), None);
     for (name, mut entry) in names.iter().zip(entries) {
         // If an address is cached, count from the start of the look-up, so that an overdue one causes no further wait.
-        let since = entry.borrow().asked_at.filter(|_| has_address).unwrap_or(start);
+        let since = entry.borrow().lookup_started.filter(|_| has_address).unwrap_or(start);
         let deadline = since.checked_add(wait).unwrap_or(since);
-        drop(timeout_at(deadline, entry.wait_for(|entry| entry.asked_at.is_none())).await);
+        drop(timeout_at(deadline, entry.wait_for(|entry| entry.lookup_started.is_none())).await);
         let entry = entry.borrow();
         addresses.extend(entry.addresses.iter().copied());
         error = error.or_else(|| entry.error_for(name));
@@ -96,7 +96,7 @@ impl DnsEntry {
     }
 
     fn on_answer(&mut self, answer: std::io::Result<Vec<SocketAddr>>) {
-        self.asked_at = None;
+        self.lookup_started = None;
         match answer {
             Ok(addresses) if addresses.is_empty() => self.error = Some("it has no address".to_owned()),
             Ok(addresses) => (self.addresses, self.error) = (addresses, None),
@@ -120,8 +120,8 @@ fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<DnsEntry>
         names.clear();
     }
     let entry = names.entry(name.to_owned()).or_default();
-    if entry.borrow().asked_at.is_none() {
-        entry.send_modify(|entry| entry.asked_at = Some(Instant::now()));
+    if entry.borrow().lookup_started.is_none() {
+        entry.send_modify(|entry| entry.lookup_started = Some(Instant::now()));
         let (name, result) = (name.to_owned(), entry.clone());
         // Not a blocking task of the runtime: shutting the runtime down would wait for the resolver.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {

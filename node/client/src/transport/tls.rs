@@ -94,7 +94,7 @@ impl TlsIdentity {
         unexpected_key: UnexpectedKey,
     ) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
-            other: unexpected_key,
+            unexpected_key,
             expected,
             algorithms: self.provider.signature_verification_algorithms,
         };
@@ -200,7 +200,7 @@ impl ClientCertVerifier for AnyKey {
 #[derive(Debug)]
 struct PinnedKey {
     expected: PublicKey,
-    other: UnexpectedKey,
+    unexpected_key: UnexpectedKey,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -217,7 +217,7 @@ impl ServerCertVerifier for PinnedKey {
         if presented == self.expected {
             Ok(ServerCertVerified::assertion())
         } else {
-            self.other.get_or_init(|| presented);
+            self.unexpected_key.get_or_init(|| presented);
             Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
             ))

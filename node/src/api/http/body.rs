@@ -15,7 +15,7 @@ use super::rate_limit::MemoryReservation;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The total time allowed for a body is this plus [`TIME_PER_BYTE`] for each byte received, so that a very slow sender
 /// cannot hold a connection for hours.
-const GRACE: Duration = Duration::from_secs(60);
+const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// The media type of a request body.
@@ -76,7 +76,7 @@ pub(crate) async fn read_with(
             ));
         }
         let allowance = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
-        if started.elapsed() > GRACE.saturating_add(allowance) {
+        if started.elapsed() > BASE_TIMEOUT.saturating_add(allowance) {
             return Err(Problem::new(
                 SLOW_REQUEST,
                 "the body arrives at less than 1 kB a second",

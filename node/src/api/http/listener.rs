@@ -53,7 +53,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct ListenerContext {
     pub(crate) credentials: Credentials,
     pub(crate) proxy: Proxy,
-    pub(crate) visitors: Arc<ClientLimits>,
+    pub(crate) limits: Arc<ClientLimits>,
     pub(crate) router: Router,
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut s
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(permit) = context.visitors.acquire_connection(ClientAddr::from(from.ip())) else {
+                let Some(permit) = context.limits.acquire_connection(ClientAddr::from(from.ip())) else {
                     tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };

@@ -76,15 +76,15 @@ struct RequestRateLimiter {
 
 /// One connection, counted against a client's quota until it is dropped.
 pub(super) struct ConnectionPermit {
-    visitors: Arc<ClientLimits>,
-    visitor: ClientAddr,
+    limits: Arc<ClientLimits>,
+    client: ClientAddr,
 }
 
 /// Memory for a request and its response, reserved from a client's quota until it is dropped. Routes build every
 /// response that can be large through this type.
 pub(super) struct MemoryReservation {
-    visitors: Arc<ClientLimits>,
-    visitor: ClientAddr,
+    limits: Arc<ClientLimits>,
+    client: ClientAddr,
     /// The reserved bytes; 0 while the body is small.
     bytes: usize,
 }
@@ -92,7 +92,7 @@ pub(super) struct MemoryReservation {
 /// A response body that holds its memory reservation until it has been sent.
 struct ReservedBody {
     bytes: Vec<u8>,
-    _room: MemoryReservation,
+    _reservation: MemoryReservation,
 }
 
 impl AsRef<[u8]> for ReservedBody {
@@ -123,8 +123,8 @@ impl ClientLimits {
         quotas.has_room(&client, 0).then(|| {
             quotas.acquire(client, 0);
             ConnectionPermit {
-                visitors: Arc::clone(self),
-                visitor: client,
+                limits: Arc::clone(self),
+                client,
             }
         })
     }
@@ -148,14 +148,14 @@ impl ClientLimits {
         reservation.resize(bytes.len()).ok()?;
         Some(Bytes::from_owner(ReservedBody {
             bytes,
-            _room: reservation,
+            _reservation: reservation,
         }))
     }
 
     fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
         MemoryReservation {
-            visitors: Arc::clone(self),
-            visitor: client,
+            limits: Arc::clone(self),
+            client,
             bytes: 0,
         }
     }
@@ -181,7 +181,7 @@ impl RequestRateLimiter {
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.visitors.memory.lock().release(&self.visitor, self.bytes);
+            self.limits.memory.lock().release(&self.client, self.bytes);
         }
     }
 }
@@ -189,14 +189,14 @@ impl Drop for MemoryReservation {
 impl ConnectionPermit {
     /// Counts the connection against `client` from now on, unless that would exceed its quota.
     pub(super) fn transfer(&mut self, client: ClientAddr) -> Result<(), Problem> {
-        if client != self.visitor {
-            let mut quotas = self.visitors.connections.lock();
-            quotas.release(&self.visitor, 0);
+        if client != self.client {
+            let mut quotas = self.limits.connections.lock();
+            quotas.release(&self.client, 0);
             let has_capacity = quotas.has_room(&client, 0);
             if has_capacity {
-                self.visitor = client;
+                self.client = client;
             }
-            quotas.acquire(self.visitor, 0);
+            quotas.acquire(self.client, 0);
             if !has_capacity {
                 let text = format!(
                     "{} has too many open requests; see `max_connections` in [http]",
@@ -211,7 +211,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.visitors.connections.lock().release(&self.visitor, 0);
+        self.limits.connections.lock().release(&self.client, 0);
     }
 }
 
@@ -241,16 +241,16 @@ impl MemoryReservation {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
     pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
-        let mut quotas = self.visitors.memory.lock();
-        if bytes > self.bytes && !quotas.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
+        let mut quotas = self.limits.memory.lock();
+        if bytes > self.bytes && !quotas.has_room(&self.client, bytes.saturating_sub(self.bytes)) {
             return Err(Unavailable::Busy.into());
         }
         // Acquire before releasing, because the entry of a client that holds nothing is removed.
         if bytes > 0 {
-            quotas.acquire(self.visitor, bytes);
+            quotas.acquire(self.client, bytes);
         }
         if self.bytes > 0 {
-            quotas.release(&self.visitor, self.bytes);
+            quotas.release(&self.client, self.bytes);
         }
         self.bytes = bytes;
         Ok(())
@@ -279,7 +279,10 @@ impl MemoryReservation {
 
     fn into_response_with(mut self, bytes: Vec<u8>, content_type: &'static str) -> Result<Response, Problem> {
         self.resize(bytes.len())?;
-        let bytes = Bytes::from_owner(ReservedBody { bytes, _room: self });
+        let bytes = Bytes::from_owner(ReservedBody {
+            bytes,
+            _reservation: self,
+        });
         Ok(([(header::CONTENT_TYPE, content_type)], Body::from(bytes)).into_response())
     }
 }

@@ -42,7 +42,7 @@ struct SubscriberGroups {
     /// The height of the next block to announce.
     next: Height,
     /// Groups by sender and namespace. The empty string, which is not a valid namespace, stands for any namespace.
-    all: HashMap<Option<PublicKey>, HashMap<String, SubscriberGroup>>,
+    by_sender: HashMap<Option<PublicKey>, HashMap<String, SubscriberGroup>>,
 }
 
 struct SubscriberGroup {
@@ -54,7 +54,7 @@ struct SubscriberGroup {
 
 /// One subscriber's registration and its channel of heights. Dropping it unsubscribes.
 pub(super) struct Subscription {
-    feed: Arc<Subscriptions>,
+    subscriptions: Arc<Subscriptions>,
     filter: EventFilter,
     heights: broadcast::Receiver<Height>,
 }
@@ -84,14 +84,14 @@ impl Subscriptions {
     pub(super) fn new(executed: Height) -> Self {
         Self(Mutex::new(SubscriberGroups {
             next: executed.next(),
-            all: HashMap::new(),
+            by_sender: HashMap::new(),
         }))
     }
 
     /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
     pub(super) fn subscribe(self: &Arc<Self>, filter: &EventFilter) -> (Subscription, Height) {
         let mut groups = self.0.lock();
-        let of_sender = groups.all.entry(filter.member).or_default();
+        let of_sender = groups.by_sender.entry(filter.member).or_default();
         let group = of_sender
             .entry(filter.namespace_key().to_owned())
             .or_insert_with(|| SubscriberGroup {
@@ -101,7 +101,7 @@ impl Subscriptions {
             });
         group.subscribers = group.subscribers.saturating_add(1);
         let subscription = Subscription {
-            feed: Arc::clone(self),
+            subscriptions: Arc::clone(self),
             filter: filter.clone(),
             heights: group.heights.subscribe(),
         };
@@ -136,7 +136,7 @@ impl Subscriptions {
     /// The next height to announce, up to `last`. Without subscribers, it skips to the end and returns `None`.
     fn next_to_announce(&self, last: Height) -> Option<Height> {
         let mut groups = self.0.lock();
-        if groups.all.is_empty() {
+        if groups.by_sender.is_empty() {
             groups.next = last.next();
         }
         Some(groups.next).filter(|next| *next <= last)
@@ -144,7 +144,7 @@ impl Subscriptions {
 
     /// Ends all current subscriptions, and with them their streams.
     pub(super) fn close(&self) {
-        self.0.lock().all.clear();
+        self.0.lock().by_sender.clear();
     }
 }
 
@@ -152,15 +152,15 @@ impl SubscriberGroups {
     fn announce_block(&mut self, cached: &CachedBlock) {
         let height = cached.height();
         self.next = height.next();
-        if let Some(all) = self.all.get_mut(&None).and_then(|groups| groups.get_mut("")) {
+        if let Some(all) = self.by_sender.get_mut(&None).and_then(|groups| groups.get_mut("")) {
             all.notify(height);
         }
         for transaction in cached.block.transactions() {
             let body = transaction.body();
-            if let Some(groups) = self.all.get_mut(&None) {
+            if let Some(groups) = self.by_sender.get_mut(&None) {
                 notify_namespaces(groups, &body.operations, height);
             }
-            if let Some(groups) = self.all.get_mut(&Some(body.sender)) {
+            if let Some(groups) = self.by_sender.get_mut(&Some(body.sender)) {
                 if let Some(anywhere) = groups.get_mut("") {
                     anywhere.notify(height);
                 }
@@ -170,7 +170,7 @@ impl SubscriberGroups {
     }
 
     fn unsubscribe(&mut self, filter: &EventFilter) {
-        let Some(groups) = self.all.get_mut(&filter.member) else {
+        let Some(groups) = self.by_sender.get_mut(&filter.member) else {
             return;
         };
         if let Some(group) = groups.get_mut(filter.namespace_key()) {
@@ -178,7 +178,7 @@ impl SubscriberGroups {
         }
         groups.retain(|_, group| group.subscribers > 0);
         if groups.is_empty() {
-            self.all.remove(&filter.member);
+            self.by_sender.remove(&filter.member);
         }
     }
 }
@@ -209,13 +209,13 @@ impl Subscription {
 
     /// The height up to which the subscriber has received every announcement, or `None` if one is still queued.
     pub(super) fn received_through(&self) -> Option<Height> {
-        let groups = self.feed.0.lock();
+        let groups = self.subscriptions.0.lock();
         self.heights.is_empty().then(|| groups.next.previous()).flatten()
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.feed.0.lock().unsubscribe(&self.filter);
+        self.subscriptions.0.lock().unsubscribe(&self.filter);
     }
 }

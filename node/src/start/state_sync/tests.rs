@@ -34,7 +34,7 @@ fn job(dir: &Path) -> StateSyncJob {
     StateSyncJob {
         dir: dir.join(STATE_SYNC_DIR),
         data: dir.join(DATA_DIR),
-        settings: small(),
+        store_options: small(),
         threads: 1,
         min_lag: 50,
         has_certificates: true,

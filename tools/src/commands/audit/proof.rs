@@ -103,7 +103,7 @@ impl ProofArgs {
         at: Option<Height>,
         limit: u32,
     ) -> Result<ProvenRead, CliError> {
-        session.expect_state_proofs()?;
+        session.require_state_proofs()?;
         let request = RequestBody::ProveState {
             question: query.clone(),
             at,

@@ -149,7 +149,7 @@ impl Verify {
         Ok(RemoteAccess {
             key: passphrase::load_secret_key(&key)?,
             contacts: global.contacts(),
-            wait: global.timeout.unwrap_or(READ_TIMEOUT),
+            timeout: global.timeout.unwrap_or(READ_TIMEOUT),
         })
     }
 }

@@ -19,11 +19,11 @@ use super::baseline::BarePut;
 use crate::error::CliError;
 
 /// The number of signatures in one batch: about those of a full block.
-const BATCH: usize = 512;
+const BATCH_SIZE: usize = 512;
 /// The number of distinct transactions that are verified repeatedly.
 pub(super) const SAMPLE_TRANSACTIONS: u64 = 512;
 /// The number of signatures that are verified between two checks of the elapsed time.
-const ROUND: usize = 8 * BATCH;
+const SIGNATURES_PER_ROUND: usize = 8 * BATCH_SIZE;
 /// The payload of a synced write.
 pub(super) const WRITE_PAYLOAD: [u8; 256] = [0x51; 256];
 /// How long each limit is measured.
@@ -59,13 +59,13 @@ fn measure_verify_rate(transactions: &[SignedTransaction]) -> Result<f64, CliErr
     let signatures: Vec<SignedHash> = transactions
         .iter()
         .cycle()
-        .take(ROUND)
+        .take(SIGNATURES_PER_ROUND)
         .map(SignedTransaction::signed_hash)
         .collect();
     let started = Instant::now();
     let mut checked = 0_u64;
     while started.elapsed() < CALIBRATION_TIME {
-        if !signatures.par_chunks(BATCH).all(verify_batch) {
+        if !signatures.par_chunks(BATCH_SIZE).all(verify_batch) {
             return Err(CliError::general(
                 "internal",
                 "a signature that was just made does not verify",

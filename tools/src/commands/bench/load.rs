@@ -46,22 +46,22 @@ pub(super) struct LoadGenerator {
     /// The connections, which are used in rotation. Never empty.
     pub(super) connections: Vec<Client>,
     pub(super) plan: Arc<BenchPlan>,
-    pub(super) supply: StepQueue,
+    pub(super) queue: StepQueue,
     pub(super) clients: u32,
     /// Steps per second of an open loop, or `None` for a closed loop.
     pub(super) rate: Option<u32>,
     /// How long a closed loop sends. With `None`, it sends every step of the plan.
-    pub(super) until: Option<Duration>,
+    pub(super) duration: Option<Duration>,
     /// The consistency of reads.
     pub(super) consistency: Consistency,
     /// The timeout of one request.
-    pub(super) wait: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// The measurements of a finished run.
 pub(super) struct RunResult {
     pub(super) stats: BenchStats,
-    pub(super) supply: StepQueue,
+    pub(super) queue: StepQueue,
     /// The start of the run, in milliseconds since the Unix epoch.
     pub(super) started_ms: u64,
     pub(super) elapsed: Duration,
@@ -86,7 +86,7 @@ struct RunState {
 impl LoadGenerator {
     /// Sends the whole load, and waits for the last response.
     pub(super) async fn run(self, output: Output) -> Result<RunResult, CliError> {
-        let (rate, clients, duration) = (self.rate, self.clients, self.until);
+        let (rate, clients, duration) = (self.rate, self.clients, self.duration);
         let schedule = rate.map(|rate| Schedule::new(rate, self.plan.count));
         let stats = Mutex::new(BenchStats::new()?);
         for client in &self.connections {
@@ -118,7 +118,7 @@ impl LoadGenerator {
         Ok(RunResult {
             stats: shared.stats.into_inner(),
             ran_out_of_steps: rate.is_none() && duration.is_some_and(|duration| elapsed < duration),
-            supply: shared.load.supply,
+            queue: shared.load.queue,
             started_ms,
             elapsed,
             stolen: process::steal_time().saturating_sub(stolen_before),
@@ -129,7 +129,11 @@ impl LoadGenerator {
 impl RunState {
     /// Runs one client of a closed loop.
     async fn run_closed_loop_client(self: Arc<Self>) {
-        while self.load.until.is_none_or(|duration| self.started.elapsed() < duration) {
+        while self
+            .load
+            .duration
+            .is_none_or(|duration| self.started.elapsed() < duration)
+        {
             let (Some(step), Some(client)) = (self.next_step().await, self.next_connection()) else {
                 return;
             };
@@ -142,7 +146,7 @@ impl RunState {
     /// Waits for the next step. Returns `None` after the last one.
     async fn next_step(&self) -> Option<BenchStep> {
         loop {
-            match self.load.supply.take() {
+            match self.load.queue.take() {
                 NextStep::Step(step) => return Some(step),
                 NextStep::NotYet => tokio::time::sleep(UNDERRUN_SLEEP).await,
                 NextStep::End => return None,
@@ -261,7 +265,7 @@ impl RunState {
             at: None,
             consistency: self.load.consistency,
         };
-        match client.call(request, self.load.wait).await? {
+        match client.call(request, self.load.timeout).await? {
             ResponseBody::Value { entry, .. } => Ok(entry),
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             other => Err(unexpected_response(&other)),
@@ -273,7 +277,7 @@ impl RunState {
     async fn send(&self, client: &Client, transaction: &SignedTransaction, retry_if_busy: bool) -> StepOutcome {
         let started = Instant::now();
         loop {
-            let remaining = self.load.wait.saturating_sub(started.elapsed());
+            let remaining = self.load.timeout.saturating_sub(started.elapsed());
             let busy = match client.offer(transaction, remaining).await {
                 Ok(ResponseBody::Executed(receipt)) => return outcome_of_executed(&receipt),
                 Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,

@@ -138,9 +138,9 @@ impl BenchPlan {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SigningStats {
     /// The number of transactions that were signed before the run.
-    pub(super) ahead: u64,
+    pub(super) presigned: u64,
     /// How long that took, using all cores.
-    pub(super) took: Duration,
+    pub(super) duration: Duration,
     /// How often the queue ran empty while the remaining steps were being signed.
     pub(super) underruns: u64,
 }
@@ -156,10 +156,10 @@ pub(super) enum NextStep {
 
 struct StepQueueState {
     current: std::vec::IntoIter<BenchStep>,
-    ahead: VecDeque<Vec<BenchStep>>,
+    presigned: VecDeque<Vec<BenchStep>>,
     /// Half the number of chunks that were signed in advance. Background signing starts when this many are left.
     half: usize,
-    rest: Option<Receiver<Result<Vec<BenchStep>, CliError>>>,
+    background: Option<Receiver<Result<Vec<BenchStep>, CliError>>>,
     /// Whether the last attempt found nothing ready, so that one underrun is counted only once.
     in_underrun: bool,
     underruns: u64,
@@ -170,8 +170,8 @@ struct StepQueueState {
 pub(super) struct StepQueue {
     plan: Arc<BenchPlan>,
     state: Mutex<StepQueueState>,
-    ahead: u64,
-    took: Duration,
+    presigned: u64,
+    signing_time: Duration,
 }
 
 impl StepQueue {
@@ -195,14 +195,14 @@ impl StepQueue {
             state: Mutex::new(StepQueueState {
                 current: Vec::new().into_iter(),
                 half: signed.len() / 2,
-                ahead: signed,
-                rest: None,
+                presigned: signed,
+                background: None,
                 in_underrun: false,
                 underruns: 0,
                 failed: None,
             }),
-            ahead,
-            took,
+            presigned: ahead,
+            signing_time: took,
         })
     }
 
@@ -228,19 +228,19 @@ impl StepQueue {
                 state.in_underrun = false;
                 return NextStep::Step(step);
             }
-            if let Some(chunk) = state.ahead.pop_front() {
+            if let Some(chunk) = state.presigned.pop_front() {
                 // Start signing only when half of the chunks are used, so that it does not disturb a shorter run.
-                if state.ahead.len() == state.half {
-                    state.rest = self.spawn_signer().or(state.rest.take());
+                if state.presigned.len() == state.half {
+                    state.background = self.spawn_signer().or(state.background.take());
                 }
                 state.current = chunk.into_iter();
                 continue;
             }
-            match state.rest.as_ref().map(Receiver::try_recv) {
+            match state.background.as_ref().map(Receiver::try_recv) {
                 Some(Ok(Ok(chunk))) => state.current = chunk.into_iter(),
                 Some(Ok(Err(error))) => {
                     state.failed = Some(error);
-                    state.rest = None;
+                    state.background = None;
                 }
                 Some(Err(TryRecvError::Empty)) => {
                     if !std::mem::replace(&mut state.in_underrun, true) {
@@ -259,8 +259,8 @@ impl StepQueue {
         match &state.failed {
             Some(error) => Err(error.clone()),
             None => Ok(SigningStats {
-                ahead: self.ahead,
-                took: self.took,
+                presigned: self.presigned,
+                duration: self.signing_time,
                 underruns: state.underruns,
             }),
         }
@@ -353,7 +353,7 @@ pub(super) mod tests {
         });
         assert_eq!(plan.presign_limits(), (CHUNK_STEPS, 1));
         let supply = StepQueue::prepare(&plan).unwrap();
-        assert_eq!(supply.signing_stats().unwrap().ahead, CHUNK_STEPS);
+        assert_eq!(supply.signing_stats().unwrap().presigned, CHUNK_STEPS);
         let mut ids: Vec<_> = drain(&supply)
             .into_iter()
             .map(|step| match step {
@@ -371,7 +371,7 @@ pub(super) mod tests {
     fn a_sender_that_finds_nothing_is_counted_once_until_something_comes() {
         let supply = StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 10, 8))).unwrap();
         let (sender, receiver) = sync_channel(4);
-        supply.state.lock().rest = Some(receiver);
+        supply.state.lock().background = Some(receiver);
         let ahead = std::iter::from_fn(|| match supply.take() {
             NextStep::Step(step) => Some(step),
             NextStep::NotYet | NextStep::End => None,

@@ -20,7 +20,7 @@ impl Bench {
     pub(super) fn report(&self, measured: &RunResult, limits: &MachineLimits, nodes: usize) -> Result<Value, CliError> {
         let stats = &measured.stats;
         let rate = per_second(stats.committed, measured.elapsed);
-        let signing = measured.supply.signing_stats()?;
+        let signing = measured.queue.signing_stats()?;
         let reasons = stats.reasons();
         let reason = |name: &str| reasons.get(name).cloned().unwrap_or_default();
         let report = json!({
@@ -39,7 +39,7 @@ impl Bench {
             "committed": stats.committed.to_string(),
             "failed": stats.executed().saturating_sub(stats.committed).to_string(),
             "failed_by_reason": reason("failed"),
-            "rejected": stats.refused().to_string(),
+            "rejected": stats.rejected().to_string(),
             "rejected_by_reason": reason("rejected"),
             "unresolved": stats.unresolved.to_string(),
             "busy_answers": stats.busy.to_string(),
@@ -60,8 +60,8 @@ impl Bench {
                 (
                     "signing",
                     json!({
-                        "ahead": signing.ahead.to_string(),
-                        "per_s": (signing.ahead > 0).then(|| rounded(per_second(signing.ahead, signing.took), 1.0)),
+                        "ahead": signing.presigned.to_string(),
+                        "per_s": (signing.presigned > 0).then(|| rounded(per_second(signing.presigned, signing.duration), 1.0)),
                         "underruns": signing.underruns.to_string(),
                     }),
                 ),
@@ -249,7 +249,7 @@ mod tests {
         let plan = Arc::new(crate::commands::bench::presign::tests::plan(bench.workload, 1, 8));
         let measured = RunResult {
             stats: tally,
-            supply: StepQueue::prepare(&plan).unwrap(),
+            queue: StepQueue::prepare(&plan).unwrap(),
             started_ms: 1_800_000_000_000,
             elapsed: Duration::from_secs(2),
             stolen: ms(130),

@@ -55,7 +55,7 @@ type CountsByCode = BTreeMap<Cow<'static, str>, u64>;
 struct TimeBucket {
     applied: u64,
     failed: u64,
-    refused: u64,
+    rejected: u64,
     read: u64,
 }
 
@@ -64,7 +64,7 @@ struct TimeBucket {
 pub(super) struct BenchStats {
     pub(super) committed: u64,
     failed: CountsByCode,
-    refused: CountsByCode,
+    rejected: CountsByCode,
     pub(super) unresolved: u64,
     /// The number of busy responses after which a closed loop waited and retried.
     pub(super) busy: u64,
@@ -90,7 +90,7 @@ impl BenchStats {
         Ok(Self {
             committed: 0,
             failed: BTreeMap::new(),
-            refused: BTreeMap::new(),
+            rejected: BTreeMap::new(),
             unresolved: 0,
             busy: 0,
             hints: None,
@@ -129,15 +129,15 @@ impl BenchStats {
                 Some(error)
             }
             StepOutcome::Rejected(error) => {
-                increment(self.refused.entry(error.code.clone()).or_default());
-                increment(&mut bucket.refused);
+                increment(self.rejected.entry(error.code.clone()).or_default());
+                increment(&mut bucket.rejected);
                 Some(error)
             }
             StepOutcome::Busy(retry_after_ms) => {
                 let rejection = Rejection::Busy { retry_after_ms };
                 self.record_retry_hint(retry_after_ms);
-                increment(self.refused.entry(rejection.code().into()).or_default());
-                increment(&mut bucket.refused);
+                increment(self.rejected.entry(rejection.code().into()).or_default());
+                increment(&mut bucket.rejected);
                 // There can be very many of these, so build an error only for the first.
                 self.first_error.is_none().then(|| rejection.into())
             }
@@ -172,7 +172,7 @@ impl BenchStats {
         if let Some(bucket) = self.buckets.get_mut(index) {
             bucket.applied = bucket.applied.saturating_add(counts.applied);
             bucket.failed = bucket.failed.saturating_add(counts.failed);
-            bucket.refused = bucket.refused.saturating_add(counts.refused);
+            bucket.rejected = bucket.rejected.saturating_add(counts.rejected);
             bucket.read = bucket.read.saturating_add(counts.read);
         }
     }
@@ -182,8 +182,8 @@ impl BenchStats {
         self.committed.saturating_add(sum(&self.failed))
     }
 
-    pub(super) fn refused(&self) -> u64 {
-        sum(&self.refused)
+    pub(super) fn rejected(&self) -> u64 {
+        sum(&self.rejected)
     }
 
     /// Returns the counts by error code, as JSON.
@@ -192,7 +192,7 @@ impl BenchStats {
             let text = |(reason, count): (&Cow<'static, str>, &u64)| (reason.to_string(), count.to_string());
             counts.iter().map(text).collect()
         };
-        json!({"failed": texts(&self.failed), "rejected": texts(&self.refused), "unread": texts(&self.failed_reads)})
+        json!({"failed": texts(&self.failed), "rejected": texts(&self.rejected), "unread": texts(&self.failed_reads)})
     }
 
     /// Returns the counts of each second, including the last, partial one.
@@ -202,7 +202,7 @@ impl BenchStats {
             json!({
                 "committed": total(|bucket| bucket.applied),
                 "failed": total(|bucket| bucket.failed),
-                "rejected": total(|bucket| bucket.refused),
+                "rejected": total(|bucket| bucket.rejected),
                 "reads": total(|bucket| bucket.read),
             })
         };
@@ -284,7 +284,7 @@ mod tests {
         tally.record(StepOutcome::Busy(70), at(1_050), at(30));
         tally.record(StepOutcome::Read, at(1_950), at(1));
         assert_eq!(
-            (tally.committed, tally.executed(), tally.refused(), tally.reads),
+            (tally.committed, tally.executed(), tally.rejected(), tally.reads),
             (1, 2, 2, 1)
         );
         assert_eq!((tally.latency.len(), tally.read_latency.len()), (2, 1));

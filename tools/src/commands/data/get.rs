@@ -51,7 +51,7 @@ impl Get {
                 (entry, height, None)
             };
             if entry.is_none() {
-                let checked = self.reading.expect_namespace(&session, self.at).await;
+                let checked = self.reading.require_namespace(&session, self.at).await;
                 checked.inspect_err(|_| proven.iter().for_each(|proven| output.note(proven.note())))?;
             }
             Ok((entry, height, proven))

@@ -47,7 +47,7 @@ impl History {
             let listing = session.client.history(namespace, &key, &options, timeout).await?;
             let (versions, next, height) = (listing.items, listing.next, listing.height);
             if versions.is_empty() && self.after.is_none() {
-                self.reading.expect_namespace(&session, self.at).await?;
+                self.reading.require_namespace(&session, self.at).await?;
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
                 let key = escape_inline(self.key.as_bytes());
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");

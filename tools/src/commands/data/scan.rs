@@ -72,7 +72,7 @@ impl Scan {
         let page = session.run(async {
             let page = self.fetch_page(&session, global).await?;
             if page.entries.is_empty() {
-                let checked = self.reading.expect_namespace(&session, self.at).await;
+                let checked = self.reading.require_namespace(&session, self.at).await;
                 checked.inspect_err(|_| page.proven.iter().for_each(|proven| output.note(proven.note())))?;
             }
             Ok(page)

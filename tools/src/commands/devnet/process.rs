@@ -21,7 +21,7 @@ use crate::error::CliError;
 /// The name of the daemon.
 const PROGRAM: &str = "quipu-node";
 /// The environment variable that overrides the daemon's path.
-const VARIABLE: &str = "QUIPU_NODE_BIN";
+const PROGRAM_PATH_VARIABLE: &str = "QUIPU_NODE_BIN";
 
 /// A node that was started by this program.
 pub(super) struct SpawnedNode {
@@ -40,13 +40,16 @@ pub(super) struct NodeProcess {
 
 /// Finds `quipu-node`: at `QUIPU_NODE_BIN`, next to this program, or on the `PATH`.
 pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
-    if let Some(path) = std::env::var_os(VARIABLE).map(PathBuf::from) {
+    if let Some(path) = std::env::var_os(PROGRAM_PATH_VARIABLE).map(PathBuf::from) {
         if path.is_file() {
             return Ok(path);
         }
         return Err(CliError::general(
             "no_program",
-            format!("{VARIABLE} is set to {}, but there is no such file", path.display()),
+            format!(
+                "{PROGRAM_PATH_VARIABLE} is set to {}, but there is no such file",
+                path.display()
+            ),
         ));
     }
     let sibling = std::env::current_exe()
@@ -64,7 +67,7 @@ pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
                 format!("{PROGRAM} was not found next to quipu or on the PATH"),
             )
             .hint(format!(
-                "build it with `cargo build --release`, or set {VARIABLE} to its path"
+                "build it with `cargo build --release`, or set {PROGRAM_PATH_VARIABLE} to its path"
             ))
         })
 }

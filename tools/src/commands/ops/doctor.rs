@@ -43,7 +43,7 @@ enum DiagnosisStatus {
 struct Diagnosis {
     /// The name of the check.
     check: &'static str,
-    verdict: DiagnosisStatus,
+    status: DiagnosisStatus,
     detail: String,
     /// The suggested fix. Empty if the check passed.
     advice: String,
@@ -66,7 +66,7 @@ impl Diagnosis {
         let (detail, advice): (String, String) = (detail.into(), advice.into());
         Self {
             check,
-            verdict: status,
+            status,
             // Parse errors that quote a line of a file end with a blank line.
             detail: detail.trim_end().to_owned(),
             advice,
@@ -75,11 +75,11 @@ impl Diagnosis {
 
     fn json(&self) -> Value {
         let advice = (!self.advice.is_empty()).then_some(&self.advice);
-        json!({"check": self.check, "verdict": self.verdict.name(), "detail": self.detail, "hint": advice})
+        json!({"check": self.check, "verdict": self.status.name(), "detail": self.detail, "hint": advice})
     }
 
     fn text(&self) -> String {
-        let line = format!("{:<9} {:<14} {}", self.verdict.name(), self.check, self.detail);
+        let line = format!("{:<9} {:<14} {}", self.status.name(), self.check, self.detail);
         if self.advice.is_empty() {
             return line;
         }
@@ -102,7 +102,7 @@ impl Doctor {
         let diagnoses = self.run_checks()?;
         let failed = diagnoses
             .iter()
-            .filter(|diagnosis| diagnosis.verdict == DiagnosisStatus::Failed)
+            .filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed)
             .count();
         let lines: Vec<String> = diagnoses.iter().map(Diagnosis::text).collect();
         let checks: Vec<Value> = diagnoses.iter().map(Diagnosis::json).collect();

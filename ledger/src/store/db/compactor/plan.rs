@@ -7,7 +7,7 @@ use rocksdb::LiveFile;
 const MIB: u64 = 1024 * 1024;
 /// A table whose weight (its size in bytes, plus its share of the blob files) is below this is merged with its small
 /// neighbours.
-const SMALL: u64 = 4 * MIB;
+const SMALL_TABLE_WEIGHT: u64 = 4 * MIB;
 /// The minimum number of small tables merged at once.
 const MIN_RUN: usize = 8;
 /// The maximum number of tables in one step.
@@ -16,7 +16,7 @@ const MAX_RUN: usize = 1024;
 const MAX_RUN_WEIGHT: u64 = 32 * MIB;
 /// Level-0 tables that overlap more than this weight in lower levels wait until there are [`MANY_OVERLAPPING`] of them.
 /// While old blocks are backfilled, every new table overlaps almost the whole family.
-const CHEAP_MERGE: u64 = 256 * MIB;
+const CHEAP_MERGE_WEIGHT: u64 = 256 * MIB;
 const MANY_OVERLAPPING: usize = 48;
 
 /// Tables whose key ranges overlap, directly or through each other. Most groups have a single table.
@@ -92,7 +92,7 @@ impl<'a> TableLayout<'a> {
         // Checking overlapping tables takes an iterator, which opens all of level 0.
         let can_iterate = self.groups.iter().map(|group| group.level0).sum::<usize>() <= max_open;
         let overlapping = self.groups.iter().find(|group| {
-            let is_worthwhile = group.weight <= CHEAP_MERGE || group.level0 >= MANY_OVERLAPPING;
+            let is_worthwhile = group.weight <= CHEAP_MERGE_WEIGHT || group.level0 >= MANY_OVERLAPPING;
             can_iterate && group.level0 > 0 && group.names.len() > 1 && is_worthwhile && !self.is_damaged(group)
         });
         if let Some(group) = overlapping {
@@ -117,7 +117,8 @@ impl<'a> TableLayout<'a> {
 
     /// The next step that merges small tables below level 0.
     pub(super) fn coalesce(&self) -> Option<CompactionStep> {
-        let is_small = |group: &TableGroup| group.level0 == 0 && group.weight < SMALL && !self.is_damaged(group);
+        let is_small =
+            |group: &TableGroup| group.level0 == 0 && group.weight < SMALL_TABLE_WEIGHT && !self.is_damaged(group);
         self.runs(is_small).find_map(|run| {
             // An earlier result is merged again only with three times its weight, which bounds write amplification.
             let mut later_weight: u64 = run.iter().map(|group| group.weight).sum();

@@ -72,7 +72,7 @@ impl Store {
             return view.scan_range(range, after, limit, max_bytes).map(Some);
         }
         // A key that was deleted inside the gap has left no trace in the state or in the history.
-        check_outside(gap, height.next(), view.height())?;
+        check_outside_gap(gap, height.next(), view.height())?;
         let scan = HistoricalScan {
             store: self,
             state: StateKeys::new(&view, range, after)?,
@@ -87,7 +87,7 @@ impl Store {
 }
 
 /// Fails if the gap overlaps the heights from `first` to `last`.
-fn check_outside(gap: Option<Gap>, first: Height, last: Height) -> Result<(), StoreError> {
+fn check_outside_gap(gap: Option<Gap>, first: Height, last: Height) -> Result<(), StoreError> {
     match gap {
         Some(gap) if gap.first <= last && first <= gap.last.height => Err(StoreError::NotHere {
             height: gap.first.max(first),
@@ -156,7 +156,7 @@ impl HistoricalScan<'_> {
         }
         let write = self.history.last_write(key, self.height)?;
         let written = write.map_or(Height::ZERO, |(version, _)| version.height);
-        check_outside(self.gap, written, self.height)?;
+        check_outside_gap(self.gap, written, self.height)?;
         let put = write.filter(|(_, record)| !record.deleted);
         Ok(put.map(|(version, record)| ValueSource::Block(version, record)))
     }

@@ -109,7 +109,7 @@ pub(in crate::api::http) async fn follow(
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let event_stream = EventStream {
         api,
-        visitor: client,
+        client,
         filter,
         kinds,
         cursor,
@@ -137,13 +137,13 @@ struct EventCursor {
     /// The index of the next transaction to examine in that block.
     position: usize,
     /// Whether a transaction of that block has already matched the filter.
-    begun: bool,
+    has_match: bool,
 }
 
 /// The state of one subscriber's stream.
 struct EventStream {
     api: Api,
-    visitor: ClientAddr,
+    client: ClientAddr,
     filter: EventFilter,
     kinds: EventKinds,
     cursor: EventCursor,
@@ -158,7 +158,7 @@ impl From<Height> for EventCursor {
         Self {
             height,
             position: 0,
-            begun: false,
+            has_match: false,
         }
     }
 }
@@ -176,7 +176,7 @@ impl EventCursor {
             position: usize::try_from(version.position)
                 .unwrap_or(usize::MAX)
                 .saturating_add(1),
-            begun: true,
+            has_match: true,
         })
     }
 
@@ -193,7 +193,7 @@ impl EventCursor {
             if !filter.matches(transaction) {
                 continue;
             }
-            self.begun = true;
+            self.has_match = true;
             if kinds == EventKinds::Blocks {
                 break;
             }
@@ -208,7 +208,7 @@ impl EventCursor {
                 return chunk;
             }
         }
-        if kinds != EventKinds::Transactions && (self.begun || filter.matches_all()) {
+        if kinds != EventKinds::Transactions && (self.has_match || filter.matches_all()) {
             write_event(&mut chunk, "block", &height.to_string(), &json(&cached.summary()));
         }
         *self = height.next().into();
@@ -277,7 +277,7 @@ impl EventStream {
             if !chunk.is_empty() {
                 // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
                 // reconnects.
-                return ControlFlow::Break(api.limits.reserve_chunk(self.visitor, chunk));
+                return ControlFlow::Break(api.limits.reserve_chunk(self.client, chunk));
             }
             tokio::task::yield_now().await;
         }
@@ -288,7 +288,7 @@ impl EventStream {
     fn heartbeat(&mut self) -> Bytes {
         // The first keep-alive carries the start position, so a subscriber that disconnects before any event resumes
         // there.
-        let precedes_cursor = |height: Height| height.next() == self.cursor.height && !self.cursor.begun;
+        let precedes_cursor = |height: Height| height.next() == self.cursor.height && !self.cursor.has_match;
         match self.subscription.received_through() {
             Some(height) if height >= self.cursor.height || precedes_cursor(height) => {
                 self.cursor = height.next().into();

@@ -200,8 +200,8 @@ pub(in crate::api::http) async fn network(
         leader: leader == Some(node.slot),
     };
     memory.json(&NetworkView {
-        network: api.about.network.into(),
-        name: api.about.name.clone(),
+        network: api.node_info.network.into(),
+        name: api.node_info.name.clone(),
         engine: "raft",
         membership: block.header().height.into(),
         max_lifetime_ms: members.parameters.max_lifetime_ms.into(),

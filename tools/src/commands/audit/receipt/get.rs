@@ -47,7 +47,7 @@ pub(crate) struct Get {
 impl Get {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        session.expect_certificates()?;
+        session.require_certificates()?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let fetch = async |timeout| {
             let bytes = self.fetch_receipt(&session, timeout).await?;

@@ -33,7 +33,7 @@ pub(super) struct RemoteChain {
     last: Height,
     batches: Receiver<Result<Vec<RawBlock>, CliError>>,
     buffered: VecDeque<RawBlock>,
-    failed: Option<CliError>,
+    error: Option<CliError>,
 }
 
 /// A client for the node whose chain is read.
@@ -41,7 +41,7 @@ pub(super) struct RemoteChain {
 struct QueriedNode {
     client: Client,
     endpoint: Endpoint,
-    wait: Duration,
+    timeout: Duration,
 }
 
 impl RemoteChain {
@@ -64,7 +64,7 @@ impl RemoteChain {
         let node = QueriedNode {
             client,
             endpoint,
-            wait: access.wait,
+            timeout: access.timeout,
         };
         let last = runtime.block_on(node.status())?.executed.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
@@ -75,7 +75,7 @@ impl RemoteChain {
             last,
             batches,
             buffered: VecDeque::new(),
-            failed: None,
+            error: None,
         })
     }
 
@@ -83,7 +83,7 @@ impl RemoteChain {
     pub(super) fn close(self) -> Result<(), CliError> {
         self.runtime.block_on(self.node.client.close());
         self.runtime.shutdown_background();
-        self.failed.map_or(Ok(()), Err)
+        self.error.map_or(Ok(()), Err)
     }
 }
 
@@ -94,7 +94,7 @@ impl BlockSource for RemoteChain {
                 Some(Ok(blocks)) => self.buffered.extend(blocks),
                 Some(Err(failure)) => {
                     let detail = failure.message.clone();
-                    self.failed = Some(failure);
+                    self.error = Some(failure);
                     return Err(AuditFinding {
                         place: FindingLocation::Height(height),
                         kind: "unavailable",
@@ -117,7 +117,7 @@ impl BlockSource for RemoteChain {
     }
 
     fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {
-        let is_truncated = end <= self.last && self.failed.is_none();
+        let is_truncated = end <= self.last && self.error.is_none();
         let finding = is_truncated.then(|| AuditFinding {
             place: FindingLocation::Height(end),
             kind: "truncated",
@@ -132,7 +132,7 @@ impl BlockSource for RemoteChain {
 
 impl QueriedNode {
     async fn call(&self, request: RequestBody) -> Result<ResponseBody, CliError> {
-        match self.client.call_node(self.endpoint.slot, request, self.wait).await? {
+        match self.client.call_node(self.endpoint.slot, request, self.timeout).await? {
             ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             response => Ok(response),
         }

@@ -31,7 +31,7 @@ pub(super) enum ChainLocation {
 /// The key, request timeout and seed nodes used to query running nodes.
 pub(super) struct RemoteAccess {
     pub(super) key: SecretKey,
-    pub(super) wait: Duration,
+    pub(super) timeout: Duration,
     pub(super) contacts: Vec<SeedNode>,
 }
 

@@ -15,7 +15,7 @@ impl ReadArgs {
     /// now). A removed namespace that still has keys passes, and so does any namespace if no node responds.
     ///
     /// Call this inside [`Session::run`], after a read has found nothing.
-    pub(crate) async fn expect_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
+    pub(crate) async fn require_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
         let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
         let Some(membership) = session.membership(self.consistency.into(), timeout).await else {
             return Ok(());

@@ -98,10 +98,10 @@ impl Import {
             signer.follow_chain_time(&session, output).await;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
-                wait: global.timeout.unwrap_or(BULK_TIMEOUT),
+                timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
                 signer,
                 save,
-                before,
+                start_height: before,
                 progress: Progress::new(output, "importing", report.records),
             };
             let (summary, result) = submitter.run(source).await;

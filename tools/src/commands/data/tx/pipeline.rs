@@ -55,7 +55,7 @@ pub(super) struct BulkSummary {
     pub(super) applied: u64,
     pub(super) failed: u64,
     /// Transactions executed before this run, with any outcome.
-    pub(super) already: u64,
+    pub(super) already_executed: u64,
     /// Transactions whose outcome was unknown when the run ended.
     pub(super) unresolved: u64,
     pub(super) seconds: f64,
@@ -68,11 +68,11 @@ pub(super) struct BulkSummary {
 pub(super) struct BulkSubmitter {
     pub(super) client: Client,
     /// The timeout of each transaction.
-    pub(super) wait: Duration,
+    pub(super) timeout: Duration,
     pub(super) signer: TransactionSigner,
     pub(super) save: Option<SignedFileWriter>,
     /// Transactions executed at or below this height were executed before this run.
-    pub(super) before: Option<Height>,
+    pub(super) start_height: Option<Height>,
     pub(super) progress: Progress,
 }
 
@@ -82,7 +82,7 @@ type Key = (Namespace, Vec<u8>);
 
 /// The state of a running bulk submission.
 struct BulkRun<'d> {
-    delivery: &'d mut BulkSubmitter,
+    submitter: &'d mut BulkSubmitter,
     order: KeyOrderQueue<Key, LabelledTransaction>,
     in_flight: JoinSet<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>)>,
     summary: BulkSummary,
@@ -107,7 +107,7 @@ impl BulkSubmitter {
             }
         });
         let mut run = BulkRun {
-            delivery: self,
+            submitter: self,
             order: KeyOrderQueue::new(),
             in_flight: JoinSet::new(),
             summary: BulkSummary::default(),
@@ -161,13 +161,13 @@ impl BulkRun<'_> {
                     label,
                     content: BulkPayload::Unsigned(operations),
                 }) => {
-                    let transaction = self.delivery.signer.sign(operations, Vec::new())?;
+                    let transaction = self.submitter.signer.sign(operations, Vec::new())?;
                     newly_signed.push(transaction.clone());
                     signed.push((label, transaction, true));
                 }
             }
         }
-        if let Some(writer) = &mut self.delivery.save
+        if let Some(writer) = &mut self.submitter.save
             && !newly_signed.is_empty()
         {
             writer.append(&newly_signed)?;
@@ -189,7 +189,7 @@ impl BulkRun<'_> {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
-            let (client, timeout) = (self.delivery.client.clone(), self.delivery.wait);
+            let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
             self.in_flight.spawn(async move {
                 let final_status = submit_until_final_with(&client, &transaction, timeout, is_new).await;
                 (ticket, (label, transaction, is_new), final_status)
@@ -213,7 +213,7 @@ impl BulkRun<'_> {
             Ok(final_status) => {
                 self.record_outcome(&label, &transaction.body().operations, &final_status);
                 self.order.done(ticket);
-                self.delivery.progress.advance(1);
+                self.submitter.progress.advance(1);
             }
             Err(failure) => {
                 self.summary.unresolved = self.summary.unresolved.saturating_add(1);
@@ -229,11 +229,11 @@ impl BulkRun<'_> {
                 summary.last = Some(*status);
                 match status.outcome {
                     _ if self
-                        .delivery
-                        .before
+                        .submitter
+                        .start_height
                         .is_some_and(|before| status.version.height <= before) =>
                     {
-                        (&mut summary.already, None)
+                        (&mut summary.already_executed, None)
                     }
                     Outcome::Applied => (&mut summary.applied, None),
                     Outcome::Failed(reason) => (&mut summary.failed, Some(describe::reason(reason, operations))),
@@ -269,7 +269,7 @@ impl BulkSummary {
             "submitted": self.submitted.to_string(),
             "applied": self.applied.to_string(),
             "failed": self.failed.to_string(),
-            "already": self.already.to_string(),
+            "already": self.already_executed.to_string(),
             "unresolved": self.unresolved.to_string(),
             "seconds": (self.seconds * 1000.0).round() / 1000.0,
             "reasons": self.reasons,
@@ -283,7 +283,7 @@ impl BulkSummary {
         };
         format!(
             "{} submitted: {} applied, {} failed, {} already there{unresolved}, in {:.2} s",
-            self.submitted, self.applied, self.failed, self.already, self.seconds
+            self.submitted, self.applied, self.failed, self.already_executed, self.seconds
         )
     }
 

@@ -57,17 +57,20 @@ impl Submit {
             let before = current_executed_height(&session, global.timeout).await?;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
-                wait: global.timeout.unwrap_or(BULK_TIMEOUT),
+                timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
                 signer: TransactionSigner::new(&session, None),
                 save: None,
-                before: Some(before),
+                start_height: Some(before),
                 progress: Progress::new(output, "submitting", count),
             };
             let (summary, result) = submitter.run(source).await;
             Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
         })?;
         if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
-            let json = with_fields(status_json(&status), [("already", (summary.already == 1).into())]);
+            let json = with_fields(
+                status_json(&status),
+                [("already", (summary.already_executed == 1).into())],
+            );
             let text = certification.text(outcome_text(&status, &last.body().operations));
             output.done(&certification.add_to(json), text, status_sentence(&status))?;
             require_applied(&status, &last.body().operations)?;

@@ -59,7 +59,7 @@ impl WaitArgs {
             return Ok(());
         }
         session
-            .expect_certificates()
+            .require_certificates()
             .map_err(|failure| failure.hint("omit --wait"))
     }
 

@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_disk_is_judged_by_room_kind_and_time() {
-        let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).verdict);
+        let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).status);
         assert_eq!(
             verdicts,
             [
@@ -146,18 +146,18 @@ mod tests {
             ]
         );
         assert_eq!(
-            check_free_space(0, 0).verdict,
+            check_free_space(0, 0).status,
             DiagnosisStatus::Passed,
             "the floor is switched off"
         );
-        assert_eq!(check_file_system(0x6969).verdict, DiagnosisStatus::Warning);
-        assert_eq!(check_file_system(0xef53).verdict, DiagnosisStatus::Passed);
+        assert_eq!(check_file_system(0x6969).status, DiagnosisStatus::Warning);
+        assert_eq!(check_file_system(0xef53).status, DiagnosisStatus::Passed);
         assert_eq!(
-            check_fsync_latency(Duration::from_millis(20)).verdict,
+            check_fsync_latency(Duration::from_millis(20)).status,
             DiagnosisStatus::Warning
         );
         assert_eq!(
-            check_fsync_latency(Duration::from_micros(300)).verdict,
+            check_fsync_latency(Duration::from_micros(300)).status,
             DiagnosisStatus::Passed
         );
     }

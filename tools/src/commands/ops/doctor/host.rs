@@ -13,7 +13,7 @@ use rustix::process::{Resource, getrlimit};
 use super::Diagnosis;
 
 /// Recommended open-file limit for a node, for SST files and connections.
-const FILES: u64 = 65_536;
+const RECOMMENDED_OPEN_FILES: u64 = 65_536;
 /// Memory that a node needs in addition to the cache and write buffers, in MiB: its queues and their working memory.
 const OVERHEAD_MIB: u64 = 600;
 
@@ -79,12 +79,15 @@ fn open_file_limit(limits: &Limits) -> Option<u64> {
 fn check_open_files(process: &str, limit: Option<u64>) -> Diagnosis {
     const CHECK: &str = "open files";
     match limit {
-        Some(limit) if limit < FILES => Diagnosis::warning(
+        Some(limit) if limit < RECOMMENDED_OPEN_FILES => Diagnosis::warning(
             CHECK,
-            format!("{process} may open {limit} files; a node should be allowed {FILES}"),
+            format!("{process} may open {limit} files; a node should be allowed {RECOMMENDED_OPEN_FILES}"),
             "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Diagnosis::passed(CHECK, format!("{process} may open at least {FILES} files")),
+        _ => Diagnosis::passed(
+            CHECK,
+            format!("{process} may open at least {RECOMMENDED_OPEN_FILES} files"),
+        ),
     }
 }
 
@@ -111,11 +114,14 @@ mod tests {
 
     #[test]
     fn too_little_is_doubtful_and_enough_is_fine() {
-        assert_eq!(check_open_files("it", Some(1024)).verdict, DiagnosisStatus::Warning);
-        assert_eq!(check_open_files("it", Some(FILES)).verdict, DiagnosisStatus::Passed);
-        assert_eq!(check_open_files("it", None).verdict, DiagnosisStatus::Passed);
-        assert_eq!(check_memory(800, 256).verdict, DiagnosisStatus::Warning);
-        assert_eq!(check_memory(900, 256).verdict, DiagnosisStatus::Passed);
+        assert_eq!(check_open_files("it", Some(1024)).status, DiagnosisStatus::Warning);
+        assert_eq!(
+            check_open_files("it", Some(RECOMMENDED_OPEN_FILES)).status,
+            DiagnosisStatus::Passed
+        );
+        assert_eq!(check_open_files("it", None).status, DiagnosisStatus::Passed);
+        assert_eq!(check_memory(800, 256).status, DiagnosisStatus::Warning);
+        assert_eq!(check_memory(900, 256).status, DiagnosisStatus::Passed);
     }
 
     #[test]

@@ -30,7 +30,7 @@ const SKEW_LIMIT_MS: i64 = 2_500;
 struct NodeProbe {
     node: Node,
     /// The node's status, the round-trip time, and how many milliseconds this machine's clock is ahead of the node's.
-    answer: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
+    result: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
 }
 
 pub(super) fn run_checks(
@@ -53,7 +53,7 @@ pub(super) fn run_checks(
             Err(_) => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
         };
         let probes = probe_all(&client, &membership).await;
-        let is_reachable = probes.iter().any(|probe| probe.answer.is_ok());
+        let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
         let chain_time = if is_reachable {
             bootstrap_client.chain_time(REQUEST_TIMEOUT).await
         } else {
@@ -77,7 +77,7 @@ pub(super) fn run_checks(
     }
     diagnoses.extend(others.iter().map(check_peer));
     if !others.is_empty() {
-        let ahead = others.iter().filter_map(|probe| probe.answer.as_ref().ok()?.2);
+        let ahead = others.iter().filter_map(|probe| probe.result.as_ref().ok()?.2);
         diagnoses.push(check_clock_skew(ahead.collect()));
     }
     diagnoses.extend(chain_time.and_then(check_chain_time));
@@ -94,7 +94,7 @@ async fn probe_all(client: &Client, membership: &Membership) -> Vec<NodeProbe> {
         let (client, node) = (client.clone(), node.clone());
         tokio::spawn(async move {
             let answer = probe_node(&client, &node).await;
-            NodeProbe { node, answer }
+            NodeProbe { node, result: answer }
         })
     });
     let tasks: Vec<_> = tasks.collect();
@@ -140,7 +140,7 @@ fn ahead_ms(sent_at_ms: u64, round_trip: Duration, metrics: &NodeMetrics) -> Opt
 /// Checks the status of the local node.
 fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
     const CHECK: &str = "this node";
-    match &probe.answer {
+    match &probe.result {
         Ok((status, ..)) if status.disk.full => Diagnosis::failed(
             CHECK,
             "is running, but accepts no blocks: its disk is full",
@@ -176,7 +176,7 @@ fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
 fn check_peer(probe: &NodeProbe) -> Diagnosis {
     const CHECK: &str = "peer";
     let Node { name, address, .. } = &probe.node;
-    match &probe.answer {
+    match &probe.result {
         Ok((status, round_trip, _)) => {
             let text = format!(
                 "{name} at {address}: {}, {:.1} ms away",
@@ -237,7 +237,7 @@ fn check_chain_time(time: TimeMs) -> Option<Diagnosis> {
 /// Warns if the nodes run different versions.
 fn check_versions(own: &[NodeProbe], others: &[NodeProbe]) -> Option<Diagnosis> {
     let probes = own.iter().chain(others);
-    let running = probes.filter_map(|probe| probe.answer.as_ref().ok());
+    let running = probes.filter_map(|probe| probe.result.as_ref().ok());
     let mut versions: Vec<&str> = running.map(|(status, ..)| status.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_clock_is_judged_by_the_median_of_the_others() {
-        let verdict = |ahead: &[i64]| check_clock_skew(ahead.to_vec()).verdict;
+        let verdict = |ahead: &[i64]| check_clock_skew(ahead.to_vec()).status;
         assert_eq!(verdict(&[]), DiagnosisStatus::Warning);
         assert_eq!(verdict(&[90_000, 3, -2]), DiagnosisStatus::Passed);
         assert_eq!(verdict(&[600, 700, 0]), DiagnosisStatus::Warning);
