@@ -2,6 +2,8 @@
 //!
 //! Invariant: `step` is deterministic. Its result depends only on the engine's state, the time, the random source and
 //! the input.
+//!
+//! Rule numbers such as M-1 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

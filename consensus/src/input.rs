@@ -1,6 +1,8 @@
 //! The inputs of an engine. Time and randomness are passed separately, as arguments of `Engine::step`.
 //!
 //! Invariant: the host reports write completions (`Persisted`) in the order of the writes.
+//!
+//! Rule numbers such as D-8 refer to `docs/consensus.md`.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a message with `after: Some(seq)` must not be sent before write `seq` is durable (I20). Because this
 //! dependency is explicit, the simulator can check it and reorder everything else.
+//!
+//! Rule numbers such as D-4 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 

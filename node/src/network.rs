@@ -1,10 +1,11 @@
 //! The node's QUIC network: one session with each peer, and the connections of clients.
 //!
 //! Every connection proves its key in the TLS handshake, and is closed if that key leaves the [`ConnectionDirectory`].
-//! A connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each slot,
+//! A connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each peer,
 //! every `Up` event is followed by its `Down` before the next `Up`. Every queue is bounded.
 //!
-//! This module only transports messages. The replica interprets peer frames, and a [`RequestHandler`] client requests.
+//! This module only transports messages. The replica interprets peer frames, and a [`RequestHandler`] serves
+//! client requests.
 
 mod accept;
 pub(crate) mod backlog;

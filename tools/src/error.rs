@@ -234,8 +234,8 @@ impl From<Rejection> for CliError {
             Rejection::ExpiryTooFar { .. } => "sign it again with a shorter --expires-in",
             Rejection::UnknownMember => "choose a member's key with --key or QUIPU_KEY",
             Rejection::NotPermitted { .. } => {
-                "`quipu namespace list` shows who may write in each namespace; choose another with --namespace, or another \
-                 sender with --key or QUIPU_KEY"
+                "`quipu namespace list` shows who may write in each namespace; choose another with --namespace, or \
+                 another sender with --key or QUIPU_KEY"
             }
             Rejection::Busy { .. } => "try again at a lower rate",
             Rejection::Malformed(_) | Rejection::BadSignature => "sign it again with this version of quipu",

@@ -4,6 +4,8 @@
 //! - A recovering node stores blocks, but does not vote or acknowledge.
 //! - It never votes in a term in which it may already have voted.
 //! - The recovery is recorded on disk before anything else that the node writes, so it resumes after a restart.
+//!
+//! Rule numbers such as D-4 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,8 @@
 //! - A candidate counts each voter once, and only responses to its current campaign (V-5).
 //! - A candidate counts its own vote only once it is durable (P1, V-4).
 //! - Every round uses a new random timeout (V-11).
+//!
+//! Rule numbers such as V-5 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,8 @@
 //! There is one record per peer and at most one report per penalty period, so a peer cannot make the engine's memory or
 //! the host's stored evidence grow with every message. Repeating the same pair of blocks is not a new offence. The host
 //! stores the blocks themselves (`Output::Evidence`).
+//!
+//! Rule numbers such as H-1 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,8 @@
 //!   (CCF#5674).
 //! - An acknowledgement covers only the blocks of its message (CCF#6001), and is sent only once they are durable (P2).
 //! - No field of a message is trusted before it is checked here.
+//!
+//! Rule numbers such as V-3 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 

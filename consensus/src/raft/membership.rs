@@ -9,6 +9,8 @@
 //!   only exception is a forced recovery, which the host performs offline.
 //!
 //! The host decides who may be a member, and checks that a joint block is certified.
+//!
+//! Rule numbers such as M-5 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{Height, Slot};
 

@@ -3,6 +3,8 @@
 //! A peer's watermark has its highest start number, the highest term in which it voted or campaigned, and the last
 //! block that it acknowledged, ordered by the leader's own log. Updates are added to the next log write, or synced
 //! separately if no write follows soon.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

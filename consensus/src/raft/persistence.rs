@@ -4,6 +4,8 @@
 //! - A step requests at most one write. Writes are numbered consecutively and complete in order (P10).
 //! - `durable` is a block of the current log. A truncation lowers it and the tip of every pending append, so the late
 //!   completion of an overwritten append does not mark its replacement as durable.
+//!
+//! Rule numbers such as R-11 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -8,6 +8,8 @@
 //! and steps down. If its last messages are lost, the remaining voters can still elect a leader (M-8).
 //!
 //! The host is responsible for notifying clients and stopping the process.
+//!
+//! Rule numbers such as M-7 refer to `docs/consensus.md`.
 
 use std::collections::BTreeSet;
 

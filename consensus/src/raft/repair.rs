@@ -3,6 +3,8 @@
 //! A corrupt block is rewritten in place, never truncated. A copy is verified by its hash, so the sender need not be
 //! trusted. The node asks its peers in turn, with one outstanding request per block. Nodes serve repair requests in
 //! every role. The host detects the corruption, and copes with the unreadable block until it is repaired.
+//!
+//! Rule numbers such as R-18 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

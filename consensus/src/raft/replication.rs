@@ -6,6 +6,8 @@
 //! - An acknowledgement counts only if its block is in the leader's log.
 //!
 //! Blocks that are no longer in memory are loaded from the host's store (`Output::Fetch`).
+//!
+//! Rule numbers such as R-1 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -419,8 +421,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Records a response and its echoed token, and returns the sender's progress. Returns `None` unless this node
-    /// leads the response's term.
+    /// Records a response and the ReadIndex token that it echoes, and returns the sender's progress. Returns `None`
+    /// unless this node leads the response's term.
     fn record_response(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut PeerProgress> {
         let RoleState::Leader(leader) = &mut self.role_state else {
             return None;

@@ -3,6 +3,8 @@
 //! A node signs only blocks that it accepted in their own term, in ascending (term, height) order, and never two blocks
 //! for one term and height (P8, H-5). The signature is sent only once the block and a record of the signature are
 //! durable. It may be repeated in case it was lost. The host creates, collects and verifies the signatures.
+//!
+//! Rule numbers such as H-5 refer to `docs/consensus.md`.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};

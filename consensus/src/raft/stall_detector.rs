@@ -2,6 +2,8 @@
 //!
 //! The leader steps down if blocks wait too long to commit and no quorum is catching up (P-6). It transfers leadership
 //! if its own disk persistently lags behind the commit height (D-9) or is full (D-8).
+//!
+//! Rule numbers such as P-6 refer to `docs/consensus.md`.
 
 use super::safety::Rules;
 use super::state::{Raft, RoleState, TimerReset};

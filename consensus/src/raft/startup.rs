@@ -3,6 +3,8 @@
 //! A node becomes active only once it knows that its disk covers all of its watermarks, and has durably recorded a
 //! start number higher than any that its peers reported. It must not record the number earlier: an old copy of a disk
 //! that crashes repeatedly during the handshake would count past the number that its peers have recorded.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,8 @@
 //! A node responds to a `Hello` in every role, with the watermark that it recorded before that `Hello`. A `Welcome`
 //! counts only for the process whose nonce it echoes. Once a node's start number is durable, it announces the number to
 //! all peers.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,8 @@
 //! - `log.base <= commit <= tip`.
 //! - The commit height and the term never decrease.
 //! - Once `halted` is set, the engine outputs nothing more.
+//!
+//! Rule numbers such as P-6 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,8 @@
 //! other voters have reported one as high. Each jump costs an fsync, so a single peer would need about 2^32 of them to
 //! reach the last term. A node that was away while the term advanced further still catches up once enough voters
 //! respond. A fixed upper bound would instead stop all elections once it was reached.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,8 @@
 //!
 //! The leader accepts no proposals during a transfer. It abandons the transfer and resumes after the maximum election
 //! timeout (V-12). A follower obeys `TimeoutNow` only from the leader of its current term.
+//!
+//! Rule numbers such as V-12 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{Height, Slot};
 

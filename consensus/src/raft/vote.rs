@@ -5,6 +5,8 @@
 //!   V-2).
 //! - It refuses while it hears from a leader, unless that leader requested the election (V-10, V-12).
 //! - It refuses a peer that recently presented a conflicting block (H-1).
+//!
+//! Rule numbers such as V-1 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 

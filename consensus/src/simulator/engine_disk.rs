@@ -1,6 +1,8 @@
 //! The contents of a simulated host's disk: blocks, their headers and the engine's other records.
 //!
 //! A read returns a block only if it matches the header at that height and its own hash.
+//!
+//! Rule numbers such as D-4 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

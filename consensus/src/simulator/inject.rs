@@ -5,6 +5,8 @@
 //! by having durably recorded the start number that it would announce or a later one. This avoids a known limit of the
 //! engine: a starting node waits only for a quorum, which may not include the only peer that could detect the loss
 //! (D-10).
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{Height, Slot};
 

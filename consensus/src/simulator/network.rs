@@ -2,6 +2,8 @@
 //!
 //! Session numbers are never reused. A message keeps the session on which it was sent, even if it arrives after that
 //! session has ended (H-9).
+//!
+//! Rule numbers such as H-9 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

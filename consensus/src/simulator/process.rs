@@ -2,6 +2,8 @@
 //!
 //! A process reads no real clock or disk. All its durable state is in its [`SimProcess::Image`], which it changes by
 //! requesting writes. The simulator provides time, faults and checks.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::fmt::Debug;
 

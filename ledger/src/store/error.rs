@@ -84,7 +84,7 @@ pub enum StoreError {
     #[error("the store was opened for reading only")]
     ReadOnly,
     /// A cache-only read needed a record that is not in memory.
-    #[error("the record is not in memory")]
+    #[error("a cache-only read missed the cache; repeat it as a normal read, which may wait for the disk")]
     NotAtHand,
     /// An executor of this store exists already.
     #[error("the store has an executor already")]

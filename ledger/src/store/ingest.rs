@@ -194,7 +194,7 @@ impl Store {
         self.write_ingested(batch, Durability::Derived)
     }
 
-    /// Marks the loaded state as that of `executed`, so that normal execution can resume from there.
+    /// Records the execution commitment of a snapshot that has been loaded, so that execution resumes after its height.
     pub(crate) fn set_executed(&self, executed: ExecutionCommitment, lthash: &LtHash) -> Result<(), StoreError> {
         let database = &self.0.database;
         let frontier = self.frontier_to(executed.height)?;

@@ -237,7 +237,7 @@ enum ParseError {
     Block(BlockError),
     #[error("cannot decode the request: {0}")]
     Request(DecodeError),
-    #[error("the request does not apply to the membership block in the file")]
+    #[error("its `request` line was made for a different membership than the one in its `block` line; create the file again")]
     OtherMembership,
 }
 

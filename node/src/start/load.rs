@@ -243,7 +243,7 @@ fn has_accepted_loss(options: &LoadOptions<'_>, base: &ChainTip) -> bool {
     options.watermark.is_none() && voters.all(|voter| voter.slot == options.node.slot)
 }
 
-/// The chain up to `height`, from the stored headers.
+/// Rebuilds the [`ChainTip`] at `height` from the stored headers.
 fn chain_tip<S: StartupStorage>(storage: &S, height: Height) -> LoadResult<ChainTip, S> {
     let header = storage.header(height)?.ok_or(LoadError::NoHeader)?;
     let hash = header.hash();

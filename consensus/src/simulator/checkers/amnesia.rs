@@ -7,6 +7,8 @@
 //! The one exception is a node's vote for itself in an election that it did not win, if the disk has lost that term.
 //! The campaign ended with its process and the vote helped no other node, so the oracle discards it. Only peers that
 //! happened to record the campaign could remind the node of it.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 

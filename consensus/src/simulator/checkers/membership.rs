@@ -3,6 +3,8 @@
 //! - Only one change is uncommitted at a time, and a node uses the last configuration in its log (I11).
 //! - Quorums of consecutive configurations intersect (I12).
 //! - A leader that has removed itself proposes nothing more (M-7).
+//!
+//! Rule numbers such as M-7 refer to `docs/consensus.md`.
 
 use std::collections::BTreeSet;
 

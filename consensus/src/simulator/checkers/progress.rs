@@ -1,4 +1,6 @@
 //! Checks of the leader's match index: the peer has acknowledged that block and has it on disk (I10).
+//!
+//! Rule numbers such as R-7 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::{Height, Slot};
 

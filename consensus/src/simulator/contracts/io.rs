@@ -4,6 +4,8 @@
 //! - The engine halts after a failed write (P9), and appends no blocks to a full disk (D-8).
 //! - Every term starts with exactly one opening block.
 //! - The bytes in flight to a peer are bounded (L4).
+//!
+//! Rule numbers such as D-8 refer to `docs/consensus.md`.
 
 use quipu_crypto::id::Term;
 

@@ -4,6 +4,8 @@
 //! - It skips the blocks that a recovering peer reports having.
 //! - It resumes proposing after a failed transfer, however often transfers are requested (V-12).
 //! - It gives up leadership if its disk keeps lagging (D-9), but not while a quorum is making progress (P-6).
+//!
+//! Rule numbers such as R-13 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,8 @@
 //! - A rejection confirms a read only if its sender is active in the leader's term (C-2r).
 //! - A rejection of a matching `Append` reports only a block that the leader has.
 //! - A leader that presents a conflicting block is not followed (H-1).
+//!
+//! Rule numbers such as H-9 refer to `docs/consensus.md`.
 
 use super::{AppendSummary, EngineStep, InvariantResult, StepInput, contract_violation};
 use crate::engine::Role;

@@ -4,6 +4,8 @@
 //! - A vote that may have been lost is forfeited.
 //! - A recovering node relies only on active peers.
 //! - A waiting node resends `Hello` to every voter until it responds.
+//!
+//! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

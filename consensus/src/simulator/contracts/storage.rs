@@ -3,6 +3,8 @@
 //! - A node repeats its last signature or signs a later block, even across restarts (H-5, P8).
 //! - A corrupt block is replaced only by a block with the same hash.
 //! - Peer watermarks are written with an fsync (D-10).
+//!
+//! Rule numbers such as H-5 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

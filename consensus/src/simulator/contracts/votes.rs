@@ -4,6 +4,8 @@
 //! - No vote is granted while the leader is alive (V-10).
 //! - No vote goes to a peer that has just presented a conflicting block, and evidence against it is rate-limited (H-1).
 //! - Only the current leader can make a node campaign without a pre-vote (V-12).
+//!
+//! Rule numbers such as V-6 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
 

@@ -43,7 +43,8 @@ pub enum OnDisk {
 }
 
 impl Store {
-    /// Opens a reader of the current tables. RocksDB's info log goes to `scratch`, which must exist.
+    /// Opens a reader of the SST files that exist now; it does not see unflushed writes. RocksDB's info log goes to
+    /// `scratch`, which must exist.
     ///
     /// # Errors
     /// If the tables cannot be opened.

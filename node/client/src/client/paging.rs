@@ -74,7 +74,10 @@ pub enum ReadError {
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
     /// The state changed during a scan, and no node could serve the next page at the height of the first.
-    #[error("the state changed during the scan, and its remaining keys cannot be read at height {height}: {cause}")]
+    #[error(
+        "the state changed during the scan, which began at height {height}, and the rest cannot be read as of that \
+         height: {cause}"
+    )]
     HeightUnavailable {
         /// The height of the first page.
         height: Height,
@@ -90,7 +93,7 @@ pub enum ReadError {
         executed: Height,
     },
     /// The response has the wrong type or height, or its cursor does not advance.
-    #[error("the node sent a page that does not match the request")]
+    #[error("the node sent a page that does not match the request; try another node")]
     Mismatch,
 }
 

@@ -61,7 +61,8 @@ impl Bench {
                     "signing",
                     json!({
                         "ahead": signing.presigned.to_string(),
-                        "per_s": (signing.presigned > 0).then(|| rounded(per_second(signing.presigned, signing.duration), 1.0)),
+                        "per_s": (signing.presigned > 0)
+                            .then(|| rounded(per_second(signing.presigned, signing.duration), 1.0)),
                         "underruns": signing.underruns.to_string(),
                     }),
                 ),
