@@ -137,7 +137,7 @@
 //! # Known limits
 //!
 //! A starting node waits only for a quorum of its peers, because otherwise no node could start while another is down. A
-//! node restored from an old copy of its disk therefore votes if every peer that remembers its later promises is down,
+//! node restored from an old copy of its disk therefore votes if every peer that remembers its later watermark is down,
 //! and committed blocks can then be lost (`d10_an_old_copy_votes_while_the_only_witness_is_down`).
 //!
 //! Ordering tolerates crashes, not Byzantine nodes. The engine reports equivocation ([`output::ConflictEvidence`]) and
@@ -149,7 +149,7 @@
 //!   malicious node.
 //! - Send a false membership to a starting node, so that it waits for fewer responses. This is harmful only if that
 //!   node's disk is also an old copy.
-//! - Keep a starting node in recovery by reporting a promise that it never made. Impossible promises are ignored. A
+//! - Keep a starting node in recovery by reporting a watermark that it never reached. Impossible ones are ignored. A
 //!   false block at an existing height holds the node until it has committed that height. A false block beyond the tip,
 //!   or in a cluster of three a false tip of the malicious node, holds it until a block of a later term commits. A
 //!   leadership transfer then frees it, if the other nodes form a quorum. An honest peer's report must hold a node just

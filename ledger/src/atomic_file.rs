@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// What survives a power cut after [`write()`] has returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Durability {
+pub enum SyncMode {
     /// The new file survives. The file and its directory are fsynced.
     #[default]
     Full,
@@ -23,7 +23,7 @@ pub enum Durability {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteOptions<'a> {
     /// What is fsynced.
-    pub durability: Durability,
+    pub durability: SyncMode,
     /// Fail with [`io::ErrorKind::AlreadyExists`] if the target exists.
     pub create_new: bool,
     /// The temporary file, which must be in the target's directory. The default is the target's path with `.new`
@@ -43,9 +43,9 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions<'_>) -> io::Result
     let mut file = File::create_new(temporary)?;
     let written = file.write_all(bytes).and_then(|()| {
         match options.durability {
-            Durability::Full => file.sync_all()?,
-            Durability::Contents => file.sync_data()?,
-            Durability::None => {}
+            SyncMode::Full => file.sync_all()?,
+            SyncMode::Contents => file.sync_data()?,
+            SyncMode::None => {}
         }
         if options.create_new {
             rename_no_replace(temporary, path)
@@ -54,7 +54,7 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions<'_>) -> io::Result
         }
     });
     written.inspect_err(|_| drop(fs::remove_file(temporary)))?;
-    if options.durability == Durability::Full {
+    if options.durability == SyncMode::Full {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?;
     }
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_file_is_replaced_and_an_open_reader_keeps_the_old_contents() {
-        for durability in [Durability::Full, Durability::Contents, Durability::None] {
+        for durability in [SyncMode::Full, SyncMode::Contents, SyncMode::None] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("file");
             let options = WriteOptions {

@@ -30,9 +30,9 @@ use crate::telemetry::status::SharedStatus;
 
 /// Creates backups of a running node. Cheap to clone.
 #[derive(Clone)]
-pub struct BackupService(Arc<Inner>);
+pub struct BackupService(Arc<BackupServiceInner>);
 
-struct Inner {
+struct BackupServiceInner {
     store: Store,
     status: Arc<SharedStatus>,
     backup_dir: BackupDir,
@@ -62,7 +62,7 @@ impl BackupService {
             write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
         };
         let (last, _) = watch::channel(None);
-        Self(Arc::new(Inner {
+        Self(Arc::new(BackupServiceInner {
             store,
             status,
             backup_dir,
@@ -118,7 +118,7 @@ impl BackupService {
     }
 }
 
-impl Inner {
+impl BackupServiceInner {
     fn publish_state(&self, id: [u8; 16], state: BackupState) {
         self.last_job.send_replace(Some(BackupJob { id, state }));
     }

@@ -4,7 +4,6 @@
 //! error.
 
 mod docs;
-mod examples;
 #[cfg(test)]
 mod help_tests;
 mod recover;
@@ -18,6 +17,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
+use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
 use quipu_node::start;
 use quipu_node::start::reload::Reloader;
@@ -25,7 +25,6 @@ use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 
 use self::docs::{Completions, Man};
-use self::examples::WithExamples as _;
 use self::recover::RecoverArgs;
 
 /// The limit on open files that the node requests, for RocksDB table files and connections.
@@ -36,7 +35,7 @@ const OPEN_FILE_LIMIT: u64 = 65_536;
 /// A node keeps its key, its configuration and its copy of the chain in one directory. Create the directory with
 /// `init`, and start the node with `run`. To send transactions or manage the network, use the `quipu` client.
 #[derive(Debug, Parser)]
-#[command(name = "quipu-node", version, max_term_width = 100, with_examples())]
+#[command(name = "quipu-node", version, max_term_width = 100, with_examples(include_str!("cli/examples.txt")))]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -25,7 +25,7 @@
 //! | [`network`], [`telemetry`] | QUIC connections to peers and clients; status, latency histograms and logs |
 //! | [`config`] | `node.toml` and the node directory |
 //! | [`limits`] | The limits on queues, memory and time |
-//! | [`protocol`], [`queue`], [`clock`], [`priority`] | Peer messages; bounded queues; clocks; thread priorities |
+//! | [`protocol`], `queue`, [`clock`], `priority` | Peer messages; bounded queues; clocks; thread priorities |
 //!
 //! # The path of a transaction
 //!
@@ -122,14 +122,16 @@ mod compat;
 pub mod config;
 pub mod event_loop;
 pub mod evidence;
+#[doc(hidden)]
+pub mod help_examples;
 pub mod inbox;
 pub mod limits;
 pub mod membership;
 pub mod mempool;
 pub mod network;
-pub mod priority;
+mod priority;
 pub mod protocol;
-pub mod queue;
+mod queue;
 pub mod replica;
 pub mod start;
 pub mod storage;

@@ -1,4 +1,4 @@
 //! Bounded queues that the rest of the node shares.
 
-pub mod drop_oldest;
-pub mod fair;
+pub(crate) mod drop_oldest;
+pub(crate) mod fair;

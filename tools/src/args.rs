@@ -87,7 +87,7 @@ pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
-pub(crate) enum Consistency {
+pub(crate) enum ConsistencyArg {
     /// Sees every previously acknowledged write; confirmed by the leader.
     #[default]
     Linearizable,
@@ -95,11 +95,11 @@ pub(crate) enum Consistency {
     Local,
 }
 
-impl From<Consistency> for protocol::Consistency {
-    fn from(consistency: Consistency) -> Self {
+impl From<ConsistencyArg> for protocol::Consistency {
+    fn from(consistency: ConsistencyArg) -> Self {
         match consistency {
-            Consistency::Linearizable => Self::Linearizable,
-            Consistency::Local => Self::Local,
+            ConsistencyArg::Linearizable => Self::Linearizable,
+            ConsistencyArg::Local => Self::Local,
         }
     }
 }
@@ -115,7 +115,7 @@ pub(crate) struct ReadArgs {
     pub(crate) hex: bool,
     /// Consistency level of the read.
     #[arg(long, value_enum, default_value_t)]
-    pub(crate) consistency: Consistency,
+    pub(crate) consistency: ConsistencyArg,
     #[command(flatten)]
     pub(crate) identity: IdentityArgs,
 }

@@ -3,7 +3,6 @@
 //!
 //! An invalid command line exits with code 2 before anything is done. In JSON mode, the error is a JSON object.
 
-mod examples;
 #[cfg(test)]
 mod help_tests;
 
@@ -12,8 +11,8 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
+use quipu_node::help_examples::WithExamples as _;
 
-use self::examples::WithExamples as _;
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
 use crate::commands::data::{block, get, history, scan, tx, watch};
@@ -32,7 +31,7 @@ const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification f
 /// offline. Commands that contact a network need --network and, except on a development network, a key file.
 #[derive(Debug, Parser)]
 #[command(name = "quipu", version, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
-#[command(with_examples())]
+#[command(with_examples(include_str!("cli/examples.txt")))]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
@@ -48,83 +47,83 @@ pub(crate) enum Command {
     /// A development network consists of ordinary quipu-node processes on 127.0.0.1. Its genesis, keys, data and logs
     /// are all in one directory, which other commands accept as --network.
     #[command(subcommand)]
-    Network(devnet::Network),
+    Network(devnet::NetworkCommand),
     /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
     ///
     /// Adding, promoting, removing, replacing and rotating are membership changes. A change needs the approval of as
     /// many organisations as the `approvals` parameter says. Pass their administrator keys with --administrator, or use
     /// --sign to write a request file for the others to sign.
     #[command(subcommand)]
-    Node(node::Node),
+    Node(node::NodeCommand),
     /// Manage members, the accounts that may send transactions.
     ///
     /// Every subcommand except `list` is a membership change, which needs the approval of as many organisations as the
     /// `approvals` parameter says. Pass their administrator keys with --administrator, or use --sign to write a request
     /// file for the others to sign.
     #[command(subcommand)]
-    Member(member::Member),
+    Member(member::MemberCommand),
     /// Manage organisations: list, add, remove, replace an administrator's key.
     ///
     /// Every member and node belongs to an organisation, and each organisation has one administrator key, with which it
     /// approves membership changes. Every subcommand except `list` is such a change.
     #[command(subcommand)]
-    Organisation(organisation::Organisation),
+    Organisation(organisation::OrganisationCommand),
     /// Manage namespaces and who may write to them: list, add, set writers, remove.
     ///
     /// A namespace is a separate key space with its own write permissions. All members can read all namespaces. Every
     /// subcommand except `list` is a membership change, which administrators must approve.
     #[command(subcommand)]
-    Namespace(namespace::Namespace),
+    Namespace(namespace::NamespaceCommand),
     /// Show and set the network's parameters, such as the number of approvals that a change needs.
     ///
     /// Parameters start with their values in the genesis, and are the same on all nodes. Setting one is a membership
     /// change, which administrators must approve.
     #[command(subcommand)]
-    Parameter(parameter::Parameter),
+    Parameter(parameter::ParameterCommand),
     /// Show, sign and send requests that need several administrators' approval.
     ///
     /// A membership command with --sign writes a request file instead of sending the change. The administrators pass
     /// the file around and each adds an approval offline, so that their keys never have to be on one machine. Recovery
     /// requests from `quipu-node recover` are shown and signed the same way.
     #[command(subcommand)]
-    Request(request::Request),
+    Request(request::RequestCommand),
     /// Generate and inspect keys.
     ///
     /// Members and administrators are identified by Ed25519 keys. Keep the key file secret, and share only the public
     /// key. These commands work offline.
     #[command(subcommand)]
-    Key(key::Key),
+    Key(key::KeyCommand),
     /// Build a signed genesis from the organisations' public files (the genesis ceremony).
     ///
     /// The genesis defines a new network. Each organisation writes its public file with `organisation`, one of them
     /// combines the files with `new`, and each then reviews the result with `show` and signs it with `sign`. `check`
     /// confirms that the genesis is complete. All steps work offline.
     #[command(subcommand)]
-    Genesis(genesis::Genesis),
+    Genesis(genesis::GenesisCommand),
     /// Create, send and look up transactions.
     ///
     /// A transaction is a list of puts, deletes and conditions that a member signs and the ledger applies atomically.
     /// If a condition does not hold, the transaction is recorded in the chain but has no effect.
     #[command(subcommand)]
-    Tx(tx::Tx),
+    Tx(tx::TxCommand),
     /// Get and verify receipts, which prove a transaction to third parties offline.
     ///
     /// A receipt is a file with a transaction, its outcome and the voters' signatures. A member fetches it from the
     /// network, and anyone who has the genesis can verify it.
     #[command(subcommand)]
-    Receipt(receipt::Receipt),
+    Receipt(receipt::ReceiptCommand),
     /// Verify evidence that a node has misbehaved.
     ///
     /// Evidence is a file with signed statements that a correct node would not have made, such as two conflicting
     /// blocks. `quipu verify --evidence` writes such files, and anyone who has the genesis can verify them.
     #[command(subcommand)]
-    Evidence(evidence::Evidence),
+    Evidence(evidence::EvidenceCommand),
     /// Verify state proofs, which prove a key's value or its absence to third parties.
     ///
     /// `quipu get` and `quipu scan` write a proof with --proof and --out. Anyone who has the genesis can verify it
     /// offline.
     #[command(subcommand)]
-    Proof(proof::Proof),
+    Proof(proof::ProofCommand),
     /// Read the value of a key.
     ///
     /// Prints the latest value, or with --at the value at an earlier height. With --proof, the value is verified
@@ -147,7 +146,7 @@ pub(crate) enum Command {
     /// A block is a batch of transactions, identified by its height in the chain. To follow new blocks, use `quipu
     /// watch`.
     #[command(subcommand)]
-    Block(block::Block),
+    Block(block::BlockCommand),
     /// Stream blocks as they are executed.
     ///
     /// Prints one line per block (height, time, hash and contents) until interrupted. No block is skipped or repeated
@@ -186,7 +185,7 @@ pub(crate) enum Command {
     /// A backup is a directory with a consistent copy of a node's chain and state. It is written on the node's machine,
     /// so copy it elsewhere. A restored node has a new key, and must be added to the network.
     #[command(subcommand)]
-    Backup(backup::Backup),
+    Backup(backup::BackupCommand),
     /// Measure throughput and latency of signed transactions.
     ///
     /// Sends a generated workload to a running network, and reports the commit rate, latency percentiles and the

@@ -20,7 +20,7 @@ pub(super) enum Mode {
 
 /// A transaction's request for a lock. Transactions and locks are numbered from 0.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Request {
+pub(super) struct LockRequest {
     pub(super) transaction: usize,
     pub(super) lock: usize,
     pub(super) mode: Mode,
@@ -39,11 +39,11 @@ struct Queue {
 /// The lock table for one block.
 pub(super) struct Locks {
     /// All requests, grouped by transaction in block order.
-    requests: Vec<Request>,
+    requests: Vec<LockRequest>,
     /// For each transaction, the end of its range in `requests`.
     ends: Vec<usize>,
     /// All requests, grouped by lock, with each group in block order.
-    queued: Vec<Request>,
+    queued: Vec<LockRequest>,
     queues: Vec<Queue>,
     /// How many of its locks each transaction still waits for.
     waiting: Vec<AtomicUsize>,
@@ -54,7 +54,7 @@ pub(super) struct Locks {
 
 impl Locks {
     /// Builds the lock queues. `requests` must be in block order, with at most one for each transaction and lock.
-    pub(super) fn new(transactions: usize, locks: usize, requests: Vec<Request>) -> Self {
+    pub(super) fn new(transactions: usize, locks: usize, requests: Vec<LockRequest>) -> Self {
         let mut queued = requests.clone();
         queued.sort_by_key(|request| request.lock); // stable: each queue keeps the order of the block
         let mut waiting = vec![0_usize; transactions];
@@ -145,7 +145,7 @@ impl Locks {
         }
     }
 
-    fn requests_of(&self, transaction: usize) -> &[Request] {
+    fn requests_of(&self, transaction: usize) -> &[LockRequest] {
         let before = transaction.checked_sub(1).and_then(|before| self.ends.get(before));
         let start = before.copied().unwrap_or(0);
         let end = self.ends.get(transaction).copied().unwrap_or(start);
@@ -154,7 +154,7 @@ impl Locks {
 }
 
 /// The requests at the front of a queue that are granted together: one writer, or all readers before the next writer.
-fn front(queue: &[Request]) -> &[Request] {
+fn front(queue: &[LockRequest]) -> &[LockRequest] {
     let shared = queue.iter().take_while(|request| request.mode == Mode::Shared).count();
     queue.get(..shared.max(1)).unwrap_or_default()
 }

@@ -12,7 +12,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::lthash::LtHash;
 
-use super::locks::{Mode, Request};
+use super::locks::{LockRequest, Mode};
 use super::{KeyWrite, ReplayKey, check_rights};
 use crate::block::Block;
 use crate::membership::Membership;
@@ -220,8 +220,8 @@ impl<'b> ExecutionPlan<'b> {
 
     /// The lock requests of all transactions that need to run, in block order. A transaction requests each of its keys
     /// once, exclusively if it writes the key.
-    pub(super) fn lock_requests(&self) -> Vec<Request> {
-        let mut requests: Vec<Request> = Vec::with_capacity(self.operands.len());
+    pub(super) fn lock_requests(&self) -> Vec<LockRequest> {
+        let mut requests: Vec<LockRequest> = Vec::with_capacity(self.operands.len());
         let running = self
             .transactions
             .iter()
@@ -235,7 +235,7 @@ impl<'b> ExecutionPlan<'b> {
                 } else {
                     Mode::Shared
                 };
-                requests.push(Request {
+                requests.push(LockRequest {
                     transaction,
                     lock: *lock,
                     mode,
@@ -349,7 +349,7 @@ fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
 }
 
 /// Deduplicates `requests[from..]`, keeping the strongest mode for each lock.
-fn dedup_requests(requests: &mut Vec<Request>, from: usize) {
+fn dedup_requests(requests: &mut Vec<LockRequest>, from: usize) {
     if requests.len().saturating_sub(from) < 2 {
         return;
     }

@@ -15,7 +15,7 @@ use quipu_crypto::key::PublicKey;
 use super::backfill::{Backfill, expect_block, header};
 use super::chunk::Chunk;
 use super::{InvalidSyncData, StateSyncError, file_error};
-use crate::atomic_file::{self, Durability, WriteOptions};
+use crate::atomic_file::{self, SyncMode, WriteOptions};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
@@ -387,7 +387,7 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
 /// Saves a downloaded file. The directory is not fsynced: a file that a power cut removes is downloaded again.
 fn save(path: &Path, bytes: &[u8]) -> Result<(), StateSyncError> {
     let options = WriteOptions {
-        durability: Durability::Contents,
+        durability: SyncMode::Contents,
         ..WriteOptions::default()
     };
     atomic_file::write(path, bytes, options).map_err(file_error(path))

@@ -214,7 +214,7 @@ impl Database {
     /// Read options for execution's random reads.
     ///
     /// Most state that execution reads is overwritten at once, and caching it costs more than reading it. So only one
-    /// read in [`KEEP_ONE_IN`] fills the block cache. Index blocks and hot keys still get there soon (bimodal
+    /// read in [`CACHE_ONE_READ_IN`] fills the block cache. Index blocks and hot keys still get there soon (bimodal
     /// insertion: Qureshi et al., ISCA 2007).
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut options = ReadOptions::default();

@@ -22,13 +22,13 @@ pub enum OpenError {
     /// The directory has no store, or its creation was interrupted.
     #[error("there is no store in {}", dir.display())]
     NoStore {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// The directory already has a store.
     #[error("there is a store in {} already", dir.display())]
     Exists {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// The store has a format version that this program does not support.
@@ -38,7 +38,7 @@ pub enum OpenError {
         format_advice(*found, *known)
     )]
     Format {
-        /// The directory.
+        /// The store's directory.
         dir: PathBuf,
         /// The store's format version.
         found: u32,

@@ -51,7 +51,7 @@ pub enum LogChange {
     Certify(Certificate),
     /// Records a peer's watermark, which lets the peer detect lost writes when it restarts.
     Remember {
-        /// The peer.
+        /// The peer whose watermark it is.
         peer: Slot,
         /// The highest values seen from that peer.
         promise: PeerWatermarkRecord,

@@ -37,7 +37,7 @@ pub struct SnapshotManifest {
 /// A manifest signed by the node that offers the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedManifest {
-    /// The manifest.
+    /// The manifest that was signed.
     pub manifest: SnapshotManifest,
     /// The public key of the node that offers the snapshot.
     pub signer: PublicKey,

@@ -240,7 +240,7 @@ pub(super) struct RawCursor<'c> {
 
 impl RawCursor<'_> {
     /// Returns the value of `key` and advances past it. Keys must be requested in ascending order. A record that would
-    /// be skipped is reported as [`RecordReadError::Stray`].
+    /// be skipped is reported as [`RecordReadError::UnexpectedKey`].
     pub(super) fn take(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, RecordReadError> {
         if let Some((found, value)) = self.iterator.item() {
             return match found.cmp(key) {

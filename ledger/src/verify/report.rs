@@ -366,7 +366,7 @@ pub enum VerifyError {
     /// There is no data in the directory.
     #[error("{} is neither a node's directory nor its data directory", dir.display())]
     NoStore {
-        /// The directory.
+        /// The directory that was to be verified.
         dir: PathBuf,
     },
     /// Reading the copy failed for an outside reason: no permission, too many open files, no memory, or an I/O error.
@@ -381,13 +381,13 @@ pub enum VerifyError {
     /// A running node is using the directory.
     #[error("{} is in use: stop the node first, or verify a copy", dir.display())]
     InUse {
-        /// The directory.
+        /// The directory that was to be verified.
         dir: PathBuf,
     },
     /// The copy has a format version that this program does not support.
     #[error("{} has format {found}, this program verifies format {known}", dir.display())]
     Format {
-        /// The directory.
+        /// The directory that was to be verified.
         dir: PathBuf,
         /// The copy's format version.
         found: u32,

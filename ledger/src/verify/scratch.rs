@@ -13,7 +13,7 @@ use rustix::fs::{FlockOperation, flock};
 use tempfile::TempDir;
 
 use super::report::Level;
-use crate::atomic_file::{self, Durability, WriteOptions};
+use crate::atomic_file::{self, SyncMode, WriteOptions};
 
 const PREFIX: &str = "quipu-verify-";
 const LOCK: &str = "lock";
@@ -145,7 +145,7 @@ impl SavedProgress {
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
         let text = format!("{PROGRESS_HEADER}{} {} {}\n", level.name(), self.height, self.hash);
         let options = WriteOptions {
-            durability: Durability::None,
+            durability: SyncMode::None,
             ..WriteOptions::default()
         };
         atomic_file::write(&scratch.join(PROGRESS_FILE), text.as_bytes(), options)

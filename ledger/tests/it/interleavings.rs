@@ -15,7 +15,7 @@ mod sync {
 use std::sync::Mutex;
 
 use locks::Mode::{Exclusive, Shared};
-use locks::{Locks, Mode, Request};
+use locks::{LockRequest, Locks, Mode};
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
 
@@ -70,7 +70,7 @@ fn check(threads: usize, wanted: &'static [&'static [(usize, Mode)]]) {
             .max()
             .unwrap();
         let requests = wanted.iter().zip(0..).flat_map(|(locks, transaction)| {
-            locks.iter().map(move |(lock, mode)| Request {
+            locks.iter().map(move |(lock, mode)| LockRequest {
                 transaction,
                 lock: *lock,
                 mode: *mode,

@@ -156,25 +156,25 @@ impl<T: AdminRequest> RequestFile<T> {
     }
 
     /// Parses the content of a file.
-    fn parse(text: &str) -> Result<Self, ParseError> {
+    fn parse(text: &str) -> Result<Self, RequestParseError> {
         let mut lines = text
             .lines()
             .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
         if lines.next() != Some(T::HEADER) {
-            return Err(ParseError::WrongHeader { expected: T::HEADER });
+            return Err(RequestParseError::WrongHeader { expected: T::HEADER });
         }
         let mut field = |name: &'static str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
             let bytes = line.and_then(|line| hex::decode(line).ok());
-            bytes.ok_or(ParseError::InvalidLine { name })
+            bytes.ok_or(RequestParseError::InvalidLine { name })
         };
         let (block, request) = (field("block")?, field("request")?);
         if lines.next().is_some() {
-            return Err(ParseError::TrailingLines);
+            return Err(RequestParseError::TrailingLines);
         }
-        let before = Block::decode(&block).map_err(ParseError::Block)?;
-        let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(ParseError::Request)?;
-        Self::new(before, signed).ok_or(ParseError::OtherMembership)
+        let before = Block::decode(&block).map_err(RequestParseError::Block)?;
+        let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(RequestParseError::Request)?;
+        Self::new(before, signed).ok_or(RequestParseError::OtherMembership)
     }
 
     /// The membership block that the request applies to.
@@ -226,7 +226,7 @@ fn write_error(path: &Path, action: &'static str, error: FileError) -> RequestFi
 
 /// What is wrong with the contents of a request file.
 #[derive(Debug, thiserror::Error)]
-enum ParseError {
+enum RequestParseError {
     #[error("the file does not begin with '{expected}'")]
     WrongHeader { expected: &'static str },
     #[error("the line '{name}' is missing or is not valid hex")]
@@ -237,7 +237,7 @@ enum ParseError {
     Block(BlockError),
     #[error("cannot decode the request: {0}")]
     Request(DecodeError),
-    #[error("its `request` line was made for a different membership than the one in its `block` line; create the file again")]
+    #[error("its `request` line was made for another membership than its `block` line has; create the file again")]
     OtherMembership,
 }
 

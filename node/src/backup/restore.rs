@@ -106,7 +106,7 @@ pub fn restore(
     if dir.is_file() {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    let staging = Staging::begin(dir).map_err(io_error(dir))?;
+    let staging = Staging::create(dir).map_err(io_error(dir))?;
     let genesis_bytes = fs::read(genesis).map_err(io_error(genesis))?;
     let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|existing| existing == genesis_bytes);
     let allowed: &[&str] = if has_genesis {

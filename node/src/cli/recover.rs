@@ -99,10 +99,10 @@ fn describe_survivor(survivor: &Survivor) -> String {
     for ProbedPeer { node, status } in &survivor.others {
         text.push_str(&match status.as_ref().map(|status| status.tip) {
             Some(tip) => format!(
-                "\n{}\tanswers, ends with block {} of term {}",
+                "\n{}\treachable, its tip is block {} of term {}",
                 node.name, tip.height, tip.term
             ),
-            None => format!("\n{}\tdoes not answer", node.name),
+            None => format!("\n{}\tdoes not respond", node.name),
         });
     }
     if let Some(lost) = survivor.lost {

@@ -132,7 +132,7 @@ pub fn init_with(options: &InitOptions, config: &ConfigFile) -> Result<NodeFile,
         return Err(InitError::Exists { dir: dir.clone() });
     }
     // This rolls back an interrupted attempt, so its key file does not fail the check below.
-    let staging = Staging::begin(dir).map_err(io_error)?;
+    let staging = Staging::create(dir).map_err(io_error)?;
     if dir.join(KEY_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }

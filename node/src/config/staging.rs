@@ -36,7 +36,7 @@ impl Staging {
     ///
     /// # Errors
     /// [`ErrorKind::ResourceBusy`] if another process is filling `dir`; any error of the file system.
-    pub fn begin(dir: &Path) -> io::Result<Self> {
+    pub fn create(dir: &Path) -> io::Result<Self> {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
         let created = dir.ancestors().take_while(is_missing).map(Path::to_owned).collect();
         if dir.is_symlink() && !dir.try_exists()? {
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     fn staged(dir: &Path) -> Staging {
-        let staging = Staging::begin(dir).unwrap();
+        let staging = Staging::create(dir).unwrap();
         staging.subdirectory("data").unwrap();
         for name in ["data/one", "data/two", "key", "marker"] {
             fs::write(staging.path().join(name), name).unwrap();
@@ -315,7 +315,7 @@ mod tests {
                 kill(staging);
                 assert_eq!(dir.join("marker").exists(), done == renames);
                 if done == renames {
-                    drop(Staging::begin(dir).unwrap());
+                    drop(Staging::create(dir).unwrap());
                 } else {
                     staged(dir).publish("marker").unwrap();
                 }
@@ -331,7 +331,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("a/b");
         let staging = staged(&dir);
-        assert_eq!(Staging::begin(&dir).unwrap_err().kind(), ErrorKind::ResourceBusy);
+        assert_eq!(Staging::create(&dir).unwrap_err().kind(), ErrorKind::ResourceBusy);
         assert_eq!(sorted(staging.path()), "data key marker");
         drop(staging);
         assert_eq!(sorted(home.path()), "", "the directories that it created are gone");

@@ -40,9 +40,9 @@ pub(crate) struct SharedCredentials {
 
 /// Reloads the settings of one node. It works at any time, also before the listeners have started. Cheap to clone.
 #[derive(Clone)]
-pub struct Reloader(Arc<Inner>);
+pub struct Reloader(Arc<ReloaderInner>);
 
-struct Inner {
+struct ReloaderInner {
     dir: PathBuf,
     /// The configuration that the node started with.
     started: (ConfigFile, ExtraSections),
@@ -68,7 +68,7 @@ impl Reloader {
             operations: prepared.config.operations.listener().as_ref().map(load).transpose()?,
         };
         prepared.credentials = credentials.clone();
-        Ok(Self(Arc::new(Inner {
+        Ok(Self(Arc::new(ReloaderInner {
             dir: prepared.dir.clone(),
             started: (prepared.config.clone(), prepared.extra.clone()),
             credentials,
@@ -82,7 +82,7 @@ impl Reloader {
     /// # Errors
     /// [`ReloadError`]; nothing has changed then.
     pub fn reload(&self) -> Result<(), ReloadError> {
-        let Inner {
+        let ReloaderInner {
             dir,
             started,
             credentials,
@@ -124,7 +124,7 @@ impl Reloader {
 
 /// Why the new file cannot be applied to the running node.
 #[derive(Debug, thiserror::Error)]
-enum MergeError {
+enum ReloadMergeError {
     #[error("removing [http] needs a restart")]
     HttpRemoved,
     #[error("adding or removing [{section}.tls] needs a restart")]
@@ -134,11 +134,11 @@ enum MergeError {
 }
 
 /// Returns the running configuration with the reloadable settings of `file`, if that combination is allowed.
-fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, MergeError> {
+fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, ReloadMergeError> {
     let mut merged = running.clone();
     merged.log.clone_from(&file.log);
     if let Some(http) = &mut merged.http {
-        let new = file.http.as_ref().ok_or(MergeError::HttpRemoved)?;
+        let new = file.http.as_ref().ok_or(ReloadMergeError::HttpRemoved)?;
         replace_tls("http", &mut http.tls, new.tls.as_ref())?;
         http.tokens.clone_from(&new.tokens);
         http.validate()?;
@@ -152,9 +152,9 @@ fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, MergeErr
     Ok(merged)
 }
 
-fn replace_tls(section: &'static str, running: &mut Option<Tls>, new: Option<&Tls>) -> Result<(), MergeError> {
+fn replace_tls(section: &'static str, running: &mut Option<Tls>, new: Option<&Tls>) -> Result<(), ReloadMergeError> {
     if running.is_some() != new.is_some() {
-        return Err(MergeError::TlsToggled { section });
+        return Err(ReloadMergeError::TlsToggled { section });
     }
     *running = new.cloned();
     Ok(())

@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 /// The sync client's request timeout. It is long because a chunk takes a while on a slow link.
 const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The bytes that must arrive in each period of [`call_while_arriving`]. Keep-alive packets amount to far less.
+/// The bytes that must arrive in each period of [`call_with_progress_timeout`]. Keep-alive packets amount to far less.
 const MIN_PROGRESS_BYTES: u64 = 64 * 1024;
 /// The number of periods after which a request times out regardless. It allows for the largest response at the minimum
 /// rate.
@@ -97,7 +97,7 @@ impl SyncEnvironment for NetworkEnvironment {
     }
 }
 
-/// Sends a request, and gives up if fewer than [`LEAST_PROGRESS_BYTES`] arrive in any `period`. A fixed
+/// Sends a request, and gives up if fewer than [`MIN_PROGRESS_BYTES`] arrive in any `period`. A fixed
 /// timeout would not do, because a chunk of several megabytes takes minutes on a slow link.
 async fn call_with_progress_timeout(
     client: Client,

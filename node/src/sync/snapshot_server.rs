@@ -27,9 +27,9 @@ const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// Serves state snapshots. Cheap to clone.
 #[derive(Clone)]
-pub struct SnapshotServer(Arc<Inner>);
+pub struct SnapshotServer(Arc<SnapshotServerInner>);
 
-struct Inner {
+struct SnapshotServerInner {
     store: Store,
     key: SecretKey,
     /// The request queue of the snapshot thread, if one has been started. The thread may have exited since.
@@ -47,7 +47,7 @@ impl SnapshotServer {
     #[must_use]
     pub fn new(store: Store, key: SecretKey) -> Self {
         let requests = Mutex::new(None);
-        Self(Arc::new(Inner { store, key, requests }))
+        Self(Arc::new(SnapshotServerInner { store, key, requests }))
     }
 
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
@@ -90,7 +90,7 @@ impl SnapshotServer {
     }
 }
 
-impl Inner {
+impl SnapshotServerInner {
     /// Creates a snapshot and serves requests until it is idle.
     fn serve(&self, requests: &Receiver<SnapshotRequest>) {
         crate::priority::lower_thread_priority();

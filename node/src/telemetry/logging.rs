@@ -44,9 +44,9 @@ type ReloadFn = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync
 
 /// A handle to the process's log filter. Cheap to clone; all clones control the same filter.
 #[derive(Clone)]
-pub struct LogFilter(Arc<Inner>);
+pub struct LogFilter(Arc<LogFilterInner>);
 
-struct Inner {
+struct LogFilterInner {
     current: Mutex<String>,
     reload: ReloadFn,
 }
@@ -108,7 +108,7 @@ impl LogFilter {
 
     fn new(text: &str, reload: ReloadFn) -> Self {
         let current = Mutex::new(text.to_owned());
-        Self(Arc::new(Inner { current, reload }))
+        Self(Arc::new(LogFilterInner { current, reload }))
     }
 
     /// The text of the active filter.
@@ -146,6 +146,8 @@ fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
     if text.len() > MAX_FILTER_BYTES {
         return Err(invalid(format!("it has more than {MAX_FILTER_BYTES} bytes")));
     }
+    // Parsed as given first, so that an error describes what the user wrote.
+    EnvFilter::try_new(text).map_err(|error| invalid(error.to_string()))?;
     EnvFilter::try_new(released_targets::with_current_paths(text)).map_err(|error| invalid(error.to_string()))
 }
 

@@ -27,7 +27,7 @@ const START_WAIT: Duration = Duration::from_secs(60);
 
 /// Run development networks of real nodes on this machine.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Network {
+pub(crate) enum NetworkCommand {
     /// Create or restart a development network, and wait until it has a leader.
     ///
     /// If the directory has no network yet, creates a genesis, a directory per node, and the keys client.key and
@@ -95,7 +95,7 @@ pub(crate) struct Down {
     dir: DevnetArgs,
 }
 
-impl Network {
+impl NetworkCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Up(up) => up.run(global, output),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::json::{assert_compatible, parse_lines};
-use crate::run::{self, Said, text};
+use crate::run::{self, CommandOutput, text};
 
 /// The passphrase of `clerk.key`, as set in `make-fixtures.sh`.
 const PASSPHRASE: &str = "fixture passphrase";
@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     /// Runs today's `quipu` in the fixture's folder, with JSON output and the member `client` as the default identity.
-    pub(crate) fn quipu(&self, arguments: &[&str]) -> Said {
+    pub(crate) fn quipu(&self, arguments: &[&str]) -> CommandOutput {
         let mut command = run::command(self.dir(), &[&["--timeout", "60s"], arguments].concat());
         command
             .env("QUIPU_OUTPUT", "json")

@@ -4,17 +4,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::run::daemon::Daemon;
-use crate::run::network::Network;
-use crate::run::{Said, text};
 use serde_json::Value;
 
+use crate::run::daemon::Daemon;
+use crate::run::network::Network;
+use crate::run::{CommandOutput, text};
+
 impl Network {
-    fn verify_backup(&self, backup: &str) -> Said {
+    fn verify_backup(&self, backup: &str) -> CommandOutput {
         self.quipu(&["backup", "verify", backup, "--genesis", "genesis.toml"])
     }
 
-    fn restore(&self, backup: &str, dir: &str) -> Said {
+    fn restore(&self, backup: &str, dir: &str) -> CommandOutput {
         let to = ["--genesis", "genesis.toml", "--address", "127.0.0.1:9"];
         self.quipu(&[&["backup", "restore", backup, dir], &to[..]].concat())
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::run::network::Network;
-use crate::run::{Said, node_program, said};
+use crate::run::{CommandOutput, node_program, said};
 
 const QUIPU: &str = env!("CARGO_BIN_EXE_quipu");
 
@@ -16,7 +16,7 @@ fn can_emulate() -> bool {
     can
 }
 
-fn emulate(cpu: &str, program: &Path, arguments: &[&str]) -> Said {
+fn emulate(cpu: &str, program: &Path, arguments: &[&str]) -> CommandOutput {
     said(
         Command::new("qemu-x86_64")
             .args(["-cpu", cpu])

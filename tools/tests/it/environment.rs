@@ -7,7 +7,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::store::{LogChange, Store, StoreOptions};
 
 use crate::run::network::Network;
-use crate::run::{Said, node_program, said, text};
+use crate::run::{CommandOutput, node_program, said, text};
 
 const VERIFY: [&str; 4] = ["verify", "node1", "--genesis", "genesis.toml"];
 
@@ -22,7 +22,7 @@ fn stopped() -> Network {
 }
 
 /// Runs `quipu` through `wrapper`, a command that runs its arguments.
-fn wrapped(network: &Network, wrapper: &[&str], words: &[&str]) -> Said {
+fn wrapped(network: &Network, wrapper: &[&str], words: &[&str]) -> CommandOutput {
     let mut command = Command::new(wrapper[0]);
     command.args(&wrapper[1..]).arg(env!("CARGO_BIN_EXE_quipu"));
     command.args(["--output", "json"]).args(words);
@@ -32,7 +32,7 @@ fn wrapped(network: &Network, wrapper: &[&str], words: &[&str]) -> Said {
     said(command.current_dir(network.dir()).stdin(Stdio::null()))
 }
 
-fn with_file_limit(network: &Network, limit: u32, words: &[&str]) -> Said {
+fn with_file_limit(network: &Network, limit: u32, words: &[&str]) -> CommandOutput {
     wrapped(
         network,
         &["sh", "-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"],

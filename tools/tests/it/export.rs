@@ -3,10 +3,11 @@
 use std::fs;
 use std::process::Stdio;
 
+use serde_json::{Value, json};
+
 use crate::run::daemon::{Daemon, free_address};
 use crate::run::network::Network;
-use crate::run::{Said, said, text};
-use serde_json::{Value, json};
+use crate::run::{CommandOutput, said, text};
 
 /// A network that has stopped, with something in it.
 fn stopped() -> Network {
@@ -22,7 +23,7 @@ fn stopped() -> Network {
 }
 
 impl Network {
-    fn verify(&self, what: &str) -> Said {
+    fn verify(&self, what: &str) -> CommandOutput {
         self.quipu(&["verify", what, "--genesis", "genesis.toml"])
     }
 

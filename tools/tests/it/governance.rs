@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use crate::organisations::Network as Consortium;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{Said, quipu_json, said, text};
+use crate::run::{CommandOutput, quipu_json, said, text};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -37,13 +37,13 @@ fn assert_warns(output: &Value, part: &str) {
 }
 
 #[track_caller]
-fn assert_refused(said: Said, exit: i32, part: &str) {
+fn assert_refused(said: CommandOutput, exit: i32, part: &str) {
     let said = said.expect(exit);
     assert!(said.err.contains(part), "{}", said.err);
 }
 
 impl Consortium {
-    fn run(&self, line: &str) -> Said {
+    fn run(&self, line: &str) -> CommandOutput {
         self.quipu(&words(line))
     }
 
@@ -245,7 +245,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
 }
 
 impl Network {
-    fn line(&self, line: &str) -> Said {
+    fn line(&self, line: &str) -> CommandOutput {
         self.quipu(&words(line))
     }
 

@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use crate::run::network::Network;
-use crate::run::{Said, quipu, quipu_json, text};
+use crate::run::{CommandOutput, quipu, quipu_json, text};
 
 /// Runs `command` with `input` in a pipe as its standard input.
-fn piped(mut command: Command, input: &str) -> Said {
+fn piped(mut command: Command, input: &str) -> CommandOutput {
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -17,7 +17,7 @@ fn piped(mut command: Command, input: &str) -> Said {
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
-    Said {
+    CommandOutput {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),

@@ -5,10 +5,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use serde_json::Value;
+
 use crate::run::daemon::{self, Daemon};
 use crate::run::network::{Network, listed};
-use crate::run::{Said, said, text};
-use serde_json::Value;
+use crate::run::{CommandOutput, said, text};
 
 /// A network of which none of those may be left that founded it.
 struct Changing {
@@ -26,7 +27,7 @@ impl Changing {
         changing
     }
 
-    fn quipu(&self, words: &[&str]) -> Said {
+    fn quipu(&self, words: &[&str]) -> CommandOutput {
         let contacts = self.contacts.lock().unwrap().join(",");
         said(self.network.command(words).env("QUIPU_CONTACTS", contacts))
     }

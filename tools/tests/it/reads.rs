@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::organisations;
 use crate::run::network::Network;
-use crate::run::{Said, said, text};
+use crate::run::{CommandOutput, said, text};
 
 fn put(network: &Network, key: &[u8], value: &str) -> Value {
     let (key, value) = (hex::encode(key), hex::encode(value));
@@ -48,7 +48,7 @@ fn get(node: &Value, path: &str, status: u16) -> Value {
 }
 
 /// Runs `quipu` with arguments that a shell splits.
-fn in_shell(network: &Network, arguments: &str) -> Said {
+fn in_shell(network: &Network, arguments: &str) -> CommandOutput {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("\"$0\" {arguments}"), env!("CARGO_BIN_EXE_quipu")]);
     shell.env("QUIPU_NETWORK", network.dir());
@@ -87,7 +87,7 @@ fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
         let counts = (0..).take_while(|_| !done.load(Ordering::Relaxed));
         counts.for_each(|count: u32| drop(network.quipu(&["tx", "put", key, &count.to_string()])));
     };
-    let scans: Vec<Said> = std::thread::scope(|scope| {
+    let scans: Vec<CommandOutput> = std::thread::scope(|scope| {
         let _writers = ["a", "z"].map(|key| scope.spawn(move || write(key)));
         let scans = (0..4).map(|_| network.quipu(&["scan", "--timeout", "60s"])).collect();
         done.store(true, Ordering::Relaxed);

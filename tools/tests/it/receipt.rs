@@ -1,9 +1,9 @@
 //! Receipts and evidence from a real network, verified offline with only the genesis.
 
-use crate::lie;
-
-use crate::run::{Said, command, node_program, quipu, quipu_json, said, text};
 use serde_json::{Value, json};
+
+use crate::lie;
+use crate::run::{CommandOutput, command, node_program, quipu, quipu_json, said, text};
 
 /// Three nodes in a folder, and a reader in another one who has only what was handed over.
 struct Parties {
@@ -23,7 +23,7 @@ impl Parties {
     }
 
     /// `quipu` for the network.
-    fn quipu(&self, words: &[&str]) -> Said {
+    fn quipu(&self, words: &[&str]) -> CommandOutput {
         let mut command = command(self.network.path(), &[&["--output", "json"], words].concat());
         command
             .env("QUIPU_NETWORK", self.network.path())
@@ -44,7 +44,7 @@ impl Parties {
     }
 
     /// What the reader finds.
-    fn verify(&self, file: &str, more: &[&str]) -> Said {
+    fn verify(&self, file: &str, more: &[&str]) -> CommandOutput {
         let words = ["receipt", "verify", file, "--genesis", "genesis.toml"];
         quipu_json(self.reader.path(), &[&words[..], more].concat())
     }

@@ -3,9 +3,10 @@
 
 use std::process::Command;
 
+use serde_json::{Value, json};
+
 use crate::organisations::Network;
 use crate::run::text;
-use serde_json::{Value, json};
 
 /// Writes until nobody acknowledges any more; gives the height of each write that was, in order.
 fn write(network: &Network) -> Vec<u64> {
@@ -30,7 +31,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     assert!(refused.err.contains("in use"), "{}", refused.err);
     network.stop("city");
     let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
-    assert!(refused.err.contains("3 of 3 voters are there"), "{}", refused.err);
+    assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
     network.start("city");
 
     let written = std::thread::scope(|scope| {
@@ -51,7 +52,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
         .expect(0)
         .out;
     println!("{stand}");
-    assert!(stand.contains("acme\tdoes not answer") && stand.contains("bank\tdoes not answer"));
+    assert!(stand.contains("acme\tdoes not respond") && stand.contains("bank\tdoes not respond"));
     let go_on = ["recover", "--dir", "city", "--signed", "go-on"];
     let refused = network.daemon(&go_on).expect(1);
     assert!(refused.err.contains("0 approvals, 2 are needed"), "{}", refused.err);
@@ -141,7 +142,7 @@ fn another_node_that_is_left_follows_the_survivor() {
     );
     let request = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "east"];
     let stand = network.daemon(&request).expect(0).out;
-    assert!(stand.contains("east\tanswers, ends with block"), "{stand}");
+    assert!(stand.contains("east\treachable, its tip is block"), "{stand}");
     go_on(&mut network, "dune");
     network.until(&["tx", "put", "after", "value"]);
     network.change(&["node", "promote", "east"]);

@@ -5,20 +5,20 @@ use std::fs::{self, File};
 use serde_json::{Value, json};
 
 use crate::run::network::Network;
-use crate::run::{Said, quipu_json, said, text};
+use crate::run::{CommandOutput, quipu_json, said, text};
 
 /// Runs `quipu` with JSON output. Arguments are split at spaces.
-fn run(network: &Network, line: &str) -> Said {
+fn run(network: &Network, line: &str) -> CommandOutput {
     network.quipu(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Like [`run`], with text output.
-fn run_text(network: &Network, line: &str) -> Said {
+fn run_text(network: &Network, line: &str) -> CommandOutput {
     said(&mut network.plain(&line.split(' ').collect::<Vec<_>>()))
 }
 
 /// Runs `tx apply -` with these operations on standard input.
-fn apply(network: &Network, operations: &Value) -> Said {
+fn apply(network: &Network, operations: &Value) -> CommandOutput {
     fs::write(network.path("operations.json"), operations.to_string()).unwrap();
     let input = File::open(network.path("operations.json")).unwrap();
     said(network.command(&["tx", "apply", "-"]).stdin(input))
@@ -151,7 +151,7 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect() {
     let hash = "sha256:cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
     fs::write(network.path("original"), "a".repeat(1_000_000)).unwrap();
     fs::write(network.path("changed"), "a".repeat(999_999) + "b").unwrap();
-    let verify = |executed: Said, file: &str| {
+    let verify = |executed: CommandOutput, file: &str| {
         let id = text(&executed.json()["id"]);
         run(&network, &format!("receipt get {id} --out receipt")).expect(0);
         run(

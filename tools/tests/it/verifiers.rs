@@ -1,12 +1,11 @@
 //! The independent verifier, `tools/verifiers/verify.py`, run on the output of a real network.
 
-use crate::lie;
-
 use std::path::Path;
 use std::process::Command;
 
+use crate::lie;
 use crate::run::web::python_is_there;
-use crate::run::{Said, command, node_program, said, text};
+use crate::run::{CommandOutput, command, node_program, said, text};
 
 /// Three nodes in a folder.
 struct Network(tempfile::TempDir);
@@ -18,7 +17,7 @@ impl Network {
         network
     }
 
-    fn quipu(&self, words: &[&str]) -> Said {
+    fn quipu(&self, words: &[&str]) -> CommandOutput {
         let mut command = command(self.0.path(), &[&["--output", "json"], words].concat());
         command
             .env("QUIPU_NETWORK", self.0.path())
@@ -27,7 +26,7 @@ impl Network {
     }
 
     /// What the other program says of a file.
-    fn verify(&self, words: &[&str]) -> Said {
+    fn verify(&self, words: &[&str]) -> CommandOutput {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
         let mut python = Command::new("python3");
         python

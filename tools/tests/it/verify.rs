@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
-use crate::run::{Said, command, node_program, said, text};
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_crypto::key_file;
 use quipu_ledger::block::Block;
 use quipu_ledger::evidence::Evidence;
 use quipu_ledger::store::{LogChange, Store};
 use serde_json::Value;
+
+use crate::run::{CommandOutput, command, node_program, said, text};
 
 /// A network of three in the folder `net` of another one, in which all is run.
 struct Network {
@@ -26,7 +27,7 @@ impl Network {
         network
     }
 
-    fn quipu(&self, words: &[&str]) -> Said {
+    fn quipu(&self, words: &[&str]) -> CommandOutput {
         let mut command = command(self.dir.path(), &[&["--output", "json"], words].concat());
         said(
             command
@@ -36,7 +37,7 @@ impl Network {
     }
 
     /// `verify`, with the genesis.
-    fn verify(&self, words: &[&str]) -> Said {
+    fn verify(&self, words: &[&str]) -> CommandOutput {
         self.quipu(&[&["verify", "--genesis", "net/genesis.toml"], words].concat())
     }
 

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Said, node_program, said};
+use super::{CommandOutput, node_program, said};
 
 /// Runs `quipu-node` with `words`, in `dir`.
-pub(crate) fn daemon(dir: &Path, words: &[&str]) -> Said {
+pub(crate) fn daemon(dir: &Path, words: &[&str]) -> CommandOutput {
     said(Command::new(node_program()).args(words).current_dir(dir))
 }
 

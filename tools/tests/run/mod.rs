@@ -19,13 +19,13 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 /// The exit code and output of a finished command.
-pub(crate) struct Said {
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
-impl Said {
+impl CommandOutput {
     #[track_caller]
     pub(crate) fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, Some(code), "stdout: {}\nstderr: {}", self.out, self.err);
@@ -81,13 +81,13 @@ pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
 }
 
 /// Runs `quipu` with `words`.
-pub(crate) fn quipu(dir: &Path, words: &[impl AsRef<OsStr>]) -> Said {
+pub(crate) fn quipu(dir: &Path, words: &[impl AsRef<OsStr>]) -> CommandOutput {
     said(&mut command(dir, words))
 }
 
-pub(crate) fn said(command: &mut Command) -> Said {
+pub(crate) fn said(command: &mut Command) -> CommandOutput {
     let output = command.output().unwrap();
-    Said {
+    CommandOutput {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),
@@ -95,7 +95,7 @@ pub(crate) fn said(command: &mut Command) -> Said {
 }
 
 /// The same with `--output json`.
-pub(crate) fn quipu_json(dir: &Path, words: &[&str]) -> Said {
+pub(crate) fn quipu_json(dir: &Path, words: &[&str]) -> CommandOutput {
     quipu(dir, &[&["--output", "json"], words].concat())
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{Said, command, node_program, said, text};
+use super::{CommandOutput, command, node_program, said, text};
 
 /// The folder of a development network.
 pub(crate) struct Network(tempfile::TempDir);
@@ -37,7 +37,7 @@ impl Network {
     }
 
     /// `quipu` for this network, in JSON.
-    pub(crate) fn quipu(&self, words: &[&str]) -> Said {
+    pub(crate) fn quipu(&self, words: &[&str]) -> CommandOutput {
         said(&mut self.command(words))
     }
 

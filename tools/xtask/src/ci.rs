@@ -196,7 +196,7 @@ impl Suite<'_> {
     /// The end-to-end checks mostly wait for nodes, so clippy and rustdoc run meanwhile, at the lowest priority.
     fn end_to_end_beside_rust_lints(&mut self) -> anyhow::Result<()> {
         let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
-        let mut doc = self.cargo("doc --no-deps --workspace --release");
+        let mut doc = self.cargo("doc --no-deps --workspace --release --document-private-items");
         doc.env("RUSTDOCFLAGS", "-D warnings");
         // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
         let client = self.cargo("check --package quipu-client --examples --release");

@@ -72,7 +72,7 @@ impl Wanted {
 }
 
 /// The options of one run.
-pub struct Wish {
+pub struct SearchOptions {
     pub seed: u64,
     /// Its length, simulated ms.
     pub ms: u64,
@@ -89,10 +89,10 @@ pub struct Wish {
 }
 
 /// Parses the command line and runs the seeds. `name` is the `--participant` value in the printed replay command.
-pub fn hunt(name: &str, run: &(dyn Fn(Wish) -> RunReport + Sync)) -> ExitCode {
+pub fn hunt(name: &str, run: &(dyn Fn(SearchOptions) -> RunReport + Sync)) -> ExitCode {
     let wanted = Wanted::from(std::env::args().skip(1));
     let one_in = |many: u64, seed: u64| many > 0 && seed % many == 3 % many;
-    let wish = |seed: u64, trace| Wish {
+    let wish = |seed: u64, trace| SearchOptions {
         seed,
         ms: wanted.seconds * 1000,
         frail_disks: one_in(wanted.frail_disks, seed),

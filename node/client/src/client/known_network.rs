@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_ledger::atomic_file::{self, Durability, WriteOptions};
+use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
@@ -274,7 +274,7 @@ fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     let temporary = file.with_extension(format!("{}.new", std::process::id()));
     let options = WriteOptions {
-        durability: Durability::None,
+        durability: SyncMode::None,
         temporary: Some(&temporary),
         ..WriteOptions::default()
     };

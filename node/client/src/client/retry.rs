@@ -252,7 +252,7 @@ impl<'a> RetryState<'a> {
     fn describe_attempts(&self) -> Vec<String> {
         let describe = |(node, state): &(&Endpoint, NodeAttemptState)| {
             let what = match state {
-                NodeAttemptState::Untried => "not tried before the deadline".to_owned(),
+                NodeAttemptState::Untried => "the deadline passed before it was contacted".to_owned(),
                 NodeAttemptState::Unreachable(detail)
                 | NodeAttemptState::KeyMismatch(detail)
                 | NodeAttemptState::Unavailable(detail) => detail.clone(),

@@ -74,10 +74,10 @@ impl FailedCheck {
 
 /// The health checks of this process. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Health(Arc<Inner>);
+pub struct Health(Arc<HealthInner>);
 
 #[derive(Default)]
-struct Inner {
+struct HealthInner {
     /// Unset while the node is starting.
     running: OnceLock<NodeHandles>,
     /// The time and result of the last lag check.

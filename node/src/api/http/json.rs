@@ -37,7 +37,8 @@ pub(super) enum Text {
 
 /// The position of a transaction in the chain. It is also the version of the values that the transaction wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(super) struct Place {
+#[schema(as = Place)]
+pub(super) struct TransactionPosition {
     /// The height of the block.
     pub(super) height: Number,
     /// The index of the transaction in the block.
@@ -133,7 +134,7 @@ impl From<&[u8]> for Text {
     }
 }
 
-impl From<Version> for Place {
+impl From<Version> for TransactionPosition {
     fn from(version: Version) -> Self {
         Self {
             height: version.height.into(),

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use super::json::{Place, Text};
+use super::json::{Text, TransactionPosition};
 
 /// Maximum number of operations that a history entry lists.
 const MAX_OUTLINES: usize = 20;
@@ -37,7 +37,7 @@ pub(super) enum ConditionView {
     /// The key has a value.
     Present,
     /// The key's value has this version.
-    Version(Place),
+    Version(TransactionPosition),
     /// The key has this value.
     Value(Text),
 }
@@ -77,7 +77,7 @@ enum ConditionOutline {
     /// The key has a value.
     Present,
     /// The key's value has this version.
-    Version(Place),
+    Version(TransactionPosition),
     /// The key has a specific value. It is always null here; get the transaction to see it.
     Value(Option<Text>),
 }

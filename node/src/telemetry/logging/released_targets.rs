@@ -3,6 +3,8 @@
 //! The target of a log line is its module path, so a filter such as `quipu_node::http=debug` would stop matching when
 //! that module moves. If you move a module that logs, add a row to [`MOVED`].
 
+use tracing_subscriber::filter::LevelFilter;
+
 /// The former and the current path of each module that logs and has moved.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
@@ -46,37 +48,35 @@ const MOVED: &[(&str, &str)] = &[
     ("quipu_node::suppliers::outside", "quipu_node::sync::environment"),
 ];
 
-/// Returns `filter` with a further directive for each moved module that it selects by the module's former path.
-///
-/// As in `EnvFilter`, a directive applies to every target that starts with its own, and the longest one wins. A
-/// directive that names a current path takes precedence over those with former paths.
+/// Returns `filter` with a further directive for each moved module, which sets the level that the module gets by either
+/// of its paths. As in `EnvFilter`, a directive applies to every target that starts with its own, and the longest wins.
 pub(super) fn with_current_paths(filter: &str) -> String {
-    // Each directive as its target and the rest: `target[span{field=value}]=level`.
-    let mut directives: Vec<(&str, &str)> = filter
-        .split(',')
-        .map(str::trim)
-        .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())))
-        .collect();
-    // Of two directives for the same target, `EnvFilter` keeps the later one.
-    directives.sort_by_key(|(target, _)| target.len());
+    let directives: Vec<(&str, String)> = filter.split(',').filter_map(split_directive).collect();
     let mut translated = filter.to_owned();
     for (former, current) in MOVED {
-        let selects_only =
-            |path: &str, other: &str, target: &str| path.starts_with(target) && !other.starts_with(target);
-        if directives
+        let applies = |(target, _): &&(&str, String)| former.starts_with(target) || current.starts_with(target);
+        let (spans, levels): (Vec<_>, Vec<_>) = directives
             .iter()
-            .any(|(target, _)| selects_only(current, former, target))
-        {
-            continue;
-        }
-        for (_, rest) in directives
-            .iter()
-            .filter(|(target, _)| selects_only(former, current, target))
-        {
+            .filter(applies)
+            .partition(|(_, rest)| rest.starts_with('['));
+        // Always set, or the module would inherit the directive of a parent that it did not have before.
+        let level = levels.into_iter().max_by_key(|(target, _)| target.len());
+        translated.extend([",", current, level.map_or("=off", |(_, rest)| rest)]);
+        for (_, rest) in spans.into_iter().filter(|(target, _)| !current.starts_with(target)) {
             translated.extend([",", current, rest]);
         }
     }
     translated
+}
+
+/// Splits `target[span{field=value}]=level` after the target. Every part is optional.
+fn split_directive(directive: &str) -> Option<(&str, String)> {
+    let directive = Some(directive.trim()).filter(|directive| !directive.is_empty())?;
+    if directive.parse::<LevelFilter>().is_ok() {
+        return Some(("", format!("={directive}")));
+    }
+    let (target, rest) = directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len()));
+    Some((target, rest.to_owned()))
 }
 
 #[cfg(test)]
@@ -123,6 +123,15 @@ mod tests {
         ] {
             assert_eq!(debug_lines(filter), expected, "{filter}");
         }
+    }
+
+    #[test]
+    fn a_module_does_not_inherit_from_a_parent_that_it_did_not_have() {
+        let subscriber = tracing_subscriber::registry().with(parse_filter("info,quipu_node::run=off").unwrap());
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(!enabled!(target: "quipu_node::event_loop", Level::ERROR));
+            assert!(enabled!(target: "quipu_node::event_loop::peer_inbound", Level::ERROR));
+        });
     }
 
     #[test]

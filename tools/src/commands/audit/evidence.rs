@@ -25,7 +25,7 @@ use crate::session::offline::OfflineArgs;
 
 /// Verify evidence that a node has misbehaved, or evidence of why a node has stopped.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Evidence {
+pub(crate) enum EvidenceCommand {
     /// Verify an evidence file offline and show who signed what.
     ///
     /// Nodes store evidence in their directories: `evidence-*` files against a node that misbehaved, and
@@ -46,7 +46,7 @@ pub(crate) struct Verify {
     copy: Option<PathBuf>,
 }
 
-impl Evidence {
+impl EvidenceCommand {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         let Self::Verify(command) = self;
         command.run(output)

@@ -40,7 +40,7 @@ impl Import {
         if self.dir.is_file() {
             return Err(exists_error());
         }
-        let staging = Staging::begin(&self.dir).map_err(create_error)?;
+        let staging = Staging::create(&self.dir).map_err(create_error)?;
         if !staging.is_vacant(&[]).map_err(create_error)? {
             return Err(exists_error());
         }

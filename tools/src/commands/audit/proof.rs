@@ -27,7 +27,7 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Verify state proofs, which prove a key's value or its absence to third parties.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Proof {
+pub(crate) enum ProofCommand {
     /// Verify a state proof offline.
     ///
     /// Checks a file written by `quipu get` or `quipu scan` with --proof --out, using only the genesis. Prints the
@@ -70,7 +70,7 @@ pub(crate) struct ProvenRead {
     bytes: usize,
 }
 
-impl Proof {
+impl ProofCommand {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         let Self::Verify(command) = self;
         command.run(output)

@@ -19,7 +19,7 @@ use crate::rpc::certification;
 
 /// Get and verify receipts, which prove a transaction to third parties offline.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Receipt {
+pub(crate) enum ReceiptCommand {
     /// Fetch the receipt of a transaction and write it to a file.
     ///
     /// A receipt proves that the transaction was executed, and with what outcome, to anyone who has the genesis. Waits
@@ -34,7 +34,7 @@ pub(crate) enum Receipt {
     Verify(verify::Verify),
 }
 
-impl Receipt {
+impl ReceiptCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Get(command) => command.run(global, output),

@@ -15,7 +15,7 @@ use crate::session::{READ_TIMEOUT, Session};
 
 /// Inspect blocks.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Block {
+pub(crate) enum BlockCommand {
     /// Show a block and its transactions.
     ///
     /// Prints the header, then one line per transaction with its position, id, outcome, sender and operations. Exits
@@ -31,7 +31,7 @@ pub(crate) struct Show {
     identity: IdentityArgs,
 }
 
-impl Block {
+impl BlockCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Show(show) => show.run(global, output),

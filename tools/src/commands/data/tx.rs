@@ -28,7 +28,7 @@ use crate::rpc::block::failure_reason;
 
 /// Create, send and look up transactions.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Tx {
+pub(crate) enum TxCommand {
     /// Set a key to a value.
     ///
     /// Signs one transaction with a member's key, sends it and waits until it is executed. Prints its id, height,
@@ -68,7 +68,7 @@ pub(crate) enum Tx {
     Show(show::Show),
 }
 
-impl Tx {
+impl TxCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Put(command) => command.run(global, output),

@@ -24,7 +24,7 @@ const PUBLIC_FILE: &str = "node.pub.toml";
 /// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
 pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<ReservedPort>, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
-    let staging = Staging::begin(dir).map_err(failed)?;
+    let staging = Staging::create(dir).map_err(failed)?;
     let names = (1..=nodes)
         .map(node_name)
         .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);

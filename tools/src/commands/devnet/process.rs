@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quipu_ledger::atomic_file::{self, Durability, WriteOptions};
+use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -130,7 +130,7 @@ impl SpawnedNode {
         // is empty and matches no process.
         let fingerprint = process_fingerprint(pid).unwrap_or_default();
         let options = WriteOptions {
-            durability: Durability::None,
+            durability: SyncMode::None,
             ..WriteOptions::default()
         };
         atomic_file::write(pid_file, format!("{pid} {fingerprint}\n").as_bytes(), options)

@@ -18,12 +18,12 @@ use crate::session::passphrase;
 
 /// Build a signed genesis from the organisations' public files (the genesis ceremony).
 #[derive(Debug, Subcommand)]
-pub(crate) enum Genesis {
+pub(crate) enum GenesisCommand {
     /// Write an organisation's public file.
     ///
     /// The file lists the organisation's administrator key, members and nodes, and contains no secrets. It is the input
     /// to `quipu genesis new`, or to `quipu organisation add` on a running network.
-    Organisation(organisation::Organisation),
+    Organisation(organisation::OrganisationArgs),
     /// Assemble the organisations' public files into an unsigned genesis.
     ///
     /// Writes the genesis file and prints the network id. The same files, options and --time always give the same id.
@@ -60,7 +60,7 @@ pub(crate) struct Check {
     file: PathBuf,
 }
 
-impl Genesis {
+impl GenesisCommand {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         match self {
             Self::Organisation(organisation) => organisation.run(output),

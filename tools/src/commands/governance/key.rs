@@ -15,7 +15,7 @@ use crate::session::passphrase;
 
 /// Generate and inspect keys.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Key {
+pub(crate) enum KeyCommand {
     /// Generate an Ed25519 key and print its public key.
     ///
     /// Writes the private key to a new file that only you can read. Give the public key to an administrator to be added
@@ -43,7 +43,7 @@ pub(crate) struct Show {
     file: PathBuf,
 }
 
-impl Key {
+impl KeyCommand {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
         match self {
             Self::Generate(generate) => generate.run(output),

@@ -24,7 +24,7 @@ use crate::session::passphrase;
 
 /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Member {
+pub(crate) enum MemberCommand {
     /// List the members with their organisations, roles and keys.
     List(List),
     /// Add a member, or all members in a file, allowing them to send transactions.
@@ -114,7 +114,7 @@ pub(crate) struct Rotate {
     asking: ChangeArgs,
 }
 
-impl Member {
+impl MemberCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

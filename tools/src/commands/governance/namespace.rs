@@ -21,7 +21,7 @@ use crate::session::READ_TIMEOUT;
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Namespace {
+pub(crate) enum NamespaceCommand {
     /// List the namespaces and who may write to each.
     List(List),
     /// Add a namespace.
@@ -66,7 +66,7 @@ pub(crate) struct Remove {
     asking: ChangeArgs,
 }
 
-impl Namespace {
+impl NamespaceCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

@@ -21,7 +21,7 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Node {
+pub(crate) enum NodeCommand {
     /// List the nodes with their slots, roles, organisations, addresses and keys.
     List(List),
     /// Add nodes as learners, which replicate the chain but do not vote.
@@ -99,7 +99,7 @@ pub(crate) struct Transfer {
     approving: ApprovalArgs,
 }
 
-impl Node {
+impl NodeCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

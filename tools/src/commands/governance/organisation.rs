@@ -19,7 +19,7 @@ use crate::session::passphrase;
 
 /// Manage organisations: list, add, remove, replace an administrator's key.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Organisation {
+pub(crate) enum OrganisationCommand {
     /// List the organisations with their administrator keys, members and nodes.
     List(List),
     /// Add an organisation with its members and nodes.
@@ -90,7 +90,7 @@ impl ThresholdArgs {
     }
 }
 
-impl Organisation {
+impl OrganisationCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

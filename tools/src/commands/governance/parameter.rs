@@ -17,7 +17,7 @@ use crate::rpc::membership::FetchedMembership;
 
 /// Show and set the network's parameters, such as the number of approvals that a change needs.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Parameter {
+pub(crate) enum ParameterCommand {
     /// List the parameters with their current values and allowed ranges.
     List(List),
     /// Set a parameter.
@@ -63,7 +63,7 @@ enum ParameterName {
     StateProofs,
 }
 
-impl Parameter {
+impl ParameterCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

@@ -21,7 +21,7 @@ use crate::session::{SUBMIT_TIMEOUT, Session};
 
 /// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Request {
+pub(crate) enum RequestCommand {
     /// Show what a request changes and who has approved it.
     ///
     /// Also prints its expiry, the number of approvals needed, and warnings about its consequences. Works offline.
@@ -59,7 +59,7 @@ pub(crate) struct Send {
     identity: IdentityArgs,
 }
 
-impl Request {
+impl RequestCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Show(show) if is_recovery(&show.file) => print_request::<SignedRecovery>(&show.file, output),

@@ -17,7 +17,7 @@ use crate::output::Output;
 
 /// Back up running nodes, verify backups, and restore them as new nodes.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Backup {
+pub(crate) enum BackupCommand {
     /// Back up a running node.
     ///
     /// The node writes the backup on its own machine, in the directory set in its configuration. Needs the
@@ -44,7 +44,7 @@ pub(crate) struct Verify {
     check: VerifyOptionArgs,
 }
 
-impl Backup {
+impl BackupCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Create(args) => args.run(global, output),

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::run::daemon::{self, Daemon};
-use crate::run::{Said, command, said};
+use crate::run::{CommandOutput, command, said};
 
 /// The timeout for anything that must happen.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -78,7 +78,7 @@ impl Network {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn quipu(&self, words: &[&str]) -> Said {
+    pub(crate) fn quipu(&self, words: &[&str]) -> CommandOutput {
         let mut command = command(self.dir.path(), &[&["--output", "json"], words].concat());
         command
             .env("QUIPU_NETWORK", "genesis.toml")
@@ -87,7 +87,7 @@ impl Network {
         said(&mut command)
     }
 
-    pub(crate) fn daemon(&self, words: &[&str]) -> Said {
+    pub(crate) fn daemon(&self, words: &[&str]) -> CommandOutput {
         daemon::daemon(self.dir.path(), words)
     }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::run::daemon::{daemon, free_address};
-use crate::run::{Said, command, node_program, quipu, said, text};
+use crate::run::{CommandOutput, command, node_program, quipu, said, text};
 
 /// Environment variables of a process.
 pub(crate) type Variables = Vec<(&'static str, String)>;
@@ -147,7 +147,7 @@ impl Site {
     }
 
     /// Runs `quipu` for this network, in JSON. `line` is split at spaces.
-    pub(crate) fn quipu(&self, line: &str) -> Said {
+    pub(crate) fn quipu(&self, line: &str) -> CommandOutput {
         let mut command = command(self.dir(), &line.split(' ').collect::<Vec<_>>());
         command.env("QUIPU_NETWORK", self.dir()).env("QUIPU_OUTPUT", "json");
         said(command.envs(self.variables.clone()))

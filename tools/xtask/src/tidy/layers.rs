@@ -39,7 +39,7 @@ const LAYERS: &[Layers] = &[
             "network telemetry",
             "config",
             "limits",
-            "protocol queue clock priority",
+            "protocol queue clock priority help_examples",
         ],
     },
     Layers {

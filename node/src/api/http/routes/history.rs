@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use super::state::{not_executed, unexpected_response};
 use crate::api::http::block_cache::{CachedBlock, SenderNames};
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Digest, Number, Place, Text, format_version, parse_version};
+use crate::api::http::json::{Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
 use crate::api::http::problem::Problem;
@@ -36,7 +36,7 @@ pub(in crate::api::http) struct WritingView {
     /// The value; null if the transaction deleted the key.
     value: Option<Text>,
     deleted: bool,
-    version: Place,
+    version: TransactionPosition,
     /// The id of the transaction.
     id: Digest,
     #[serde(flatten)]

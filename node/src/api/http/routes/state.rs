@@ -14,7 +14,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Number, Place, Text};
+use crate::api::http::json::{Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
@@ -27,7 +27,7 @@ pub(in crate::api::http) struct EntryView {
     key: Text,
     value: Text,
     /// The position of the transaction that wrote the value.
-    version: Place,
+    version: TransactionPosition,
 }
 
 /// A value, and the height at which it was read.

@@ -15,7 +15,7 @@ use crate::session::passphrase::public_key;
 
 /// Write an organisation's public file, for the genesis or `organisation add`: its administrator, members and nodes.
 #[derive(Args, Debug)]
-pub(crate) struct Organisation {
+pub(crate) struct OrganisationArgs {
     /// The organisation's name, unique in the network.
     name: String,
     /// The administrator's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
@@ -36,7 +36,7 @@ pub(crate) struct Organisation {
     out: PathBuf,
 }
 
-impl Organisation {
+impl OrganisationArgs {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let mut file = OrganisationFile::new(&self.name, public_key(&self.administrator)?);
         for member in &self.members {

@@ -115,7 +115,7 @@ fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &
 
 /// Why a row is not a member. The message completes the sentence "line N ...".
 #[derive(Debug, thiserror::Error)]
-enum RowError {
+enum MemberRowError {
     #[error("is not a JSON object: {0}")]
     NotAnObject(serde_json::Error),
     #[error("has the field {}; only name, key, roles and organisation are known", quoted(.0))]
@@ -141,23 +141,24 @@ enum RowError {
 }
 
 /// Parses one row.
-fn read_member(row: Row, dir: &Path) -> Result<Member, RowError> {
+fn read_member(row: Row, dir: &Path) -> Result<Member, MemberRowError> {
     let mut fields = read_fields(row)?;
     let mut take = |field| fields.remove(field).unwrap_or_default();
     let name = take("name");
-    check_name(&name).map_err(RowError::Name)?;
+    check_name(&name).map_err(MemberRowError::Name)?;
     Ok(Member {
         name,
         key: read_key(&take("key"), dir)?,
         organisation: take("organisation"),
-        roles: read_roles(&take("roles")).map_err(RowError::Roles)?,
+        roles: read_roles(&take("roles")).map_err(MemberRowError::Roles)?,
     })
 }
 
 /// The row's values without surrounding white space. An unknown field is refused: if a misspelt `organisation` were
 /// ignored, the members would get the rights of the default organisation.
-fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
-    let object: BTreeMap<String, Value> = serde_json::from_str(&row.into_json()).map_err(RowError::NotAnObject)?;
+fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, MemberRowError> {
+    let object: BTreeMap<String, Value> =
+        serde_json::from_str(&row.into_json()).map_err(MemberRowError::NotAnObject)?;
     let mut fields = BTreeMap::new();
     for (name, value) in object {
         let field = match name.trim().to_lowercase().as_str() {
@@ -165,7 +166,7 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
             "key" => "key",
             "roles" | "role" => "roles",
             "organisation" | "organization" => "organisation",
-            _ => return Err(RowError::UnknownField(name)),
+            _ => return Err(MemberRowError::UnknownField(name)),
         };
         let text = match &value {
             Value::Null => Some(String::new()),
@@ -176,9 +177,9 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
             other => other.as_str().map(|text| text.trim().to_owned()),
         };
         let text = text.filter(|text| text.len() <= MAX_FIELD_BYTES);
-        let text = text.ok_or(RowError::NotText(field))?;
+        let text = text.ok_or(MemberRowError::NotText(field))?;
         if fields.insert(field, text).is_some() {
-            return Err(RowError::RepeatedField(field));
+            return Err(MemberRowError::RepeatedField(field));
         }
     }
     Ok(fields)
@@ -186,19 +187,19 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, RowError> {
 
 /// Reads hex digits or a public key file. The members file may come from another party, so it is not allowed to refer
 /// to a private key.
-fn read_key(text: &str, dir: &Path) -> Result<PublicKey, RowError> {
+fn read_key(text: &str, dir: &Path) -> Result<PublicKey, MemberRowError> {
     let path = dir.join(text);
     let key = match text.to_ascii_lowercase().parse::<PublicKey>() {
         Ok(key) => key,
-        Err(_) if text.is_empty() => return Err(RowError::NoKey),
+        Err(_) if text.is_empty() => return Err(MemberRowError::NoKey),
         Err(_) if !path.is_file() => {
-            return Err(RowError::UnknownKey(text.to_owned()));
+            return Err(MemberRowError::UnknownKey(text.to_owned()));
         }
         Err(_) => key_file::read_public(&path)
-            .map_err(RowError::KeyFile)?
-            .ok_or_else(|| RowError::PrivateKey(text.to_owned()))?,
+            .map_err(MemberRowError::KeyFile)?
+            .ok_or_else(|| MemberRowError::PrivateKey(text.to_owned()))?,
     };
-    key.check_enrolment().map_err(RowError::UnusableKey)?;
+    key.check_enrolment().map_err(MemberRowError::UnusableKey)?;
     Ok(key)
 }
 

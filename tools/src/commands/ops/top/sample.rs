@@ -25,7 +25,7 @@ pub(super) const RATE_HISTORY_LEN: usize = 240;
 #[derive(Clone, Debug, Default)]
 pub(super) struct TopView {
     pub(super) network: String,
-    pub(super) nodes: Vec<NodeView>,
+    pub(super) nodes: Vec<TopNodeView>,
     /// Transactions executed per second, one value per poll, newest last.
     pub(super) rates: VecDeque<u64>,
     /// The leader's pipeline stages, in the order in which a transaction passes through them.
@@ -34,7 +34,7 @@ pub(super) struct TopView {
 
 /// One node's row. `status` and `activity` are `None` if the node did not respond.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NodeView {
+pub(super) struct TopNodeView {
     pub(super) name: String,
     pub(super) status: Option<NodeStatus>,
     pub(super) activity: Option<NodeActivity>,
@@ -95,9 +95,9 @@ impl NodeSampler {
         let requests: Vec<_> = requests.collect();
         let (mut nodes, mut stages, mut leader_term) = (Vec::new(), Vec::new(), Term::default());
         for (node, responses) in self.membership.nodes.iter().zip(requests) {
-            let mut view = NodeView {
+            let mut view = TopNodeView {
                 name: node.name.clone(),
-                ..NodeView::default()
+                ..TopNodeView::default()
             };
             if let Ok((status, metrics)) = responses.await {
                 if let Ok(ResponseBody::Status(status)) = status {

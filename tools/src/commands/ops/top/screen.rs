@@ -7,7 +7,7 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Row, Sparkline, Table, Widget as _};
 
-use super::sample::{NodeView, TopView};
+use super::sample::{TopNodeView, TopView};
 
 /// Width of the text output in columns.
 const WIDTH: u16 = 118;
@@ -92,7 +92,7 @@ fn title(view: &TopView) -> Line<'static> {
             format!("network {network}  "),
             Style::new().add_modifier(Modifier::BOLD),
         ),
-        Span::raw(format!("{leader}  {rate} transactions a second  (q ends)")),
+        Span::raw(format!("{leader}  {rate} transactions a second  (q quits)")),
     ])
 }
 
@@ -103,7 +103,7 @@ fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'
     Table::new(rows, widths).header(head).column_spacing(1)
 }
 
-fn row(node: &NodeView, highest: u64) -> Row<'static> {
+fn row(node: &TopNodeView, highest: u64) -> Row<'static> {
     let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
     let of_activity = |field: &dyn Fn(&super::sample::NodeActivity) -> String| {
         node.activity.as_ref().map_or_else(|| "-".to_owned(), field)
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
     use crate::commands::ops::top::sample::{NodeActivity, StageView};
 
-    fn node(slot: u32, role: &str, executed: u64) -> NodeView {
+    fn node(slot: u32, role: &str, executed: u64) -> TopNodeView {
         let mut status = NodeStatus {
             network: Default::default(),
             slot: Slot(slot),
@@ -188,7 +188,7 @@ mod tests {
             cpu_percent: 87,
             memory: 300 << 20,
         };
-        NodeView {
+        TopNodeView {
             name: status.name.clone(),
             status: Some(status),
             activity: Some(since),
@@ -197,9 +197,9 @@ mod tests {
 
     #[test]
     fn a_moment_is_drawn_with_every_node_and_where_transactions_wait() {
-        let silent = NodeView {
+        let silent = TopNodeView {
             name: "node3".to_owned(),
-            ..NodeView::default()
+            ..TopNodeView::default()
         };
         let stage = StageView {
             name: "log".to_owned(),

@@ -22,7 +22,7 @@ const MAX_MESSAGE_CHARS: usize = 300;
 
 /// What is wrong with the file. The message follows the name of the file.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ParseError {
+pub(super) enum OperationFileError {
     #[error("is empty")]
     Empty,
     #[error("line {line} is not UTF-8; save the file as UTF-8, and write binary data as {{\"hex\": ...}}")]
@@ -40,10 +40,10 @@ pub(super) enum ParseError {
 }
 
 /// Returns the operations in the file.
-pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, ParseError> {
+pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, OperationFileError> {
     let text = decode(bytes)?;
     if text.trim().is_empty() {
-        return Err(ParseError::Empty);
+        return Err(OperationFileError::Empty);
     }
     let mut list = OperationListVisitor {
         namespace,
@@ -52,7 +52,7 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
     let mut json = serde_json::Deserializer::from_str(&text);
     let parsed = json.deserialize_seq(&mut list);
     let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
-    parsed.map_err(|error| ParseError::Json {
+    parsed.map_err(|error| OperationFileError::Json {
         found: char_at(&text, error.line(), error.column()),
         operation: list.current,
         error,
@@ -61,7 +61,7 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
 
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
 /// the first two shows UTF-16 and its byte order.
-fn decode(bytes: &[u8]) -> Result<String, ParseError> {
+fn decode(bytes: &[u8]) -> Result<String, OperationFileError> {
     let encoding = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
         [0xfe, 0xff, ..] | [0, _, ..] => UTF_16BE,
@@ -69,14 +69,14 @@ fn decode(bytes: &[u8]) -> Result<String, ParseError> {
             let text = str::from_utf8(bytes).map_err(|error| {
                 let valid = bytes.iter().take(error.valid_up_to());
                 let line = valid.filter(|byte| **byte == b'\n').count().saturating_add(1);
-                ParseError::NotUtf8 { line }
+                OperationFileError::NotUtf8 { line }
             })?;
             return Ok(text.trim_start_matches('\u{feff}').to_owned());
         }
     };
     match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
         Some(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        _ => Err(ParseError::UnknownEncoding),
+        _ => Err(OperationFileError::UnknownEncoding),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Adds the examples in `examples.txt` to each command's help and man page.
+//! Adds examples to each command's help and man page. Both programs use it, each with its own `cli/examples.txt`.
 //!
 //! The file has one section per command, headed by the command's full name in brackets. Help and man pages wrap long
 //! lines, which would break a pasted example, so continue a long command with a backslash. The tests check the width.
@@ -6,23 +6,22 @@
 use clap::Command;
 use clap::builder::StyledStr;
 
-const EXAMPLES: &str = include_str!("examples.txt");
-
 /// A builder method for `#[command(...)]`, so that every use of the derived command has the examples.
-pub(super) trait WithExamples {
-    /// Appends the examples to the help of this command and all its subcommands.
-    fn with_examples(self) -> Self;
+pub trait WithExamples {
+    /// Appends the examples in `file` to the help of this command and all its subcommands.
+    #[must_use]
+    fn with_examples(self, file: &str) -> Self;
 }
 
 impl WithExamples for Command {
-    fn with_examples(self) -> Self {
+    fn with_examples(self, file: &str) -> Self {
         let name = self.get_name().to_owned();
-        add_examples(self, &name)
+        add_examples(self, &name, file)
     }
 }
 
-fn add_examples(mut command: Command, name: &str) -> Command {
-    if let Some(examples) = section(name) {
+fn add_examples(mut command: Command, name: &str, file: &str) -> Command {
+    if let Some(examples) = section(file, name) {
         let header = command.get_styles().get_header();
         let examples = examples.replace('\n', "\n  ").replace("\n  \n", "\n\n");
         let examples = format!("{header}Examples:{header:#}\n  {examples}");
@@ -35,12 +34,12 @@ fn add_examples(mut command: Command, name: &str) -> Command {
     }
     command.mut_subcommands(|subcommand| {
         let name = format!("{name} {}", subcommand.get_name());
-        add_examples(subcommand, &name)
+        add_examples(subcommand, &name, file)
     })
 }
 
 /// The examples of the command with this full name, such as `quipu-node config check`.
-fn section(name: &str) -> Option<&'static str> {
-    let (_, rest) = EXAMPLES.split_once(&format!("\n[{name}]\n"))?;
+fn section<'f>(file: &'f str, name: &str) -> Option<&'f str> {
+    let (_, rest) = file.split_once(&format!("\n[{name}]\n"))?;
     rest.split("\n[").next().map(str::trim_end)
 }
