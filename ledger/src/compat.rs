@@ -351,3 +351,14 @@ mod store_methods {
         }
     }
 }
+
+/// These types were unwind-safe in the release, whose locks were the standard library's.
+#[cfg(feature = "store")]
+mod unwind_safety {
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use crate::store::UncachedReader;
+
+    impl UnwindSafe for UncachedReader {}
+    impl RefUnwindSafe for UncachedReader {}
+}

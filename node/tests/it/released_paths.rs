@@ -851,3 +851,19 @@ fn renamed_methods<P: quipu_consensus::simulator::participant::Participant>() {
     let _ = quipu_node::witness::Witness::suspect;
     let _ = quipu_node::witness::Witness::vote;
 }
+
+/// Released types that hold a lock, and that a caller may use inside `catch_unwind`.
+#[expect(dead_code, reason = "meeting the bounds is the test")]
+fn unwind_safe_types() {
+    fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    check::<quipu_ledger::store::Tables>();
+    check::<quipu_node::door::Door>();
+    check::<quipu_node::door::DoorLoad>();
+    check::<quipu_node::door::Inside>();
+    check::<quipu_node::http::Http>();
+    check::<quipu_node::network::ClientCount>();
+    check::<quipu_node::network::Peers>();
+    check::<quipu_node::start::Prepared>();
+    check::<quipu_node::status::SharedStatus>();
+    check::<quipu_node::youngest::Youngest<u8>>();
+}
