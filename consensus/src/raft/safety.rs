@@ -449,9 +449,9 @@ pub trait Rules {
         all_responded || (timed_out && quorum_responded)
     }
 
-    /// Whether to resend `Hello` to a peer that has not responded. Voters are asked again, and so are unknown peers,
-    /// which may have replaced the known voters. In a joint configuration, a node can be both a voter and a learner
-    /// (M-6).
+    /// Whether a starting node resends `Hello` to a connected peer that has not responded. Voters are asked again. So
+    /// are peers outside this node's membership, which may be stale and lack the current voters. In a joint
+    /// configuration, a node can be both a voter and a learner (M-6).
     fn asks_again(&self, is_voter: bool, is_learner: bool) -> bool {
         is_voter || !is_learner
     }

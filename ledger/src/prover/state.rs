@@ -233,7 +233,8 @@ struct StateProofBuilder<'s> {
 }
 
 impl StateProofBuilder<'_> {
-    /// The entries that cover the query, or `None` if the search runs out of steps before it has a result.
+    /// The entries that cover the query, or `None` if finding even one would take more reads of the journal than a
+    /// single proof is allowed.
     fn collect_entries(&self, query: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
         let start_key = query.start_key();
         let is_single_key = matches!(query, StateQuery::Key(_));

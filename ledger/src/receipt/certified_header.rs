@@ -121,7 +121,8 @@ pub struct MembershipBlockProof {
     /// The membership block in wire format.
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
-    /// For a `Final` block, the header that its certificate is for. `None` for any other block.
+    /// The block that ends joint consensus (a `Final` record) carries a certificate; this is the header that it
+    /// certifies. `None` for any other block.
     pub certified: Option<MembershipAnchor>,
 }
 

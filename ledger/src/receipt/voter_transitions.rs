@@ -171,7 +171,9 @@ impl TrustedVoters {
             (Some(block), None) => Ok(block.clone()),
             (None, Some(bytes)) => {
                 let block = Block::decode(bytes).map_err(ReceiptError::Block)?;
-                // A signature here would not be verified, so forbid it. The hash covers everything else.
+                // The receipt supplies the trusted membership block, which is checked by its hash alone. The hash does
+                // not cover the proposer's signature, so a signature would be bytes that anyone could change, and is
+                // forbidden.
                 let is_in_force = block.id() == self.in_force && block.signature().is_none();
                 is_in_force.then_some(block).ok_or_else(not_decided)
             }

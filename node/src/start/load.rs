@@ -93,11 +93,11 @@ pub(super) enum LoadError<E> {
          permissions and the limit on open files"
     )]
     Transient(E),
-    #[error("the executed block is missing")]
+    #[error("the log lacks the last block that the state says was executed")]
     NoExecutedBlock,
-    #[error("a header is missing")]
+    #[error("the log lacks a header below its tip")]
     NoHeader,
-    #[error("the membership block is missing")]
+    #[error("the log lacks the membership block that its tip refers to")]
     NoMembershipBlock,
     #[error(transparent)]
     InvalidTip(BlockValidationError),

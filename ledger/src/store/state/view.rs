@@ -46,7 +46,7 @@ pub struct HistoryItem {
 pub struct FoundTransaction {
     /// The height and position of its first occurrence in the chain.
     pub version: Version,
-    /// The result of that occurrence.
+    /// The result of the transaction's first occurrence in the chain.
     pub result: TransactionResult,
     /// The executed height of the view that answered the lookup.
     pub executed: Height,
