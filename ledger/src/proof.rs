@@ -98,7 +98,7 @@ pub struct EntryInclusion {
     pub path: Vec<Hash>,
 }
 
-/// Evidence of how long a journal entry was active.
+/// Shows up to which height a journal entry was its key's current one, that is, not yet replaced by a later entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryValidity {
     /// The entry is still active under the certified state root.

@@ -272,8 +272,9 @@ impl MessageValidator {
                     .observe_certificate(stored, self.local_tip.id().height, certificate);
             }
             if blocks.is_empty() {
-                // Blocks below the committed tip at startup are not cached, so the append starts at the first block
-                // whose parent is known.
+                // The cache has nothing below the block that was committed when this node started. Such old blocks
+                // cannot be validated and are not needed, so drop them from the append, up to the first one whose
+                // parent is cached.
                 parent = self.find_tip(&block.header().previous);
             }
             let Some(tip) = parent.clone() else {

@@ -1,10 +1,10 @@
 //! Fault injection: the effect of each fault on nodes, disks and links.
 //!
 //! Faults that lose synced data affect only the minority chosen for this seed ([`super::faults::FaultConfig::frail`]).
-//! A data directory is wiped or replaced by an old copy only if every other node outside that minority would detect it,
-//! by having durably recorded the start number that it would announce or a later one. This avoids a known limit of the
-//! engine: a starting node waits only for a quorum, which may not include the only peer that could detect the loss
-//! (D-10).
+//! A data directory is wiped or replaced by an old copy only if every other node outside that minority would detect the
+//! loss. A node counts its starts and announces the count, so a peer detects it if it has durably recorded a count at
+//! least as high. This avoids a known limit of the engine: a starting node waits only for a quorum, which may not
+//! include the only peer that could detect the loss (D-10).
 //!
 //! Rule numbers such as D-10 refer to `docs/consensus.md`.
 

@@ -164,8 +164,9 @@ impl<'s> VoterPath<'s> {
         self.store.certificate(certified)
     }
 
-    /// Binary search for the furthest `Joint` block up to `last` that the verifier can reach in one step, using the
-    /// certificate in its `Final` block. The next change always qualifies, because the trusted voters had to sign it.
+    /// Binary search for the furthest `Joint` block up to `last` that a verifier can skip to: the voters whom it trusts
+    /// must have signed the certificate in that change's `Final` block. The next change always qualifies, because the
+    /// trusted voters had to sign it.
     fn furthest_reachable_change(&self, last: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
         let (mut low, mut high, mut farthest) = (self.in_force, last, None);
         while low < high {

@@ -172,7 +172,7 @@ impl Import {
             let missing = || {
                 Err(CliError::general(
                     "resume",
-                    "the --save file was truncated while it was being read",
+                    "the --save file became shorter while --resume was reading it; does another import use it?",
                 ))
             };
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;

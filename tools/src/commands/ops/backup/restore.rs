@@ -86,7 +86,8 @@ impl Restore {
         });
         let text = format!(
             "node '{}' created in {dir}, with the chain up to block {}\nkey          {}\n\
-                 incarnation  {}\npublic file  {}\nThis is a new node: the other nodes reject it until a membership change \
+                 incarnation  {}\npublic file  {}\n\
+                 This is a new node: the other nodes reject it until a membership change \
                  admits it. Give its public file to the administrators for `quipu node replace`, then start it \
                  like any other node.",
             public.name,
