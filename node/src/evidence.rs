@@ -33,8 +33,7 @@ pub use crate::compat::in_evidence::*;
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::telemetry::status::SharedStatus;
 
-/// How long the thread must be idle before it checks whether a quorum has certified a result that contradicts a pending
-/// header.
+/// How often the thread checks whether a quorum has certified a result that contradicts a pending header.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for such a certificate. It normally comes soon after a new leader is elected, whose blocks carry
 /// the correct execution commitment.
@@ -184,9 +183,10 @@ impl EvidenceFiles {
 
     /// Runs the evidence thread until every sender of candidates is dropped.
     pub fn run(mut self, candidates: &Receiver<EvidenceCandidate>, status: &Arc<SharedStatus>) {
+        let mut recheck_at = Instant::now();
         loop {
             status.set(|node| node.accused = self.accused());
-            let result = match candidates.recv_timeout(RECHECK_INTERVAL) {
+            let result = match receive_until_recheck(candidates, &mut recheck_at) {
                 Ok(candidate) => self.examine(candidate).map(|_| ()),
                 Err(RecvTimeoutError::Timeout) => self.recheck_pending().map(|_| ()),
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -196,6 +196,17 @@ impl EvidenceFiles {
             }
         }
     }
+}
+
+/// Waits for a candidate. Times out when `recheck_at` is reached, even if candidates are waiting, and sets the next
+/// time.
+fn receive_until_recheck<T>(candidates: &Receiver<T>, recheck_at: &mut Instant) -> Result<T, RecvTimeoutError> {
+    let now = Instant::now();
+    let received = match recheck_at.checked_duration_since(now) {
+        Some(left) if !left.is_zero() => candidates.recv_timeout(left),
+        _ => Err(RecvTimeoutError::Timeout),
+    };
+    received.inspect_err(|_| *recheck_at = Instant::now().checked_add(RECHECK_INTERVAL).unwrap_or(now))
 }
 
 /// An error while saving evidence.
@@ -275,5 +286,29 @@ pub(crate) fn save_halt_proof(
     match atomic_file::write(&path, &bytes, options) {
         Ok(()) => format!("The file {} {usage}", path.display()),
         Err(error) => format!("The evidence could not be written: {error}. Details: {conflict:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: only an idle second led to a recheck, so a node that kept misbehaving was never proven wrong.
+    #[test]
+    fn a_steady_stream_of_candidates_does_not_postpone_the_recheck() {
+        let (sender, candidates) = crossbeam_channel::unbounded();
+        sender.send(1).unwrap();
+        let due = Instant::now();
+        let mut recheck_at = due;
+        assert_eq!(
+            receive_until_recheck(&candidates, &mut recheck_at),
+            Err(RecvTimeoutError::Timeout)
+        );
+        assert!(recheck_at >= due + RECHECK_INTERVAL);
+
+        let later = due + Duration::from_secs(3_600);
+        recheck_at = later;
+        assert_eq!(receive_until_recheck(&candidates, &mut recheck_at), Ok(1));
+        assert_eq!(recheck_at, later);
     }
 }
