@@ -85,10 +85,14 @@ pub enum Context {
     SnapshotManifest,
     /// The random coefficients of batch signature verification. Used only in memory; not part of the format.
     BatchCoefficients,
+    /// The message that an administrator signs to request a higher protocol level.
+    UpgradeRequest,
+    /// The message that an administrator signs to request a change in the system namespace.
+    GovernanceRequest,
 }
 
 impl Context {
-    /// Every context, in the order of `FORMAT.md`.
+    /// Every context of protocol level 0, in the order of `FORMAT.md`.
     pub const ALL: [Self; 34] = [
         Self::Transaction,
         Self::Header,
@@ -164,6 +168,8 @@ impl Context {
             Self::SnapshotCut => "quipu v1 snapshot cut",
             Self::SnapshotManifest => "quipu v1 snapshot manifest",
             Self::BatchCoefficients => "quipu v1 batch coefficients",
+            Self::UpgradeRequest => "quipu v1 upgrade request",
+            Self::GovernanceRequest => "quipu v1 governance request",
         }
     }
 }

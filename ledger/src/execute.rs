@@ -1,36 +1,42 @@
 //! Deterministic execution: a pure function from a block and the preceding state to the block's effects.
 //!
 //! The effects depend only on the chain up to the block, not on thread scheduling. Transactions are atomic, and their
-//! checks run in the order of the variants of [`Reason`]. All keys are known before a block runs, so they are loaded up
+//! checks run in the order of the variants of [`Reason`](crate::result::Reason). All keys are known before a block runs, so they are loaded up
 //! front through a [`StateView`]. The caller stores the effects.
 //!
 //! With a suitable [`Parallelism`], transactions run concurrently under ordered strict two-phase locking. The effects
 //! are the same as those of running them in block order.
 
+mod cell;
+mod governed;
 mod locks;
 mod parallel;
 mod plan;
+mod rights;
+mod rule;
 
 /// The atomics of the lock table. The loom test compiles that file with its own version of this module.
 mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
 
+use cell::{KeyCell, WriteBuffer};
+pub use governed::{ComputedChange, ExecuteError, GovernedEffects, GovernedView, execute_governed};
 pub use parallel::{Parallelism, Sequential};
-use plan::{BlockOutput, ExecutionPlan, KeyCell};
+use plan::{BlockKeys, BlockOutput, BlockRules, ExecutionPlan, RunOutput};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::lthash::LtHash;
+pub use rights::check_rights;
 
 use crate::block::{Block, ExecutionCommitment};
 #[doc(hidden)]
 pub use crate::compat::in_execute::*;
 use crate::limits::REPLAY_PURGE_STEP_MS;
 use crate::membership::Membership;
-use crate::operation::Operation;
-use crate::result::{BlockResults, Reason, TransactionResult};
+use crate::result::{BlockResults, TransactionResult};
 use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
-use crate::transaction::{SignedTransaction, TransactionBody};
+use crate::transaction::SignedTransaction;
 
 /// Read access to the state and the replay-protection set as they are before the block.
 pub trait StateView {
@@ -168,34 +174,7 @@ impl ExecutionProgress {
     }
 }
 
-/// Checks that the sender is a member and is permitted to perform every operation. Admission also calls this to reject
-/// transactions early, but only the check during execution is authoritative.
-///
-/// # Errors
-/// [`Reason::UnknownMember`] or [`Reason::NotPermitted`].
-pub fn check_rights(body: &TransactionBody, membership: &Membership) -> Result<(), Reason> {
-    let member = membership.member(&body.sender).ok_or(Reason::UnknownMember)?;
-    for (operation, index) in body.operations.iter().zip(0_u32..) {
-        let permitted = if operation.writes() {
-            membership.may_write(member, operation.namespace())
-        } else {
-            has_namespace(membership, operation)
-        };
-        if !permitted {
-            return Err(Reason::NotPermitted { operation: index });
-        }
-    }
-    Ok(())
-}
-
-fn has_namespace(membership: &Membership, operation: &Operation) -> bool {
-    let namespaces = &membership.namespaces;
-    namespaces
-        .binary_search_by(|rights| rights.name.cmp(operation.namespace()))
-        .is_ok()
-}
-
-/// Executes a block on the calling thread, against the state in `view`. `membership` must be the one in force at the
+/// Executes a block at level 0, on the calling thread, against the state in `view`. `membership` must be the one in force at the
 /// block's height.
 ///
 /// # Errors
@@ -222,61 +201,80 @@ where
     V: StateView + Sync,
     V::Error: Send,
 {
+    let output = run(pool, view, block, membership, &BlockRules::default(), |_, _| Ok(()));
+    output.map(collect_effects)
+}
+
+/// Loads a block's keys and runs its transactions. `load` completes the cells with the given indexes, which rules read.
+fn run<'b, V, E>(
+    pool: &impl Parallelism,
+    view: &V,
+    block: &'b Block,
+    membership: &'b Membership,
+    rules: &BlockRules<'_>,
+    load: impl FnOnce(&mut [KeyCell<'b>], &[usize]) -> Result<(), E> + Send,
+) -> Result<BlockOutput<'b>, E>
+where
+    V: StateView + Sync,
+    V::Error: Send,
+    E: From<V::Error> + Send,
+{
     let ids: Vec<ReplayKey> = block.transactions().iter().map(ReplayKey::of).collect();
-    let (keys, operands) = plan::collect_keys(block);
+    let (keys, operands) = BlockKeys::collect(block, rules);
     let digest_mode = block.header().digesting();
-    if pool.worth(keys.len(), operands.len()) {
-        return pool.enter(|| {
-            let (values, seen) = parallel::load_parallel(pool, view, digest_mode, &keys, &ids)?;
-            let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
-            let output = parallel::run_parallel(pool, &plan, KeyCell::from_loaded(keys, values));
-            Ok(collect_effects(plan, output))
-        });
-    }
-    let (values, seen) = (view.values(&keys, digest_mode)?, view.seen(&ids)?);
-    let plan = ExecutionPlan::new(block, membership, operands, &ids, &seen);
-    let output = run_sequentially(&plan, KeyCell::from_loaded(keys, values));
-    Ok(collect_effects(plan, output))
+    let is_parallel = pool.worth(keys.len(), operands.operation_count());
+    let run = || {
+        let (values, seen) = if is_parallel {
+            parallel::load_parallel(pool, view, digest_mode, &keys, &ids)?
+        } else {
+            (view.values(&keys, digest_mode)?, view.seen(&ids)?)
+        };
+        let mut cells = KeyCell::from_loaded(keys, values);
+        if !rules.operations.is_empty() {
+            load(&mut cells, &operands.read_by_rules())?;
+        }
+        let plan = ExecutionPlan::new(block, membership, rules, operands, &ids, &seen);
+        let output = if is_parallel {
+            parallel::run_parallel(pool, &plan, cells)
+        } else {
+            run_sequentially(&plan, cells)
+        };
+        Ok(plan.into_output(output))
+    };
+    if is_parallel { pool.enter(run) } else { run() }
 }
 
 /// Runs all transactions of a block in order, on the calling thread.
-fn run_sequentially<'b>(plan: &ExecutionPlan<'b>, mut cells: Vec<KeyCell<'b>>) -> BlockOutput<'b> {
-    let mut pending = Vec::new();
-    let outputs = plan
-        .transactions
-        .iter()
-        .map(|planned| plan.execute_transaction(planned, &mut cells, &mut pending));
-    let outputs = outputs.collect();
+fn run_sequentially<'b>(plan: &ExecutionPlan<'b, '_>, mut cells: Vec<KeyCell<'b>>) -> RunOutput<'b> {
+    let mut buffer = WriteBuffer::default();
+    let execute = |planned| plan.execute_transaction(planned, &mut cells, &mut buffer);
+    let outputs = plan.transactions.iter().map(execute).collect();
     let mut difference = LtHash::new();
-    for slot in &cells {
-        slot.update_state_hash(plan.digest_mode, &mut difference);
+    for cell in &cells {
+        cell.update_state_hash(plan.digest_mode, &mut difference);
     }
-    BlockOutput {
-        outputs,
-        cells,
-        difference,
-    }
+    (outputs, cells, difference)
 }
 
-fn collect_effects<'b>(plan: ExecutionPlan<'b>, output: BlockOutput<'b>) -> Effects<'b> {
-    let written = output.cells.into_iter().filter(|slot| !slot.written.is_empty());
+fn collect_effects(output: BlockOutput<'_>) -> Effects<'_> {
+    let written = output.cells.into_iter().filter(|cell| !cell.written.is_empty());
     Effects {
         results: output.outputs.iter().map(|transaction| transaction.result).collect(),
         leaves: output.outputs.iter().map(|transaction| transaction.leaf).collect(),
         changes: written.map(KeyChange::from).collect(),
         difference: output.difference,
-        first: plan.first,
-        expired: plan.expired,
+        first: output.first,
+        expired: output.expired,
     }
 }
 
 impl<'b> From<KeyCell<'b>> for KeyChange<'b> {
-    fn from(slot: KeyCell<'b>) -> Self {
+    fn from(cell: KeyCell<'b>) -> Self {
         Self {
-            key: slot.key,
-            before: slot.before,
-            after: slot.after,
-            written: slot.written,
+            key: cell.key,
+            before: cell.before,
+            after: cell.after,
+            written: cell.written,
         }
     }
 }

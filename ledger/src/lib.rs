@@ -60,6 +60,7 @@
 //! | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
 //! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
 //! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
+//! | [`governance`], [`policy`], [`asset`] | Protocol levels, namespace policies and assets. Nodes do not offer them yet. |
 //! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
 //! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
@@ -121,6 +122,7 @@
 #![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
+pub mod asset;
 pub mod atomic_file;
 #[cfg(feature = "store")]
 pub mod backup;
@@ -132,10 +134,12 @@ pub mod display;
 pub mod evidence;
 pub mod execute;
 pub mod export;
+pub mod governance;
 pub mod journal;
 pub mod limits;
 pub mod membership;
 pub mod operation;
+pub mod policy;
 pub mod proof;
 #[cfg(feature = "store")]
 pub mod prover;

@@ -84,8 +84,17 @@ pub const MAX_HEADER_BATCH: usize = 4096;
 /// The target size of a batch of headers or blocks in bytes. A batch always contains at least one.
 pub const BLOCK_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
+/// The maximum length of a namespace that has a policy. It leaves room for the longest suffix of a companion.
+pub const MAX_POLICY_NAMESPACE_BYTES: usize = MAX_NAMESPACE_BYTES - ".balance".len();
+/// The maximum length of an owner's or an asset's name, an account's label, or an instruction's id.
+pub const MAX_NAME_BYTES: usize = 64;
+/// The maximum length of an encoded key or value in an assets namespace or its companion.
+pub const MAX_ASSET_RECORD_BYTES: usize = 512;
+
 // A leader may add one more transaction and a certificate to a block that is almost full.
 const _: () = assert!(
     BLOCK_CUT_BYTES + MAX_TRANSACTION_BYTES + MAX_HEADER_BYTES + MAX_CERTIFICATE_BYTES + 1024 < MAX_BLOCK_BYTES
 );
 const _: () = assert!(MAX_KEY_BYTES + MAX_NAMESPACE_BYTES < MAX_TRANSACTION_BYTES);
+// The longest derived key is that of an account: three names, each with a tag and a length.
+const _: () = assert!(3 * (MAX_NAME_BYTES + 2) < MAX_KEY_BYTES);

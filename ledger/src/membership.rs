@@ -204,11 +204,17 @@ impl Membership {
         self.nodes.iter().filter(|node| node.role == NodeRole::Voter)
     }
 
+    /// The entry of `namespace`, if it is listed.
+    #[must_use]
+    pub fn rights(&self, namespace: &Namespace) -> Option<&NamespaceRights> {
+        let found = self.namespaces.binary_search_by(|rights| rights.name.cmp(namespace));
+        self.namespaces.get(found.ok()?)
+    }
+
     /// Whether `member` may write in `namespace`.
     #[must_use]
     pub fn may_write(&self, member: &Member, namespace: &Namespace) -> bool {
-        let found = self.namespaces.binary_search_by(|rights| rights.name.cmp(namespace));
-        let Some(rights) = found.ok().and_then(|index| self.namespaces.get(index)) else {
+        let Some(rights) = self.rights(namespace) else {
             return false;
         };
         rights.writers.iter().any(|grant| match grant {

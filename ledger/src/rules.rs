@@ -18,6 +18,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle::{self, Frontier};
+pub(crate) use reconfiguration::check_approvals;
 pub use reconfiguration::{MembershipError, check_membership};
 pub use recovery::RecoveryBlockError;
 

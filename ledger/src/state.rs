@@ -26,9 +26,13 @@ impl StateKey {
     /// Combines a namespace and a key. Does not check that the key is 1 to 1024 bytes long.
     #[must_use]
     pub fn new(namespace: &Namespace, key: &[u8]) -> Self {
-        let mut bytes = namespace_prefix(namespace);
-        bytes.extend_from_slice(key);
-        Self(bytes)
+        Self::from_parts(namespace.as_str(), key)
+    }
+
+    /// Like [`Self::new`]. `namespace` must be the name of a [`Namespace`].
+    pub(crate) fn from_parts(namespace: &str, key: &[u8]) -> Self {
+        let length = [u8::try_from(namespace.len()).unwrap_or(u8::MAX)];
+        Self([&length, namespace.as_bytes(), key].concat())
     }
 
     /// Parses the output of [`Self::as_bytes`].

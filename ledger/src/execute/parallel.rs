@@ -10,8 +10,9 @@
 use parking_lot::Mutex;
 use quipu_crypto::lthash::LtHash;
 
+use super::cell::{KeyCell, KeyCells, WriteBuffer};
 use super::locks::Locks;
-use super::plan::{BlockOutput, ExecutionPlan, KeyCell, KeyCells};
+use super::plan::{ExecutionPlan, RunOutput};
 use super::sync::{AtomicUsize, Ordering};
 use super::{ReplayKey, StateView};
 use crate::state::{DigestMode, PriorValue, StateKey};
@@ -112,19 +113,19 @@ fn claim_next<'p, P>(next: &AtomicUsize, items: &'p [P]) -> Option<(usize, &'p P
 /// Runs each transaction under its locks, and adds each key to the state hash once its last transaction has finished.
 pub(super) fn run_parallel<'b>(
     pool: &impl Parallelism,
-    plan: &ExecutionPlan<'b>,
+    plan: &ExecutionPlan<'b, '_>,
     cells: Vec<KeyCell<'b>>,
-) -> BlockOutput<'b> {
+) -> RunOutput<'b> {
     let locks = Locks::new(plan.transactions.len(), cells.len(), plan.lock_requests());
     let cells: Vec<Mutex<KeyCell<'b>>> = cells.into_iter().map(Mutex::new).collect();
     let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LtHash::new()));
     pool.share(|| {
         let (mut outputs, mut difference) = (Vec::new(), LtHash::new());
-        let mut pending = Vec::new();
+        let mut buffer = WriteBuffer::default();
         let run = |number: usize| {
             if let Some(planned) = plan.transactions.get(number) {
                 let mut cells = cells.as_slice();
-                outputs.push((number, plan.execute_transaction(planned, &mut cells, &mut pending)));
+                outputs.push((number, plan.execute_transaction(planned, &mut cells, &mut buffer)));
             }
         };
         let on_final_release = |slot: usize| {
@@ -140,11 +141,11 @@ pub(super) fn run_parallel<'b>(
     let (mut outputs, difference) = done.into_inner();
     outputs.sort_unstable_by_key(|(number, _)| *number);
     let cells = cells.into_iter().map(Mutex::into_inner);
-    BlockOutput {
-        outputs: outputs.into_iter().map(|(_, output)| output).collect(),
-        cells: cells.collect(),
+    (
+        outputs.into_iter().map(|(_, output)| output).collect(),
+        cells.collect(),
         difference,
-    }
+    )
 }
 
 /// Cells shared between threads. The lock table already excludes writers, so only concurrent readers contend for a

@@ -5,85 +5,105 @@
 //! which touches only the transaction's own keys. The membership is constant within a block, so reading it needs no
 //! lock.
 
-use std::cmp::Ordering;
 use std::ops::Range;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::lthash::LtHash;
 
+use super::ReplayKey;
+use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer, is_satisfied};
 use super::locks::{LockRequest, Mode};
-use super::{KeyWrite, ReplayKey, check_rights};
+use super::rights::{Failure, permitted_sender};
+use super::rule::Rule;
 use crate::block::Block;
-use crate::membership::Membership;
-use crate::operation::{Condition, Operation, Version};
+use crate::governance::Governance;
+use crate::membership::{Member, Membership};
+use crate::operation::{Operation, Version};
+use crate::policy::Detail;
 use crate::result::{Outcome, Reason, TransactionResult};
-use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
+use crate::state::{DigestMode, StateKey};
 use crate::transaction::SignedTransaction;
 
-/// The working state of one key during the execution of a block.
-pub(super) struct KeyCell<'b> {
-    pub(super) key: StateKey,
-    pub(super) before: Option<PriorValue>,
-    /// The value after the last write in `written`. Meaningless while `written` is empty.
-    pub(super) after: Option<StoredRef<'b>>,
-    pub(super) written: Vec<KeyWrite>,
+/// What the chain's level and policies add to a block. The default adds nothing.
+#[derive(Default)]
+pub(super) struct BlockRules<'g> {
+    pub(super) governance: Option<&'g Governance>,
+    /// The operations that have a rule, in block order.
+    pub(super) operations: Vec<RuledOperation>,
+    /// The valid upgrades, by the index of their transaction, in block order.
+    pub(super) exemptions: Vec<(usize, Exemption)>,
 }
 
-impl KeyCell<'_> {
-    /// Creates a cell for each key, with its value from before the block.
-    pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<PriorValue>>) -> Vec<Self> {
-        let cells = keys.into_iter().zip(values);
-        let slot = |(key, before)| Self {
-            key,
-            before,
-            after: None,
-            written: Vec::new(),
-        };
-        cells.map(slot).collect()
-    }
-
-    fn current(&self) -> Option<CurrentValue<'_>> {
-        if self.written.is_empty() {
-            return self.before.as_ref().map(CurrentValue::Before);
-        }
-        self.after.map(CurrentValue::Written)
-    }
-
-    /// If the key was written, removes its old value from `difference` and adds its new one.
-    pub(super) fn update_state_hash(&self, digest_mode: DigestMode, difference: &mut LtHash) {
-        if self.written.is_empty() {
-            return;
-        }
-        if let Some(before) = &self.before {
-            difference.remove_element(&before.element(&self.key));
-        }
-        if let Some(now) = self.after {
-            difference.add_element(&digest_mode.element(&self.key, now));
-        }
-    }
+/// The rule of one operation.
+pub(super) struct RuledOperation {
+    /// The index of the transaction in the block.
+    pub(super) transaction: usize,
+    /// The index of the operation in the transaction.
+    pub(super) operation: u32,
+    pub(super) rule: Rule,
 }
 
-/// The value against which a `require` condition is evaluated.
+/// The outcome of a valid upgrade, which needs no grant.
 #[derive(Clone, Copy)]
-enum CurrentValue<'s> {
-    /// The value from before the block.
-    Before(&'s PriorValue),
-    /// A value written in this block. It is compared directly rather than by hash, because otherwise many small
-    /// conditions could force one large value to be hashed repeatedly.
-    Written(StoredRef<'s>),
+pub(super) enum Exemption {
+    /// It raises the level. It is applied even if its id has failed before, because nodes act on an upgrade before they
+    /// can know that.
+    Applied,
+    /// It changes nothing.
+    Refused(Detail),
 }
 
-/// Access to a block's key cells by index, with or without a mutex.
-pub(super) trait KeyCells<'b> {
-    /// Calls `visit` on the cell with this index. Returns `None` if it is out of range, which an index from the plan
-    /// never is.
-    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R>;
+/// A block's distinct keys, and where its operations and rules find theirs.
+pub(super) struct BlockKeys {
+    /// For each operation of the block, in order, the index of its key's cell.
+    operands: Vec<usize>,
+    /// For each entry of [`BlockRules::operations`], the indexes of its keys' cells.
+    rule_operands: Vec<Vec<usize>>,
 }
 
-impl<'b> KeyCells<'b> for Vec<KeyCell<'b>> {
-    fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut KeyCell<'b>) -> R) -> Option<R> {
-        self.get_mut(slot).map(visit)
+impl BlockKeys {
+    /// Returns the distinct keys in sorted order, which is also the order of the cells.
+    pub(super) fn collect(block: &Block, rules: &BlockRules<'_>) -> (Vec<StateKey>, Self) {
+        let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
+        let given = operations.map(|operation| (operation.namespace().as_str(), operation.key()));
+        let derived = rules.operations.iter().flat_map(|ruled| &ruled.rule.keys);
+        let named = given.chain(derived.map(|key| (key.namespace(), key.key())));
+        // The length first, as in the order of `StateKey`.
+        let mut sorted: Vec<_> = named.map(|(name, key)| (name.len(), name, key)).zip(0..).collect();
+        sorted.sort_unstable();
+        let mut operands = vec![0; sorted.len()];
+        let mut keys: Vec<StateKey> = Vec::with_capacity(sorted.len());
+        let mut last = None;
+        for (named @ (_, namespace, key), at) in sorted {
+            if last.replace(named) != Some(named) {
+                keys.push(StateKey::from_parts(namespace, key));
+            }
+            if let Some(operand) = operands.get_mut::<usize>(at) {
+                *operand = keys.len().saturating_sub(1);
+            }
+        }
+        let split = |ruled: &RuledOperation| operands.split_off(operands.len().saturating_sub(ruled.rule.keys.len()));
+        let mut rule_operands: Vec<Vec<usize>> = rules.operations.iter().rev().map(split).collect();
+        rule_operands.reverse();
+        (
+            keys,
+            Self {
+                operands,
+                rule_operands,
+            },
+        )
+    }
+
+    pub(super) const fn operation_count(&self) -> usize {
+        self.operands.len()
+    }
+
+    /// The indexes of the cells whose values rules read, sorted.
+    pub(super) fn read_by_rules(&self) -> Vec<usize> {
+        let mut cells = self.rule_operands.concat();
+        cells.sort_unstable();
+        cells
     }
 }
 
@@ -93,79 +113,57 @@ pub(super) struct PlannedTransaction<'b> {
     position: u32,
     /// The reason for failure, if the transaction is expired or a duplicate.
     early_failure: Option<Reason>,
-    /// The transaction's range of [`ExecutionPlan::operands`].
+    /// The transaction's range of [`BlockKeys::operands`].
     operands: Range<usize>,
+    /// The transaction's range of [`BlockRules::operations`].
+    rules: Range<usize>,
+    exemption: Option<Exemption>,
 }
 
 /// The result of a transaction, with its Merkle leaf.
 pub(super) struct TransactionOutput {
     pub(super) result: TransactionResult,
     pub(super) leaf: Hash,
+    pub(super) detail: Option<Detail>,
 }
+
+/// The transactions' outputs in block order, the cells, and the difference of the state hash.
+pub(super) type RunOutput<'b> = (Vec<TransactionOutput>, Vec<KeyCell<'b>>, LtHash);
 
 /// The output of running all transactions of a block.
 pub(super) struct BlockOutput<'b> {
     pub(super) outputs: Vec<TransactionOutput>,
     pub(super) cells: Vec<KeyCell<'b>>,
     pub(super) difference: LtHash,
-}
-
-/// A buffered write, which takes effect only if its transaction succeeds.
-pub(super) struct PendingWrite<'b> {
-    slot: usize,
-    operation: u32,
-    value: Option<StoredRef<'b>>,
+    /// See [`super::Effects::first`].
+    pub(super) first: Vec<u32>,
+    /// See [`super::Effects::expired`].
+    pub(super) expired: Vec<u32>,
 }
 
 /// Everything that is known about a block before its transactions run.
-pub(super) struct ExecutionPlan<'b> {
+pub(super) struct ExecutionPlan<'b, 'r> {
     height: Height,
     time: TimeMs,
     pub(super) digest_mode: DigestMode,
     membership: &'b Membership,
     pub(super) transactions: Vec<PlannedTransaction<'b>>,
-    /// For each operation of the block, in order, the index of its key's cell.
-    operands: Vec<usize>,
+    rules: &'r BlockRules<'r>,
+    keys: BlockKeys,
     /// The positions of transactions that are neither expired nor duplicates; see [`super::Effects::first`].
     pub(super) first: Vec<u32>,
     /// The positions of expired transactions; see [`super::Effects::expired`].
     pub(super) expired: Vec<u32>,
 }
 
-/// Returns the block's distinct keys in sorted order, and for each operation the index of its key in that list.
-pub(super) fn collect_keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
-    let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
-    let mut sorted: Vec<(&Operation, usize)> = operations.zip(0..).collect();
-    let mut operands = vec![0; sorted.len()];
-    sorted.sort_unstable_by(|(a, at), (b, bt)| compare_keys(a, b).then(at.cmp(bt)));
-    let mut keys: Vec<StateKey> = Vec::with_capacity(sorted.len());
-    let mut last: Option<&Operation> = None;
-    for (operation, at) in sorted {
-        if last.is_none_or(|last| compare_keys(last, operation).is_ne()) {
-            keys.push(StateKey::new(operation.namespace(), operation.key()));
-            last = Some(operation);
-        }
-        if let Some(slot) = operands.get_mut(at) {
-            *slot = keys.len().saturating_sub(1);
-        }
-    }
-    (keys, operands)
-}
-
-/// Compares the keys of two operations in the order of [`StateKey`].
-fn compare_keys(a: &Operation, b: &Operation) -> Ordering {
-    let (left, right) = (a.namespace().as_str(), b.namespace().as_str());
-    let namespaces = left.len().cmp(&right.len()).then_with(|| left.cmp(right));
-    namespaces.then_with(|| a.key().cmp(b.key()))
-}
-
-impl<'b> ExecutionPlan<'b> {
-    /// Plans a block and marks expired and duplicate transactions. `operands` comes from [`collect_keys`]. `ids` and
-    /// `seen` have one entry for each transaction.
+impl<'b, 'r> ExecutionPlan<'b, 'r> {
+    /// Plans a block and marks expired and duplicate transactions. `ids` and `seen` have one entry
+    /// for each transaction.
     pub(super) fn new(
         block: &'b Block,
         membership: &'b Membership,
-        operands: Vec<usize>,
+        rules: &'r BlockRules<'r>,
+        keys: BlockKeys,
         ids: &[ReplayKey],
         seen: &[bool],
     ) -> Self {
@@ -175,7 +173,8 @@ impl<'b> ExecutionPlan<'b> {
             digest_mode: block.header().digesting(),
             membership,
             transactions: Vec::with_capacity(ids.len()),
-            operands,
+            rules,
+            keys,
             first: Vec::new(),
             expired: Vec::new(),
         };
@@ -187,11 +186,21 @@ impl<'b> ExecutionPlan<'b> {
         {
             let end = start.saturating_add(transaction.body().operations.len());
             let early_failure = plan.check_expiry_and_replay(*entry, position, *seen, repeated);
+            let index = plan.transactions.len();
+            let first_rule = rules.operations.partition_point(|ruled| ruled.transaction < index);
+            let end_of_rules = rules.operations.partition_point(|ruled| ruled.transaction <= index);
+            let exemption = rules.exemptions.binary_search_by_key(&index, |(exempt, _)| *exempt);
+            let exemption = exemption
+                .ok()
+                .and_then(|at| rules.exemptions.get(at))
+                .map(|(_, exemption)| *exemption);
             plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
-                early_failure,
+                early_failure: early_failure.filter(|_| !matches!(exemption, Some(Exemption::Applied))),
                 operands: start..end,
+                rules: first_rule..end_of_rules,
+                exemption,
             });
             start = end;
         }
@@ -221,7 +230,7 @@ impl<'b> ExecutionPlan<'b> {
     /// The lock requests of all transactions that need to run, in block order. A transaction requests each of its keys
     /// once, exclusively if it writes the key.
     pub(super) fn lock_requests(&self) -> Vec<LockRequest> {
-        let mut requests: Vec<LockRequest> = Vec::with_capacity(self.operands.len());
+        let mut requests: Vec<LockRequest> = Vec::with_capacity(self.keys.operands.len());
         let running = self
             .transactions
             .iter()
@@ -229,46 +238,54 @@ impl<'b> ExecutionPlan<'b> {
             .filter(|(_, planned)| planned.early_failure.is_none());
         for (transaction, planned) in running {
             let from = requests.len();
-            for (operation, lock) in planned.operations().zip(self.operands_of(planned)) {
-                let mode = if operation.writes() {
-                    Mode::Exclusive
-                } else {
-                    Mode::Shared
-                };
-                requests.push(LockRequest {
-                    transaction,
-                    lock: *lock,
-                    mode,
-                });
-            }
+            let given = planned
+                .operations()
+                .map(Operation::writes)
+                .zip(self.operands_of(planned));
+            let derived = self.rules_of(planned).flat_map(|(ruled, cells)| {
+                let writes = (0..).map(|index| index < ruled.rule.written);
+                writes.zip(cells)
+            });
+            requests.extend(given.chain(derived).map(|(writes, lock)| LockRequest {
+                transaction,
+                lock: *lock,
+                mode: if writes { Mode::Exclusive } else { Mode::Shared },
+            }));
             dedup_requests(&mut requests, from);
         }
         requests
     }
 
     fn operands_of(&self, planned: &PlannedTransaction<'_>) -> &[usize] {
-        self.operands.get(planned.operands.clone()).unwrap_or_default()
+        self.keys.operands.get(planned.operands.clone()).unwrap_or_default()
     }
 
-    /// Executes one transaction. No other thread may modify its keys meanwhile. `pending` is a reusable scratch buffer.
+    /// The transaction's rules, each with the indexes of its keys' cells.
+    fn rules_of(&self, planned: &PlannedTransaction<'_>) -> impl Iterator<Item = (&RuledOperation, &Vec<usize>)> {
+        let rules = self.rules.operations.get(planned.rules.clone()).unwrap_or_default();
+        let cells = self.keys.rule_operands.get(planned.rules.clone()).unwrap_or_default();
+        rules.iter().zip(cells)
+    }
+
+    /// Executes one transaction. No other thread may modify its keys meanwhile.
     pub(super) fn execute_transaction(
         &self,
         planned: &PlannedTransaction<'b>,
         cells: &mut impl KeyCells<'b>,
-        pending: &mut Vec<PendingWrite<'b>>,
+        buffer: &mut WriteBuffer<'b>,
     ) -> TransactionOutput {
-        let outcome = match planned.early_failure {
-            Some(reason) => Err(reason),
-            None => self.check_and_apply(planned, cells, pending),
+        let failure = match planned.early_failure {
+            Some(reason) => Some(reason.into()),
+            None => self.check_and_apply(planned, cells, buffer).err(),
         };
-        let outcome = outcome.map_or_else(Outcome::Failed, |()| Outcome::Applied);
         let result = TransactionResult {
             id: planned.transaction.id(),
-            outcome,
+            outcome: failure.map_or(Outcome::Applied, |failure| Outcome::Failed(failure.reason)),
         };
         TransactionOutput {
             result,
             leaf: result.leaf(),
+            detail: failure.and_then(|failure| failure.detail),
         }
     }
 
@@ -277,52 +294,74 @@ impl<'b> ExecutionPlan<'b> {
         &self,
         planned: &PlannedTransaction<'b>,
         cells: &mut impl KeyCells<'b>,
-        pending: &mut Vec<PendingWrite<'b>>,
-    ) -> Result<(), Reason> {
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Failure> {
         let body = planned.transaction.body();
         let furthest = self.time.plus(self.membership.parameters.max_lifetime_ms);
         if body.expires_at > furthest {
-            return Err(Reason::ExpiryTooFar);
+            return Err(Reason::ExpiryTooFar.into());
         }
-        check_rights(body, self.membership)?;
-        pending.clear();
-        let version = Version {
+        let sender = match planned.exemption {
+            None => permitted_sender(body, self.membership, self.rules.governance)?,
+            Some(Exemption::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
+            Some(Exemption::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
+        };
+        buffer.reset(Version {
             height: self.height,
             position: planned.position,
-        };
-        for ((operation, slot), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
-            let value = match operation {
-                Operation::Put { value, .. } => Some(StoredRef { version, value }),
-                Operation::Delete { .. } => None,
+        });
+        let mut rules = self.rules_of(planned).peekable();
+        for ((operation, cell), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
+            if let Some(rule) = rules.next_if(|(ruled, _)| ruled.operation == index) {
+                self.apply_rule(rule, sender, *cell, cells, buffer)?;
+            }
+            match operation {
+                Operation::Put { value, .. } => buffer.write(*cell, index, NewValue::Given(Some(value))),
+                Operation::Delete { .. } => buffer.write(*cell, index, NewValue::Given(None)),
                 Operation::Require { condition, .. } => {
-                    if !test_current_value(*slot, cells, pending, |current| {
+                    if !buffer.read(cells, *cell, |current| {
                         is_satisfied(condition, current, self.digest_mode)
                     }) {
-                        return Err(Reason::RequirementFailed { operation: index });
+                        return Err(Reason::RequirementFailed { operation: index }.into());
                     }
-                    continue;
                 }
-            };
-            buffer_write(
-                pending,
-                PendingWrite {
-                    slot: *slot,
-                    operation: index,
-                    value,
-                },
-            );
+            }
         }
-        for write in pending.drain(..) {
-            cells.visit(write.slot, |slot| {
-                slot.written.push(KeyWrite {
-                    position: planned.position,
-                    operation: write.operation,
-                    deleted: write.value.is_none(),
-                });
-                slot.after = write.value;
-            });
+        buffer.commit(cells);
+        Ok(())
+    }
+
+    /// Checks the rule of the operation whose own key is in `own_cell`, and buffers the records that the rule writes.
+    fn apply_rule(
+        &self,
+        (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
+        sender: &Member,
+        own_cell: usize,
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Failure> {
+        let key_exists = buffer.read(cells, own_cell, |current| current.is_some());
+        let read = |cell: &usize| buffer.read(cells, *cell, |current| current?.to_bytes());
+        let mut records: Vec<Option<Vec<u8>>> = rule_cells.iter().map(read).collect();
+        let applied = ruled
+            .rule
+            .apply((sender, self.membership), self.time, key_exists, &mut records);
+        applied.map_err(|detail| Failure::by_policy(detail, ruled.operation))?;
+        for (cell, record) in rule_cells.iter().zip(records).take(ruled.rule.written) {
+            buffer.write(*cell, ruled.operation, NewValue::Computed(record));
         }
         Ok(())
+    }
+
+    /// Joins the plan with what running it produced.
+    pub(super) fn into_output(self, (outputs, cells, difference): RunOutput<'b>) -> BlockOutput<'b> {
+        BlockOutput {
+            outputs,
+            cells,
+            difference,
+            first: self.first,
+            expired: self.expired,
+        }
     }
 }
 
@@ -357,38 +396,4 @@ fn dedup_requests(requests: &mut Vec<LockRequest>, from: usize) {
     tail.sort_unstable_by_key(|request| (request.lock, std::cmp::Reverse(request.mode)));
     tail.dedup_by_key(|request| request.lock);
     requests.append(&mut tail);
-}
-
-/// Evaluates `predicate` on a key's current value, taking the transaction's own buffered writes into account.
-fn test_current_value<'b>(
-    slot: usize,
-    cells: &mut impl KeyCells<'b>,
-    pending: &[PendingWrite<'b>],
-    predicate: impl FnOnce(Option<CurrentValue<'_>>) -> bool,
-) -> bool {
-    match pending.iter().find(|write| write.slot == slot) {
-        Some(write) => predicate(write.value.map(CurrentValue::Written)),
-        None => cells.visit(slot, |slot| predicate(slot.current())).unwrap_or(false),
-    }
-}
-
-fn buffer_write<'b>(pending: &mut Vec<PendingWrite<'b>>, write: PendingWrite<'b>) {
-    match pending.iter_mut().find(|earlier| earlier.slot == write.slot) {
-        Some(earlier) => *earlier = write,
-        None => pending.push(write),
-    }
-}
-
-fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
-    match (condition, current) {
-        (Condition::Absent, current) => current.is_none(),
-        (Condition::Present, current) => current.is_some(),
-        (Condition::Version(version), Some(CurrentValue::Before(current))) => current.version == *version,
-        (Condition::Version(version), Some(CurrentValue::Written(current))) => current.version == *version,
-        (Condition::Value(value), Some(CurrentValue::Before(current))) => {
-            current.stand_in == *digest_mode.stand_in(value)
-        }
-        (Condition::Value(value), Some(CurrentValue::Written(current))) => current.value == *value,
-        (Condition::Version(_) | Condition::Value(_), None) => false,
-    }
 }

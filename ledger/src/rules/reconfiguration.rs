@@ -408,7 +408,7 @@ fn check_slots(current: &Membership, requested: &Membership) -> Result<(), Membe
     Ok(())
 }
 
-pub(super) fn check_approvals(
+pub(crate) fn check_approvals(
     membership: &Membership,
     request: &Hash,
     approvals: &[(String, Signature)],

@@ -37,6 +37,7 @@ mod history_scan;
 mod interleavings;
 mod levels;
 mod parallel;
+mod policies;
 mod power_cut;
 mod proofs;
 mod receipts;

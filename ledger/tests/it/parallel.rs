@@ -10,7 +10,7 @@ use crate::model;
 use crate::state::Maps;
 
 /// Threads that are made for each job.
-struct Threads(usize);
+pub struct Threads(pub usize);
 
 impl Parallelism for Threads {
     fn worth(&self, _: usize, _: usize) -> bool {

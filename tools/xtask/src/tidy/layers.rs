@@ -82,7 +82,10 @@ const LAYERS: &[Layers] = &[
             "sync",
             "evidence proof",
             "journal receipt",
-            "execute export rules",
+            "execute export",
+            "governance",
+            "asset rules",
+            "policy",
             // These types contain one another.
             "block+certificate+membership+quorum+recovery+voter_set range",
             "state transaction",

@@ -1,0 +1,161 @@
+//! Assets: double-entry accounts that only their owners can debit.
+//!
+//! In a namespace with [`Policy::Assets`](crate::policy::Policy::Assets), the key of each put is an [`InstructionId`]
+//! and its value an [`Instruction`]. Both stay for ever, so an id pays at most once, even if a client signs the payment
+//! again. Execution keeps a record for each asset, account and open hold in the companion namespace, under a
+//! [`RecordKey`].
+//!
+//! Invariants: the available and held amounts of an asset's accounts sum to zero. Only the issuer's account can be
+//! negative, and not by more than the cap.
+
+mod amount;
+mod apply;
+
+use quipu_crypto::id::TimeMs;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use self::amount::{Amount, AmountError, Decimals};
+use crate::codec::{self, DecodeError};
+use crate::limits::MAX_ASSET_RECORD_BYTES;
+use crate::operation::{Namespace, Operation};
+use crate::policy::{Name, Owner};
+
+/// The name of an account. Each owner has its own labels, so a stranger cannot open someone's account first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Account {
+    /// The only party that can debit the account.
+    pub owner: Owner,
+    /// Tells an owner's accounts apart, such as those that a bank keeps for its customers.
+    pub label: Option<Name>,
+}
+
+/// The key of an instruction. Each owner has its own ids, so a stranger cannot use up a payer's next one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InstructionId {
+    /// The owner for whom the sender acts.
+    pub owner: Owner,
+    /// Chosen by the client, such as the number of an invoice. A refused instruction does not use it up.
+    pub id: Name,
+}
+
+/// A step on one asset. It names every record that it touches, so that its locks are known before it runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instruction {
+    /// The asset's name, which is unique in the namespace.
+    pub asset: Name,
+    /// What to do.
+    pub action: AssetAction,
+}
+
+/// What an [`Instruction`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AssetAction {
+    /// Creates the asset and its issuer's account. Issuing is a transfer from that account.
+    Define(AssetDefinition),
+    /// Opens an account with a balance of zero.
+    Open(Account),
+    /// Pays at once. The payer's owner sends it.
+    Transfer(Payment),
+    /// Reserves an amount for a payee. The payer's owner sends it, and the instruction's id names the hold.
+    Hold {
+        /// The accounts, and the amount to reserve.
+        payment: Payment,
+        /// From this block time on, the hold cannot be posted, and any writer may void it.
+        deadline: TimeMs,
+    },
+    /// Pays out a hold, or a part of it, and releases the rest. The payee's owner sends it.
+    Post {
+        /// The hold's id, among the ids of the payer's owner.
+        hold: Name,
+        /// The hold's accounts, and the amount to pay.
+        payment: Payment,
+    },
+    /// Releases a hold. Before the deadline, only the payee's owner may send it.
+    Void {
+        /// The hold's id, among the ids of the payer's owner.
+        hold: Name,
+        /// The hold's payer.
+        from: Account,
+        /// The hold's payee.
+        to: Account,
+    },
+}
+
+/// An amount that moves between two different accounts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Payment {
+    /// The payer's account.
+    pub from: Account,
+    /// The payee's account.
+    pub to: Account,
+    /// How much moves.
+    pub amount: Amount,
+}
+
+/// An asset's fixed properties, and its record under [`RecordKey::Asset`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssetDefinition {
+    /// The only account that may be negative.
+    pub issuer: Account,
+    /// How amounts are written.
+    pub decimals: Decimals,
+    /// The most that may be issued, including what the issuer has on hold.
+    pub cap: Option<Amount>,
+}
+
+/// The record of an account, in the asset's smallest unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Balance {
+    /// What the owner can spend.
+    pub available: i128,
+    /// The sum of the account's open holds.
+    pub held: i128,
+    /// How far `available` may fall below zero. Only the issuer has a limit here. It repeats the asset's cap, so that a
+    /// payment need not read the definition.
+    pub credit_limit: Option<Amount>,
+}
+
+/// The record of a hold that has been neither posted nor voided.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenHold {
+    /// The asset that is held.
+    pub asset: Name,
+    /// The accounts, and the amount that is reserved.
+    pub payment: Payment,
+    /// From this block time on, the hold cannot be posted.
+    pub deadline: TimeMs,
+}
+
+/// A key in the companion namespace. Its encoding is a tag byte followed by length-prefixed parts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RecordKey {
+    /// Holds an [`AssetDefinition`].
+    Asset(Name),
+    /// Holds the [`Balance`] of this account in this asset.
+    Account(Account, Name),
+    /// Holds an [`OpenHold`].
+    Hold(InstructionId),
+}
+
+/// Decodes a key or a value of an assets namespace or its companion. [`codec::encode`] is the inverse.
+///
+/// # Errors
+/// If the bytes are not the canonical encoding of a `T`, or a name or an amount is out of bounds.
+pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    codec::decode(bytes, MAX_ASSET_RECORD_BYTES)
+}
+
+impl Instruction {
+    /// The operation that gives this instruction in `namespace`.
+    #[must_use]
+    pub fn to_put(&self, namespace: &Namespace, id: &InstructionId) -> Operation {
+        Operation::Put {
+            namespace: namespace.clone(),
+            key: codec::encode(id),
+            value: codec::encode(self),
+        }
+    }
+}

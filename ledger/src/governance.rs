@@ -1,0 +1,161 @@
+//! The protocol level and the policies of a chain, and the requests that change them.
+//!
+//! Both are records in the system namespace, so the state digest, proofs and snapshots cover them. A request needs as
+//! many approvals as a membership change, travels as the value of a put, and takes effect from the next block.
+//!
+//! | Key | Value | Written by |
+//! | --- | --- | --- |
+//! | `level/1` | An approved [`Upgrade`] | A put |
+//! | `request/` and 20 digits | An approved [`GovernanceRequest`] with that sequence number | A put |
+//! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
+//!
+//! Nodes and verifiers do not use this module yet: they execute every block at [`Level::INITIAL`]. Until they offer a
+//! level, its rules and encodings can still change.
+
+mod request;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::request::{Approved, GovernanceAction, GovernanceRequest, Upgrade};
+use crate::membership::Membership;
+use crate::operation::Namespace;
+use crate::policy::Policy;
+use crate::state::StateKey;
+
+/// The name of the namespace that holds the level and the policies.
+pub const SYSTEM_NAMESPACE: &str = "quipu.system";
+
+/// The version of the rules by which a chain is executed. It only rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The level of a chain that was never upgraded.
+    pub const INITIAL: Self = Self(0);
+    /// Adds governance requests, namespace policies and assets.
+    pub const POLICIES: Self = Self(1);
+    /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
+    pub const HIGHEST: Self = Self::POLICIES;
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The level and the policies that are in force for a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Governance {
+    level: Level,
+    /// Permanently false once a membership has listed the system namespace at level 0. Members could then write any bytes
+    /// under its keys, which a later level would mistake for records.
+    is_upgradable: bool,
+    namespaces: BTreeMap<Namespace, NamespaceKind>,
+}
+
+/// What a namespace is, if it is not an ordinary one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NamespaceKind {
+    System,
+    WriteOnce,
+    Owned {
+        owners: Namespace,
+    },
+    Assets {
+        balances: Namespace,
+    },
+    /// The companion of an owned namespace.
+    Owners {
+        of: Namespace,
+    },
+    /// The companion of an assets namespace.
+    Balances {
+        of: Namespace,
+    },
+}
+
+impl Governance {
+    /// The governance of a new chain with this membership in its genesis.
+    #[must_use]
+    pub fn genesis(membership: &Membership) -> Self {
+        let mut governance = Self {
+            level: Level::INITIAL,
+            is_upgradable: true,
+            namespaces: BTreeMap::new(),
+        };
+        governance.on_membership(membership);
+        governance
+    }
+
+    /// The chain's protocol level.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// False if a membership listed the system namespace while the level was 0. Such a chain stays at level 0.
+    #[must_use]
+    pub const fn is_upgradable(&self) -> bool {
+        self.is_upgradable
+    }
+
+    /// The policy of `namespace`, if it has one.
+    #[must_use]
+    pub fn policy(&self, namespace: &Namespace) -> Option<Policy> {
+        match self.kind(namespace)? {
+            NamespaceKind::WriteOnce => Some(Policy::WriteOnce),
+            NamespaceKind::Owned { .. } => Some(Policy::Owned),
+            NamespaceKind::Assets { .. } => Some(Policy::Assets),
+            NamespaceKind::System | NamespaceKind::Owners { .. } | NamespaceKind::Balances { .. } => None,
+        }
+    }
+
+    /// `None` for an ordinary namespace. At level 0, every namespace is one.
+    pub(crate) fn kind(&self, namespace: &Namespace) -> Option<&NamespaceKind> {
+        self.namespaces.get(namespace)
+    }
+
+    pub(crate) fn on_membership(&mut self, membership: &Membership) {
+        if self.level == Level::INITIAL && membership.rights(&system_namespace()).is_some() {
+            self.is_upgradable = false;
+        }
+    }
+
+    pub(crate) fn on_upgrade(&mut self, level: Level) {
+        self.level = self.level.max(level);
+        self.namespaces.insert(system_namespace(), NamespaceKind::System);
+    }
+
+    pub(crate) fn on_policy(&mut self, namespace: &Namespace, policy: Policy) {
+        let of = namespace.clone();
+        let kind = match (policy, policy.companion(namespace)) {
+            (Policy::Owned, Some(owners)) => {
+                self.namespaces.insert(owners.clone(), NamespaceKind::Owners { of });
+                NamespaceKind::Owned { owners }
+            }
+            (Policy::Assets, Some(balances)) => {
+                self.namespaces.insert(balances.clone(), NamespaceKind::Balances { of });
+                NamespaceKind::Assets { balances }
+            }
+            // A name that allows a policy has room for its companion.
+            (Policy::WriteOnce | Policy::Owned | Policy::Assets, _) => NamespaceKind::WriteOnce,
+        };
+        self.namespaces.insert(namespace.clone(), kind);
+    }
+}
+
+/// The namespace that is named [`SYSTEM_NAMESPACE`].
+#[must_use]
+pub fn system_namespace() -> Namespace {
+    Namespace::new(SYSTEM_NAMESPACE).expect("the system namespace has a valid name")
+}
+
+/// The key of the record that holds the policy of `namespace`.
+#[must_use]
+pub fn policy_key(namespace: &Namespace) -> StateKey {
+    StateKey::new(&system_namespace(), format!("policy/{namespace}").as_bytes())
+}

@@ -1,0 +1,189 @@
+//! Upgrades and other governance requests: their encodings, and the checks that need no state.
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_crypto::signature::Signature;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Governance, Level, SYSTEM_NAMESPACE, system_namespace};
+use crate::block::Header;
+use crate::codec::{self, DecodeError};
+use crate::limits::{MAX_MEMBERS, MAX_TRANSACTION_BYTES};
+use crate::membership::Membership;
+use crate::operation::{Namespace, Operation};
+use crate::policy::{Detail, Policy, ensure};
+use crate::rules::check_approvals;
+use crate::transaction::TransactionBody;
+
+/// A request to raise the chain's level. Its encoding is the same at every level, so that a program recognises an
+/// upgrade that it does not implement. It needs no sequence number, because the level only rises.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// The network that the request is for.
+    pub network: NetworkId,
+    /// The new level, which may skip others.
+    pub level: Level,
+    /// The time of the request's block must be earlier than this.
+    pub expires_at: TimeMs,
+}
+
+/// A request to change a record of the system namespace, from level 1 on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GovernanceRequest {
+    /// The network that the request is for.
+    pub network: NetworkId,
+    /// The number of requests that were applied before this one, so that none can be replayed or reordered.
+    pub sequence: u64,
+    /// The time of the request's block must be earlier than this.
+    pub expires_at: TimeMs,
+    /// What is requested.
+    pub action: GovernanceAction,
+}
+
+/// What a [`GovernanceRequest`] changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum GovernanceAction {
+    /// Gives a namespace its policy. Neither it nor its companion may have writers or keys.
+    SetPolicy(Namespace, Policy),
+}
+
+/// A request with the organisations' approvals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Approved<T> {
+    /// What was approved.
+    pub request: T,
+    /// Each approving organisation's name and its administrator's signature of the request's hash, sorted by name.
+    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_MEMBERS>")]
+    pub approvals: Vec<(String, Signature)>,
+}
+
+impl<T: Serialize + DeserializeOwned> Approved<T> {
+    /// Decodes the value of a put into the system namespace. Does not check the approvals.
+    ///
+    /// # Errors
+    /// If the bytes are not the canonical encoding of such a request.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode(bytes, MAX_TRANSACTION_BYTES)
+    }
+
+    fn put_under(&self, key: Vec<u8>) -> Operation {
+        Operation::Put {
+            namespace: system_namespace(),
+            key,
+            value: codec::encode(self),
+        }
+    }
+
+    fn check(&self, scope: &RequestScope, header: &Header, membership: &Membership) -> Result<(), Detail> {
+        ensure(scope.network == header.network, Detail::WrongNetwork)?;
+        ensure(header.time < scope.expires_at, Detail::RequestExpired)?;
+        check_approvals(membership, &scope.hash, &self.approvals).map_err(|_| Detail::NotApproved)
+    }
+}
+
+/// What every kind of request has.
+struct RequestScope {
+    network: NetworkId,
+    expires_at: TimeMs,
+    hash: Hash,
+}
+
+impl Upgrade {
+    /// The hash that administrators sign.
+    #[must_use]
+    pub fn hash(&self) -> Hash {
+        Hash::of(Context::UpgradeRequest, &[&codec::encode(self)])
+    }
+
+    fn key(&self) -> Vec<u8> {
+        format!("level/{}", self.level).into_bytes()
+    }
+}
+
+impl Approved<Upgrade> {
+    /// The operation that carries the upgrade. It must be the only one of its transaction.
+    #[must_use]
+    pub fn to_put(&self) -> Operation {
+        self.put_under(self.request.key())
+    }
+}
+
+impl GovernanceRequest {
+    /// The hash that administrators sign.
+    #[must_use]
+    pub fn hash(&self) -> Hash {
+        Hash::of(Context::GovernanceRequest, &[&codec::encode(self)])
+    }
+
+    /// The key of the request with this sequence number. The keys sort by number.
+    #[must_use]
+    pub fn key(sequence: u64) -> Vec<u8> {
+        format!("request/{sequence:020}").into_bytes()
+    }
+
+    /// Reads the request in a put, and checks its key, network, expiry and approvals for the block with `header`.
+    pub(crate) fn from_put(key: &[u8], value: &[u8], header: &Header, membership: &Membership) -> Result<Self, Detail> {
+        let approved = Approved::<Self>::decode(value).map_err(|_| Detail::Malformed)?;
+        let request = &approved.request;
+        ensure(key == Self::key(request.sequence), Detail::Malformed)?;
+        let scope = RequestScope {
+            network: request.network,
+            expires_at: request.expires_at,
+            hash: request.hash(),
+        };
+        approved.check(&scope, header, membership)?;
+        Ok(approved.request)
+    }
+}
+
+impl Approved<GovernanceRequest> {
+    /// The operation that carries the request.
+    #[must_use]
+    pub fn to_put(&self) -> Operation {
+        self.put_under(GovernanceRequest::key(self.request.sequence))
+    }
+}
+
+impl Governance {
+    /// Decides whether a transaction in the block with `header` is a valid upgrade, and to which level. Returns `None`
+    /// if it is not a single put under an upgrade's key, or if its sender or its own expiry makes it fail anyway.
+    ///
+    /// The result depends on the block and the membership blocks alone, and not on the state. A node can therefore act
+    /// on an upgrade when it appends the block, and execution will agree.
+    #[must_use]
+    pub fn check_upgrade(
+        &self,
+        body: &TransactionBody,
+        header: &Header,
+        membership: &Membership,
+    ) -> Option<Result<Level, Detail>> {
+        let [Operation::Put { namespace, key, value }] = body.operations.as_slice() else {
+            return None;
+        };
+        if namespace.as_str() != SYSTEM_NAMESPACE || !key.starts_with(b"level/") {
+            return None;
+        }
+        let furthest = header.time.plus(membership.parameters.max_lifetime_ms);
+        let is_current = header.time < body.expires_at && body.expires_at <= furthest;
+        membership.member(&body.sender).filter(|_| is_current)?;
+        let check = || {
+            let approved = Approved::<Upgrade>::decode(value).map_err(|_| Detail::Malformed)?;
+            let upgrade = &approved.request;
+            ensure(
+                *key == upgrade.key() && upgrade.level > Level::INITIAL,
+                Detail::Malformed,
+            )?;
+            let scope = RequestScope {
+                network: upgrade.network,
+                expires_at: upgrade.expires_at,
+                hash: upgrade.hash(),
+            };
+            approved.check(&scope, header, membership)?;
+            ensure(self.is_upgradable, Detail::NotUpgradable)?;
+            Ok(upgrade.level)
+        };
+        Some(check())
+    }
+}

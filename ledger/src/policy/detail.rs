@@ -1,0 +1,128 @@
+//! The precise cause of a refusal by a policy or by governance.
+
+use crate::result::Reason;
+
+/// Why a policy or the system namespace refused an operation.
+///
+/// The chain records only the [`Reason`], which released clients understand. Receipts therefore do not cover the detail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the message of each variant describes it")]
+pub enum Detail {
+    #[error("the key or the value is not what this namespace takes")]
+    Malformed,
+    #[error("this record cannot be changed directly")]
+    ReadOnly,
+    #[error("the key exists, and its namespace is write-once")]
+    AlreadyWritten,
+    #[error("the key has no owner; claim it first")]
+    NoOwner,
+    #[error("the sender is not the owner")]
+    NotOwner,
+    #[error("the new owner is neither a member nor an organisation of the network")]
+    UnknownOwner,
+    #[error("the owner has already used this id")]
+    IdUsed,
+    #[error("an asset of this name is already defined")]
+    AssetExists,
+    #[error("no asset of this name is defined")]
+    UnknownAsset,
+    #[error("the account is already open")]
+    AccountExists,
+    #[error("the payer has no account in this asset")]
+    UnknownPayer,
+    #[error("the payee has no account in this asset")]
+    UnknownPayee,
+    #[error("the payer and the payee are the same account")]
+    SameAccount,
+    #[error("the payer's available balance is too low")]
+    InsufficientFunds,
+    #[error("the amount issued would exceed the asset's cap")]
+    CapExceeded,
+    #[error("a balance would have more than 38 digits")]
+    Overflow,
+    #[error("there is no open hold with this id")]
+    UnknownHold,
+    #[error("the asset or the accounts are not those of the hold")]
+    HoldMismatch,
+    #[error("the amount is more than was held")]
+    ExceedsHold,
+    #[error("the hold's deadline has passed")]
+    DeadlinePassed,
+    #[error("the request lacks valid approvals of enough organisations")]
+    NotApproved,
+    #[error("the request is for another network")]
+    WrongNetwork,
+    #[error("the request has expired")]
+    RequestExpired,
+    #[error("the request's sequence number is not the next one")]
+    WrongSequence,
+    #[error("the chain already has this level or a higher one")]
+    AlreadyUpgraded,
+    #[error("the chain cannot be upgraded, because a membership has listed the system namespace")]
+    NotUpgradable,
+    #[error(
+        "a namespace with a policy has at most 56 bytes, and is not named like a companion or the system \
+         namespace"
+    )]
+    ReservedName,
+    #[error("the namespace already has a policy")]
+    PolicyExists,
+    #[error("the namespace or its companion has writers or keys")]
+    NamespaceInUse,
+}
+
+impl Detail {
+    /// The stable code for programs.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Malformed => "malformed",
+            Self::ReadOnly => "read_only",
+            Self::AlreadyWritten => "already_written",
+            Self::NoOwner => "no_owner",
+            Self::NotOwner => "not_owner",
+            Self::UnknownOwner => "unknown_owner",
+            Self::IdUsed => "id_used",
+            Self::AssetExists => "asset_exists",
+            Self::UnknownAsset => "unknown_asset",
+            Self::AccountExists => "account_exists",
+            Self::UnknownPayer => "unknown_payer",
+            Self::UnknownPayee => "unknown_payee",
+            Self::SameAccount => "same_account",
+            Self::InsufficientFunds => "insufficient_funds",
+            Self::CapExceeded => "cap_exceeded",
+            Self::Overflow => "overflow",
+            Self::UnknownHold => "unknown_hold",
+            Self::HoldMismatch => "hold_mismatch",
+            Self::ExceedsHold => "exceeds_hold",
+            Self::DeadlinePassed => "deadline_passed",
+            Self::NotApproved => "not_approved",
+            Self::WrongNetwork => "wrong_network",
+            Self::RequestExpired => "request_expired",
+            Self::WrongSequence => "wrong_sequence",
+            Self::AlreadyUpgraded => "already_upgraded",
+            Self::NotUpgradable => "not_upgradable",
+            Self::ReservedName => "reserved_name",
+            Self::PolicyExists => "policy_exists",
+            Self::NamespaceInUse => "namespace_in_use",
+        }
+    }
+
+    /// What the chain records if the operation with this index is refused: missing authority is `NotPermitted`, and
+    /// everything else `RequirementFailed`.
+    #[must_use]
+    pub const fn reason(self, operation: u32) -> Reason {
+        match self {
+            Self::ReadOnly | Self::NoOwner | Self::NotOwner | Self::NotApproved | Self::WrongNetwork => {
+                Reason::NotPermitted { operation }
+            }
+            _ => Reason::RequirementFailed { operation },
+        }
+    }
+}
+
+/// Refuses with `detail` unless `condition` holds.
+pub(crate) const fn ensure(condition: bool, detail: Detail) -> Result<(), Detail> {
+    if condition { Ok(()) } else { Err(detail) }
+}
