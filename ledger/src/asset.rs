@@ -52,7 +52,8 @@ pub struct Instruction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum AssetAction {
-    /// Creates the asset and its issuer's account. Issuing is a transfer from that account.
+    /// Creates the asset and its issuer's account. Issuing is a transfer from that account. Any writer of the namespace
+    /// can take a free name, so users must check an asset's issuer before they trust it.
     Define(AssetDefinition),
     /// Opens an account with a balance of zero.
     Open(Account),

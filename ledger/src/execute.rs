@@ -1,8 +1,9 @@
 //! Deterministic execution: a pure function from a block and the preceding state to the block's effects.
 //!
 //! The effects depend only on the chain up to the block, not on thread scheduling. Transactions are atomic, and their
-//! checks run in the order of the variants of [`Reason`](crate::result::Reason). All keys are known before a block runs, so they are loaded up
-//! front through a [`StateView`]. The caller stores the effects.
+//! checks run in the order of the variants of [`Reason`](crate::result::Reason), except that policies are checked with
+//! the conditions, one operation after another. All keys are known before a block runs, so they are loaded up front
+//! through a [`StateView`]. The caller stores the effects.
 //!
 //! With a suitable [`Parallelism`], transactions run concurrently under ordered strict two-phase locking. The effects
 //! are the same as those of running them in block order.
@@ -174,8 +175,8 @@ impl ExecutionProgress {
     }
 }
 
-/// Executes a block at level 0, on the calling thread, against the state in `view`. `membership` must be the one in force at the
-/// block's height.
+/// Executes a block at level 0, on the calling thread, against the state in `view`. `membership` must be the one in
+/// force at the block's height.
 ///
 /// # Errors
 /// Only if `view` fails.

@@ -51,8 +51,8 @@ impl fmt::Display for Level {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Governance {
     level: Level,
-    /// Permanently false once a membership has listed the system namespace at level 0. Members could then write any bytes
-    /// under its keys, which a later level would mistake for records.
+    /// Permanently false once a membership has listed the system namespace at level 0. Members could then write any
+    /// bytes under its keys, which a later level would mistake for records.
     is_upgradable: bool,
     namespaces: BTreeMap<Namespace, NamespaceKind>,
 }

@@ -60,7 +60,7 @@
 //! | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
 //! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
 //! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
-//! | [`governance`], [`policy`], [`asset`] | Protocol levels, namespace policies and assets. Nodes do not offer them yet. |
+//! | [`governance`], [`policy`], [`asset`] | Protocol levels, policies and assets, which nodes do not offer yet |
 //! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
 //! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |

@@ -27,7 +27,8 @@ pub enum Policy {
     /// A key can be put if it is absent, and is never overwritten or deleted.
     WriteOnce,
     /// Only a key's owner may put or delete it. The companion `NAME.owner` holds the [`Owner`] under the same key. A
-    /// put there claims a key that has no owner, or hands the key over.
+    /// put there claims a key that has no owner, or hands the key over. A client that only means to claim must require
+    /// the record to be absent, or it could take a key from its own organisation.
     Owned,
     /// Each put is an [`Instruction`](crate::asset::Instruction). Execution keeps the accounts in the companion
     /// `NAME.balance`, which no transaction can write directly.
@@ -97,7 +98,8 @@ impl fmt::Display for Name {
     }
 }
 
-/// The owner of a key or an account. It is a name and not a public key, so rotating a key keeps what one owns.
+/// The owner of a key or an account. It is a name and not a public key, so rotating a key keeps what one owns. A member
+/// whose name is longer than 64 bytes, which the tools do not create, cannot be an owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Owner {
     /// The member of this name.

@@ -1,7 +1,7 @@
 //! Execution at the chain's protocol level: upgrades, governance requests and namespace policies.
 
 use super::cell::KeyCell;
-use super::plan::{BlockRules, Exemption, RuledOperation};
+use super::plan::{BlockRules, RuledOperation, UpgradeOutcome};
 use super::rule::{Rule, RuleContext};
 use super::{Effects, KeyChange, KeyWrite, Parallelism, StateView, collect_effects, run};
 use crate::block::Block;
@@ -177,17 +177,19 @@ fn plan_rules<'g, V: GovernedView>(
             Some(Ok(requested)) if requested > Level::HIGHEST => return Err(ExecuteError::UpgradeNeeded(requested)),
             Some(Ok(requested)) if requested > level => {
                 level = requested;
-                rules.exemptions.push((transaction, Exemption::Applied));
+                rules.upgrades.push((transaction, UpgradeOutcome::Applied));
             }
+            // An earlier transaction of this block has already made this upgrade.
             Some(Ok(_)) => {
-                let exemption = Exemption::Refused(Detail::AlreadyUpgraded);
-                rules.exemptions.push((transaction, exemption));
+                let upgrade = UpgradeOutcome::Refused(Detail::AlreadyUpgraded);
+                rules.upgrades.push((transaction, upgrade));
             }
             // At level 0 it is an ordinary put, because released programs must get the same result.
             Some(Err(detail)) if governance.level() > Level::INITIAL => add(0, Rule::refuse(detail)),
             _ => {
+                let is_alone = body.operations.len() == 1;
                 for (index, operation) in (0..).zip(&body.operations) {
-                    if let Some(rule) = Rule::of(operation, context, view)? {
+                    if let Some(rule) = Rule::of(operation, is_alone, context, view)? {
                         add(index, rule);
                     }
                 }

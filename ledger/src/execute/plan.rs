@@ -32,7 +32,7 @@ pub(super) struct BlockRules<'g> {
     /// The operations that have a rule, in block order.
     pub(super) operations: Vec<RuledOperation>,
     /// The valid upgrades, by the index of their transaction, in block order.
-    pub(super) exemptions: Vec<(usize, Exemption)>,
+    pub(super) upgrades: Vec<(usize, UpgradeOutcome)>,
 }
 
 /// The rule of one operation.
@@ -46,7 +46,7 @@ pub(super) struct RuledOperation {
 
 /// The outcome of a valid upgrade, which needs no grant.
 #[derive(Clone, Copy)]
-pub(super) enum Exemption {
+pub(super) enum UpgradeOutcome {
     /// It raises the level. It is applied even if its id has failed before, because nodes act on an upgrade before they
     /// can know that.
     Applied,
@@ -117,7 +117,7 @@ pub(super) struct PlannedTransaction<'b> {
     operands: Range<usize>,
     /// The transaction's range of [`BlockRules::operations`].
     rules: Range<usize>,
-    exemption: Option<Exemption>,
+    upgrade: Option<UpgradeOutcome>,
 }
 
 /// The result of a transaction, with its Merkle leaf.
@@ -189,18 +189,20 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             let index = plan.transactions.len();
             let first_rule = rules.operations.partition_point(|ruled| ruled.transaction < index);
             let end_of_rules = rules.operations.partition_point(|ruled| ruled.transaction <= index);
-            let exemption = rules.exemptions.binary_search_by_key(&index, |(exempt, _)| *exempt);
-            let exemption = exemption
+            let upgrade = rules
+                .upgrades
+                .binary_search_by_key(&index, |(transaction, _)| *transaction);
+            let upgrade = upgrade
                 .ok()
-                .and_then(|at| rules.exemptions.get(at))
-                .map(|(_, exemption)| *exemption);
+                .and_then(|at| rules.upgrades.get(at))
+                .map(|(_, upgrade)| *upgrade);
             plan.transactions.push(PlannedTransaction {
                 transaction,
                 position,
-                early_failure: early_failure.filter(|_| !matches!(exemption, Some(Exemption::Applied))),
+                early_failure: early_failure.filter(|_| !matches!(upgrade, Some(UpgradeOutcome::Applied))),
                 operands: start..end,
                 rules: first_rule..end_of_rules,
-                exemption,
+                upgrade,
             });
             start = end;
         }
@@ -301,10 +303,10 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         if body.expires_at > furthest {
             return Err(Reason::ExpiryTooFar.into());
         }
-        let sender = match planned.exemption {
+        let sender = match planned.upgrade {
             None => permitted_sender(body, self.membership, self.rules.governance)?,
-            Some(Exemption::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
-            Some(Exemption::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
+            Some(UpgradeOutcome::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
+            Some(UpgradeOutcome::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
         };
         buffer.reset(Version {
             height: self.height,

@@ -65,8 +65,10 @@ impl Rule {
     }
 
     /// The rule for `operation`. `None` if it is an ordinary one, or if the check of rights already refuses it.
+    /// `is_alone` says whether it is its transaction's only operation.
     pub(super) fn of<V: GovernedView>(
         operation: &Operation,
+        is_alone: bool,
         context: RuleContext<'_>,
         view: &V,
     ) -> Result<Option<Self>, V::Error> {
@@ -84,6 +86,7 @@ impl Rule {
             (NamespaceKind::Assets { balances }, Operation::Put { key, value, .. }) => {
                 Self::of_instruction(balances, key, value)
             }
+            (NamespaceKind::System, Operation::Put { .. }) if !is_alone => Err(Detail::Malformed),
             (NamespaceKind::System, Operation::Put { key, value, .. }) => {
                 match GovernanceRequest::from_put(key, value, context.header, context.membership) {
                     Ok(request) => Ok(Self::of_request(request, context.membership, view)?),

@@ -139,7 +139,8 @@ impl GovernanceRequest {
 }
 
 impl Approved<GovernanceRequest> {
-    /// The operation that carries the request.
+    /// The operation that carries the request. It must be the only one of its transaction, which bounds the signatures
+    /// that one transaction makes every node verify.
     #[must_use]
     pub fn to_put(&self) -> Operation {
         self.put_under(GovernanceRequest::key(self.request.sequence))
@@ -147,11 +148,14 @@ impl Approved<GovernanceRequest> {
 }
 
 impl Governance {
-    /// Decides whether a transaction in the block with `header` is a valid upgrade, and to which level. Returns `None`
-    /// if it is not a single put under an upgrade's key, or if its sender or its own expiry makes it fail anyway.
+    /// Decides whether a transaction in the block with `header` is a valid upgrade that raises the level, and to which
+    /// one. Returns `None` if it is not a single put under an upgrade's key, or if its sender or its own expiry makes
+    /// it fail anyway.
     ///
     /// The result depends on the block and the membership blocks alone, and not on the state. A node can therefore act
-    /// on an upgrade when it appends the block, and execution will agree.
+    /// on an upgrade when it appends the block, and execution will agree. The price is one exception to replay
+    /// protection: an upgrade whose transaction has failed before, for example because its expiry was too far ahead, is
+    /// applied if a leader includes it again when it is valid.
     #[must_use]
     pub fn check_upgrade(
         &self,
@@ -182,6 +186,7 @@ impl Governance {
             };
             approved.check(&scope, header, membership)?;
             ensure(self.is_upgradable, Detail::NotUpgradable)?;
+            ensure(upgrade.level > self.level, Detail::AlreadyUpgraded)?;
             Ok(upgrade.level)
         };
         Some(check())

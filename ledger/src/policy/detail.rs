@@ -4,7 +4,8 @@ use crate::result::Reason;
 
 /// Why a policy or the system namespace refused an operation.
 ///
-/// The chain records only the [`Reason`], which released clients understand. Receipts therefore do not cover the detail.
+/// The chain records only the [`Reason`], which released clients understand. Receipts therefore do not cover the
+/// detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the message of each variant describes it")]

@@ -212,6 +212,43 @@ fn a_hold_is_posted_only_before_its_deadline_and_voided_by_others_only_from_then
     assert_eq!(balances(&chain), [(90, 0), (10, 0), (-100, 0)]);
 }
 
+/// A hold's key has only the payer's owner, so the owner's other accounts find it too.
+#[test]
+fn a_hold_cannot_be_posted_from_another_account_of_its_owner() {
+    let mut chain = bank();
+    let savings = Account {
+        label: Some(name("savings")),
+        ..account("alice")
+    };
+    let payment = Payment {
+        to: savings.clone(),
+        ..payment("alice", "alice", 30)
+    };
+    let hold = AssetAction::Hold {
+        payment: payment.clone(),
+        deadline: TimeMs(u64::MAX),
+    };
+    let open = AssetAction::Open(savings.clone());
+    assert_eq!(
+        chain.send(
+            ALICE,
+            [instruct("alice", "savings", open), instruct("alice", "hold", hold)]
+        ),
+        Ok(())
+    );
+    let post = AssetAction::Post {
+        hold: name("hold"),
+        payment: Payment {
+            from: savings,
+            ..payment
+        },
+    };
+    assert_eq!(
+        chain.send(ALICE, [instruct("alice", "post", post)]),
+        refused(Detail::HoldMismatch)
+    );
+}
+
 #[test]
 fn the_greatest_amounts_fail_instead_of_overflowing() {
     let mut chain = bank();

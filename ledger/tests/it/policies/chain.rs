@@ -32,7 +32,16 @@ pub type Verdict = Result<(), (Reason, Option<Detail>)>;
 
 /// The verdict on a transaction whose first operation a policy refuses.
 pub fn refused(detail: Detail) -> Verdict {
-    Err((detail.reason(0), Some(detail)))
+    refused_at(0, detail)
+}
+
+/// The same for any operation. Missing authority is `not_permitted`, and every other cause `requirement_failed`.
+pub fn refused_at(operation: u32, detail: Detail) -> Verdict {
+    let reason = match detail.code() {
+        "read_only" | "no_owner" | "not_owner" | "not_approved" | "wrong_network" => Reason::NotPermitted { operation },
+        _ => Reason::RequirementFailed { operation },
+    };
+    Err((reason, Some(detail)))
 }
 
 pub fn name(text: &str) -> Name {

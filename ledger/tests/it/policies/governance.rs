@@ -1,7 +1,7 @@
 //! Upgrades, and the requests that give a namespace its policy.
 
 use proptest::prelude::*;
-use quipu_crypto::hash::Hash;
+use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::block::{HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::codec;
@@ -104,6 +104,8 @@ fn at_level_0_everything_but_a_valid_upgrade_has_the_released_effects() {
 fn from_level_1_on_a_false_upgrade_is_refused_with_its_cause_even_if_the_membership_grants_the_namespace() {
     let mut chain = Chain::upgraded(HEADER_VERSION);
     chain.grant(SYSTEM_NAMESPACE, &[Grant::Everyone]);
+    chain.execute(&fixture::genesis(1, chain.membership.clone())).unwrap();
+    assert!(chain.governance.is_upgradable());
     let (cases, details): (Vec<_>, Vec<_>) = false_upgrades(&chain).into_iter().unzip();
     let transactions = cases
         .into_iter()
@@ -141,6 +143,15 @@ fn a_chain_whose_membership_has_listed_the_system_namespace_stays_at_level_0() {
     chain.execute(&fixture::genesis(1, chain.membership.clone())).unwrap();
     assert_eq!(chain.send(ALICE, [chain.upgrade(1).to_put()]), NOT_PERMITTED);
     assert_eq!(chain.governance.level(), Level::INITIAL);
+}
+
+#[test]
+fn upgrades_and_requests_are_signed_in_hash_contexts_of_their_own() {
+    let contexts = Context::ALL
+        .into_iter()
+        .chain([Context::UpgradeRequest, Context::GovernanceRequest]);
+    let strings = std::collections::BTreeSet::from_iter(contexts.map(Context::string));
+    assert_eq!(strings.len(), Context::ALL.len() + 2);
 }
 
 /// A node acts on an upgrade when it appends the block, and cannot know then that the id is a duplicate.
@@ -203,14 +214,11 @@ fn requests_cannot_be_replayed_or_reordered_and_a_policy_never_changes() {
         codec::encode(&Policy::Owned)
     );
 
-    let undone = [
-        chain.set_policy(2, "c", Policy::Owned).to_put(),
-        require("default", "key", Condition::Present),
-    ];
-    assert_eq!(
-        chain.send(BOB, undone),
-        Err((Reason::RequirementFailed { operation: 1 }, None))
-    );
+    let next = chain.set_policy(2, "c", Policy::Owned);
+    let misplaced = put_bytes(SYSTEM_NAMESPACE, b"policy/c", &codec::encode(&next));
+    for operations in [vec![misplaced], vec![next.to_put(), next.to_put()]] {
+        assert_eq!(chain.send(BOB, operations), refused(Detail::Malformed));
+    }
     assert_eq!(chain.governance.policy(&namespace("c")), None);
 }
 

@@ -109,3 +109,13 @@ fn ownership_goes_by_name_and_still_needs_the_grant() {
         Ok(())
     );
 }
+
+#[test]
+fn a_claim_that_requires_a_free_key_does_not_take_it_from_the_own_organisation() {
+    let mut chain = Chain::default();
+    let organisation = Owner::Organisation(name("org-1"));
+    let claim = |owner| [require("deeds.owner", "plot", Condition::Absent), give("plot", owner)];
+    assert_eq!(chain.send(CAROL, claim(&organisation)), Ok(()));
+    assert!(chain.send(BOB, claim(&member("bob"))).is_err());
+    assert_eq!(chain.value("deeds.owner", b"plot"), Some(&*organisation.encode()));
+}

@@ -11,7 +11,7 @@ use quipu_ledger::asset::{
 use quipu_ledger::block::HEADER_VERSIONS;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
-use super::chain::{Chain, Verdict, member, name, namespace};
+use super::chain::{Chain, Verdict, member, name, namespace, refused_at};
 
 /// What the model knows. It has no balances: they are sums over the postings and the holds.
 #[derive(Clone, Default)]
@@ -133,7 +133,7 @@ impl Books {
         let mut copy = self.clone();
         for (index, (id, instruction)) in (0..).zip(steps) {
             let applied = copy.apply(sender, time, id, instruction);
-            applied.map_err(|detail| (detail.reason(index), Some(detail)))?;
+            applied.or_else(|detail| refused_at(index, detail))?;
         }
         *self = copy;
         Ok(())
