@@ -9,8 +9,8 @@
 //! | `request/` and 20 digits | An approved [`GovernanceRequest`] with that sequence number | A put |
 //! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
 //!
-//! Nodes and verifiers do not use this module yet: they execute every block at [`Level::INITIAL`]. Until they offer a
-//! level, its rules and encodings can still change.
+//! The store and the verifier follow these rules, but nodes do not admit upgrades yet. Until they offer a level, its
+//! rules and encodings can still change.
 
 mod request;
 
@@ -27,6 +27,10 @@ use crate::state::StateKey;
 
 /// The name of the namespace that holds the level and the policies.
 pub const SYSTEM_NAMESPACE: &str = "quipu.system";
+/// The start of the key of every upgrade.
+pub(crate) const LEVEL_PREFIX: &str = "level/";
+/// The start of the key of every policy record.
+pub(crate) const POLICY_PREFIX: &str = "policy/";
 
 /// The version of the rules by which a chain is executed. It only rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -114,6 +118,12 @@ impl Governance {
         }
     }
 
+    /// Every namespace that has a policy, sorted by name.
+    pub fn policies(&self) -> impl Iterator<Item = (&Namespace, Policy)> {
+        let namespaces = self.namespaces.keys();
+        namespaces.filter_map(|namespace| Some((namespace, self.policy(namespace)?)))
+    }
+
     /// `None` for an ordinary namespace. At level 0, every namespace is one.
     pub(crate) fn kind(&self, namespace: &Namespace) -> Option<&NamespaceKind> {
         self.namespaces.get(namespace)
@@ -154,8 +164,13 @@ pub fn system_namespace() -> Namespace {
     Namespace::new(SYSTEM_NAMESPACE).expect("the system namespace has a valid name")
 }
 
+/// The key in the system namespace of the upgrade to `level`.
+pub(crate) fn level_key(level: Level) -> Vec<u8> {
+    format!("{LEVEL_PREFIX}{level}").into_bytes()
+}
+
 /// The key of the record that holds the policy of `namespace`.
 #[must_use]
 pub fn policy_key(namespace: &Namespace) -> StateKey {
-    StateKey::new(&system_namespace(), format!("policy/{namespace}").as_bytes())
+    StateKey::new(&system_namespace(), format!("{POLICY_PREFIX}{namespace}").as_bytes())
 }

@@ -89,8 +89,8 @@
 //! 3. A follower decodes the block with [`block::Block::decode`], which checks that the body is well-formed and matches
 //!    the header. It then calls [`rules::ChainTip::check`] and [`rules::signatures::check`], and appends the block with
 //!    `store::Store::write_log`.
-//! 4. Once the block is committed, `store::Executor::execute` computes its effects with [`execute::execute_with`]. It
-//!    writes the state, results, history, index and replay-protection set in one batch, with the executed height.
+//! 4. Once the block is committed, `store::Executor::execute` computes its effects with [`execute::execute_governed`].
+//!    It writes the state, results, history, index and replay-protection set in one batch, with the executed height.
 //! 5. A later header includes the [`block::ExecutionCommitment`], so the chain also commits to the result.
 //! 6. Once a majority has signed such a header, `store::Store::receipt` collects the hashes that link the transaction
 //!    to those signatures. [`receipt::Receipt::verify`] checks them without a store.

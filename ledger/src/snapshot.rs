@@ -93,6 +93,19 @@ pub enum StateSyncError {
     },
 }
 
+impl StateSyncError {
+    /// Whether the chain needs a later version of the program. No peer is to blame. See
+    /// [`StoreError::is_upgrade_needed`].
+    #[must_use]
+    pub fn is_upgrade_needed(&self) -> bool {
+        match self {
+            Self::Store(error) => error.is_upgrade_needed(),
+            Self::Open(error) => error.is_upgrade_needed(),
+            Self::Deceit(_) | Self::Conflict(_) | Self::File { .. } => false,
+        }
+    }
+}
+
 fn file_error(path: &std::path::Path) -> impl FnOnce(io::Error) -> StateSyncError + use<> {
     let path = path.to_owned();
     move |source| StateSyncError::File { path, source }

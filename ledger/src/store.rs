@@ -14,6 +14,7 @@ mod checkpoint;
 pub(crate) mod db;
 mod error;
 mod ingest;
+pub(crate) mod level;
 mod log;
 pub(crate) mod replay;
 pub mod schema;
@@ -44,7 +45,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
 pub(crate) use replay::write_only::{RecordChecksums, WriteOnlyPolicy};
 use rocksdb::WriteBatch;
-use schema::{FORMAT_VERSION, Family, meta};
+use schema::{FORMAT_VERSION, Family, RequiredLevel, meta};
 pub(crate) use state::batch::{DerivedReader, RawRecord, RecordIter};
 pub use state::exec_pool::ExecutionPool;
 pub use state::executor::{ExecutedBlock, Executor};
@@ -71,6 +72,8 @@ struct StoreInner {
     position: Mutex<StorePosition>,
     /// The ranges that are absent because of state sync or pruning.
     missing: Mutex<MissingRanges>,
+    /// The valid upgrades in the log, as in [`meta::LEVEL`]. Held while that record is written.
+    upgrades: Mutex<Vec<RequiredLevel>>,
     /// The heights of the snapshots being served, which limit pruning.
     snapshot_pins: Mutex<Vec<Height>>,
     /// Held while writing derived records, because backfill and execution may index the same transaction id.
@@ -139,7 +142,8 @@ impl Store {
     ///
     /// # Errors
     /// If there is no store, it is in use or has another format version, or its metadata or the header at its executed
-    /// height is corrupt.
+    /// height is corrupt. Also if its log has an upgrade that this program does not implement
+    /// ([`OpenError::is_upgrade_needed`]).
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         Self::open_with(dir, &StoreOptions::default())
     }
@@ -164,7 +168,7 @@ impl Store {
     fn load(database: Database, options: &StoreOptions) -> Result<Self, OpenError> {
         let dir = || database.dir().to_owned();
         match database.format()? {
-            Some(FORMAT_VERSION) => {}
+            Some(found) if schema::is_known_format(found) => {}
             Some(found) => {
                 let known = FORMAT_VERSION;
                 return Err(OpenError::Format {
@@ -175,6 +179,7 @@ impl Store {
             }
             None => return Err(OpenError::NoStore { dir: dir() }),
         }
+        let upgrades = level::read_upgrades(&database)?;
         let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
         let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
@@ -188,7 +193,7 @@ impl Store {
         let database = Arc::new(database);
         let trigger = usize::try_from(options.merge_at).unwrap_or(1);
         let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
-        Ok(Self(Arc::new(StoreInner {
+        let store = Self(Arc::new(StoreInner {
             compactor: compactor.transpose()?,
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
@@ -198,6 +203,7 @@ impl Store {
                 replay_set_complete_after: None,
             }),
             missing: Mutex::new(MissingRanges::read(&database)?),
+            upgrades: Mutex::new(upgrades),
             snapshot_pins: Mutex::default(),
             derived_write_lock: Mutex::new(()),
             poison: OnceLock::new(),
@@ -206,7 +212,10 @@ impl Store {
             blob_gc: Mutex::default(),
             had_corrupt_tail: damaged,
             database,
-        })))
+        }));
+        // A corrupt tail may have held an upgrade.
+        store.update_upgrades(|upgrades| upgrades.retain(|upgrade| upgrade.height <= tip.height))?;
+        Ok(store)
     }
 
     /// The network that the chain belongs to.

@@ -27,6 +27,7 @@ mod side_data;
 mod snapshot;
 mod source;
 mod threads;
+mod upgrades;
 
 use std::path::Path;
 
@@ -64,7 +65,7 @@ use crate::sync::SignedManifest;
 ///
 /// # Errors
 /// If there is no copy, it is in use or has another format version, the system cannot read it, or the scratch directory
-/// is unusable.
+/// is unusable. Also if the chain needs a later version of the program ([`VerifyError::is_upgrade_needed`]).
 pub fn run(
     dir: &Path,
     genesis: &Block,
@@ -135,15 +136,17 @@ fn audit_copy(
     }
     let can_replay = absent.is_empty() && options.level == Level::Replay;
     let stored_at = side_data::executed_height(copy);
+    let computed_from = upgrades::computed_from(copy);
     let replay = can_replay.then(|| match snapshot_check {
         // Checking a snapshot needs every record that a node stores, including the journal entries.
-        Some(_) => Replay::storing_all(&scratch.join("replay"), genesis),
-        None => Replay::scratch(scratch, genesis, stored_at),
+        Some(_) => Replay::storing_all(&scratch.join("replay"), genesis, computed_from),
+        None => Replay::scratch(scratch, genesis, stored_at, computed_from),
     });
     let ancestors = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(&mut blocks, tip, ancestors, options, progress)?;
     audit.replay = replay.transpose()?;
     audit.copy = Some(copy);
+    audit.upgrades.read_claims(copy);
     audit.snapshot_check = snapshot_check.take();
     audit.executed_height = stored_at;
     audit.report.executed = audit.executed_height.unwrap_or_default();
@@ -160,7 +163,7 @@ fn audit_copy(
 /// compared with the execution commitments in the headers.
 ///
 /// # Errors
-/// If `genesis` is not a valid block 0, or the scratch directory is unusable.
+/// If `genesis` is not a valid block 0, the scratch directory is unusable, or [`VerifyError::is_upgrade_needed`].
 pub fn run_source(
     source: &mut dyn BlockSource,
     genesis: &Block,
@@ -168,7 +171,7 @@ pub fn run_source(
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
     let scratch = ScratchDir::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
-    let replay = (options.level == Level::Replay).then(|| Replay::scratch(scratch.path(), genesis, None));
+    let replay = (options.level == Level::Replay).then(|| Replay::scratch(scratch.path(), genesis, None, Height::ZERO));
     let replay = replay.transpose()?;
     audit_source(source, genesis, replay, scratch.path(), options, progress)
 }

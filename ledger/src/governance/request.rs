@@ -6,7 +6,7 @@ use quipu_crypto::signature::Signature;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Governance, Level, SYSTEM_NAMESPACE, system_namespace};
+use super::{Governance, LEVEL_PREFIX, Level, SYSTEM_NAMESPACE, level_key, system_namespace};
 use crate::block::Header;
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_MEMBERS, MAX_TRANSACTION_BYTES};
@@ -98,7 +98,7 @@ impl Upgrade {
     }
 
     fn key(&self) -> Vec<u8> {
-        format!("level/{}", self.level).into_bytes()
+        level_key(self.level)
     }
 }
 
@@ -166,29 +166,37 @@ impl Governance {
         let [Operation::Put { namespace, key, value }] = body.operations.as_slice() else {
             return None;
         };
-        if namespace.as_str() != SYSTEM_NAMESPACE || !key.starts_with(b"level/") {
+        if namespace.as_str() != SYSTEM_NAMESPACE || !key.starts_with(LEVEL_PREFIX.as_bytes()) {
             return None;
         }
         let furthest = header.time.plus(membership.parameters.max_lifetime_ms);
         let is_current = header.time < body.expires_at && body.expires_at <= furthest;
         membership.member(&body.sender).filter(|_| is_current)?;
-        let check = || {
-            let approved = Approved::<Upgrade>::decode(value).map_err(|_| Detail::Malformed)?;
-            let upgrade = &approved.request;
-            ensure(
-                *key == upgrade.key() && upgrade.level > Level::INITIAL,
-                Detail::Malformed,
-            )?;
-            let scope = RequestScope {
-                network: upgrade.network,
-                expires_at: upgrade.expires_at,
-                hash: upgrade.hash(),
-            };
-            approved.check(&scope, header, membership)?;
-            ensure(self.is_upgradable, Detail::NotUpgradable)?;
-            ensure(upgrade.level > self.level, Detail::AlreadyUpgraded)?;
-            Ok(upgrade.level)
+        Some(self.check_upgrade_put(key, value, header, membership))
+    }
+
+    /// The checks of [`Self::check_upgrade`] that need only the put, and not its transaction.
+    pub(crate) fn check_upgrade_put(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        header: &Header,
+        membership: &Membership,
+    ) -> Result<Level, Detail> {
+        let approved = Approved::<Upgrade>::decode(value).map_err(|_| Detail::Malformed)?;
+        let upgrade = &approved.request;
+        ensure(
+            key == upgrade.key() && upgrade.level > Level::INITIAL,
+            Detail::Malformed,
+        )?;
+        let scope = RequestScope {
+            network: upgrade.network,
+            expires_at: upgrade.expires_at,
+            hash: upgrade.hash(),
         };
-        Some(check())
+        approved.check(&scope, header, membership)?;
+        ensure(self.is_upgradable, Detail::NotUpgradable)?;
+        ensure(upgrade.level > self.level, Detail::AlreadyUpgraded)?;
+        Ok(upgrade.level)
     }
 }

@@ -1,12 +1,16 @@
 //! The precise cause of a refusal by a policy or by governance.
 
+use serde::Deserialize;
+use serde::de::value::{Error, StrDeserializer};
+
 use crate::result::Reason;
 
 /// Why a policy or the system namespace refused an operation.
 ///
 /// The chain records only the [`Reason`], which released clients understand. Receipts therefore do not cover the
 /// detail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the message of each variant describes it")]
 pub enum Detail {
@@ -108,6 +112,12 @@ impl Detail {
             Self::PolicyExists => "policy_exists",
             Self::NamespaceInUse => "namespace_in_use",
         }
+    }
+
+    /// The inverse of [`Self::code`].
+    #[must_use]
+    pub fn from_code(code: &str) -> Option<Self> {
+        Self::deserialize(StrDeserializer::<Error>::new(code)).ok()
     }
 
     /// What the chain records if the operation with this index is refused: missing authority is `NotPermitted`, and

@@ -211,6 +211,7 @@ impl<'s> HistoricalReader<'s> {
                 let first = first.unwrap_or(entry.link.version.height);
                 // With a gap in the history, the search would find the same block forever.
                 self.view.check_known(self.height.next(), first)?;
+                self.view.unknown_writes(exact_key)?.check(self.height.next(), first)?;
                 Ok(Some(first))
             }
             Some(_) if !needs_successor => Ok(None),

@@ -36,7 +36,8 @@ impl SnapshotDownload {
     /// the node's current store.
     ///
     /// # Errors
-    /// If a store or file operation fails. An invalid snapshot is reported as [`RestoreOutcome::Deceived`].
+    /// If a store or file operation fails, or [`StateSyncError::is_upgrade_needed`]. An invalid snapshot is reported as
+    /// [`RestoreOutcome::Deceived`].
     pub fn assemble(
         mut self,
         current: &Store,
@@ -54,8 +55,9 @@ impl SnapshotDownload {
         }
         let misbehaviour = InvalidSyncData::State(manifest.height);
         let certified = first_commitment_from(self.store(), manifest.height)?;
-        match self.load_snapshot(manifest)? {
-            Some((executed, lthash)) if certified.height > executed.height || certified == executed => {
+        let loaded = self.load_snapshot(manifest)?;
+        match loaded.filter(|(executed, _)| certified.height > executed.height || certified == *executed) {
+            Some((executed, lthash)) if self.adopt_level(executed.height)? => {
                 // Record the executed height only after this check, so that a rejected state is never marked as
                 // executed.
                 self.store().set_executed(executed, &lthash)?;
@@ -83,6 +85,31 @@ impl SnapshotDownload {
         drop(executor);
         self.store().flush()?;
         Ok(RestoreOutcome::Whole(self))
+    }
+
+    /// Records the upgrades in the loaded state, which is that after `height`. Returns whether its system records are
+    /// valid.
+    fn adopt_level(&mut self, height: Height) -> Result<bool, StateSyncError> {
+        let read = self.store().view()?.read_governance(height);
+        let upgrades = match read {
+            Ok((_, upgrades)) => upgrades,
+            Err(StoreError::DamagedRecord { .. }) => return Ok(false),
+            Err(error) => {
+                // The approvals are valid, but the state is not verified, so the next attempt must not depend on it.
+                if error.is_upgrade_needed() {
+                    self.forget_manifest()?;
+                }
+                return Err(error.into());
+            }
+        };
+        let computed_from = if upgrades.is_empty() {
+            Height::ZERO
+        } else {
+            height.next()
+        };
+        self.store().update_upgrades(|recorded| *recorded = upgrades)?;
+        self.store().set_computed_from(computed_from)?;
+        Ok(true)
     }
 
     fn execute_to(&self, executor: &mut Executor, last: Height) -> Result<(), StoreError> {

@@ -20,7 +20,7 @@ use rocksdb::{
 use self::options::StoreOptions;
 use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
-use crate::store::schema::{FORMAT_VERSION, Family, meta};
+use crate::store::schema::{FORMAT_VERSION, Family, is_known_format, meta};
 
 /// With more level-0 tables than this, a log family (`headers`, `bodies` or `journal`) is scanned by point lookups
 /// instead of an iterator.
@@ -398,7 +398,7 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
         })
         .map(|bytes| read_format(&bytes));
     match found {
-        Some(found) if found != FORMAT_VERSION => OpenError::Format {
+        Some(found) if !is_known_format(found) => OpenError::Format {
             dir: dir.to_owned(),
             found,
             known: FORMAT_VERSION,

@@ -7,8 +7,13 @@ use std::path::PathBuf;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 
+use super::schema::RequiredLevel;
 use crate::block::BlockError;
 use crate::codec::DecodeError;
+use crate::governance::Level;
+
+/// The `what` of the [`StoreError::System`] that reports a level above [`Level::HIGHEST`].
+const UPGRADE_NEEDED: &str = "upgrade needed";
 
 /// Why a store could not be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -162,7 +167,7 @@ pub enum StoreError {
     /// A read failed with an I/O error. The stored data may be intact.
     #[error("disk read failed: {0}")]
     Disk(String),
-    /// An operating system call failed.
+    /// An operating system call failed, or this program is too old for the chain ([`Self::is_upgrade_needed`]).
     #[error("{what}: {error}")]
     System {
         /// The operation that failed.
@@ -173,6 +178,23 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    pub(crate) fn upgrade_needed(RequiredLevel { level, height }: RequiredLevel) -> Self {
+        Self::System {
+            what: UPGRADE_NEEDED,
+            error: format!(
+                "block {height} raises the chain to protocol level {level}, and this version implements only up to \
+                 level {}",
+                Level::HIGHEST
+            ),
+        }
+    }
+
+    /// Whether the chain has a valid upgrade to a level that this program does not implement. Nothing is corrupt.
+    #[must_use]
+    pub fn is_upgrade_needed(&self) -> bool {
+        matches!(self, Self::System { what, .. } if *what == UPGRADE_NEEDED)
+    }
+
     /// Whether a read failed with an I/O error instead of returning corrupt data, so that a retry may succeed.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
@@ -215,6 +237,12 @@ impl StoreError {
 }
 
 impl OpenError {
+    /// Whether the store requires a later version of the program. See [`StoreError::is_upgrade_needed`].
+    #[must_use]
+    pub fn is_upgrade_needed(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_upgrade_needed())
+    }
+
     /// Whether the cause lies outside the store. See [`StoreError::is_environmental`].
     #[must_use]
     pub fn is_environmental(&self) -> bool {

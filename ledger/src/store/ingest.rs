@@ -194,6 +194,19 @@ impl Store {
         self.write_ingested(batch, Durability::Derived)
     }
 
+    /// Records the first height from which the store has details and computed history. Zero means that it has all.
+    pub(crate) fn set_computed_from(&self, height: Height) -> Result<(), StoreError> {
+        if self.view()?.computed_from()? == height {
+            return Ok(());
+        }
+        let (family, mut batch) = (self.0.database.family(Family::Meta)?, WriteBatch::default());
+        match height {
+            Height::ZERO => batch.delete_cf(family, meta::COMPUTED_FROM),
+            _ => batch.put_cf(family, meta::COMPUTED_FROM, height_key(height)),
+        }
+        self.write_ingested(batch, Durability::Derived)
+    }
+
     /// Records the execution commitment of a snapshot that has been loaded, so that execution resumes after its height.
     pub(crate) fn set_executed(&self, executed: ExecutionCommitment, lthash: &LtHash) -> Result<(), StoreError> {
         let database = &self.0.database;
@@ -236,7 +249,7 @@ impl Store {
         self.write_ingested(batch, Durability::Synced)
     }
 
-    fn write_ingested(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+    pub(super) fn write_ingested(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         self.check_writable()?;
         let written = self.0.database.write(batch, durability);
         written.map_err(|error| self.poison(error))

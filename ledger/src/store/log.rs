@@ -25,7 +25,7 @@ use super::schema::{
     Family, HeaderRecord, PeerWatermarkRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key,
     height_key, meta,
 };
-use super::{Store, decoded, read_meta, schema};
+use super::{Store, decoded, level, read_meta, schema};
 use crate::block::{Block, Header};
 use crate::certificate::Certificate;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
@@ -122,7 +122,8 @@ pub(super) fn check_header(height: Height, bytes: &[u8]) -> Result<(HeaderRecord
 }
 
 impl Store {
-    /// Applies `changes` in order, as one atomic batch. If `sync` is set, they are fsynced before this returns.
+    /// Applies `changes` in order, as one atomic batch. If `sync` is set, they are fsynced before this returns. So
+    /// are changes that affect [`Self::required_level`].
     ///
     /// # Errors
     /// Any error poisons the store. The process should report it and exit.
@@ -159,10 +160,29 @@ impl Store {
                 | LogChange::Signed(_) => self.put_raft_state(&mut batch, change)?,
             }
         }
-        let durability = if sync { Durability::Synced } else { Durability::Logged };
-        self.0.database.write(batch, durability)?;
+        self.write_with_upgrades(batch, changes, sync)?;
         self.0.position.lock().tip = tip;
         Ok(())
+    }
+
+    /// Writes the batch of `changes`, together with the record of the upgrades that they append or truncate.
+    fn write_with_upgrades(&self, mut batch: WriteBatch, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let may_change_level = changes.iter().any(|change| match change {
+            LogChange::Append(block) => level::may_upgrade(block),
+            other => matches!(other, LogChange::Truncate { .. }),
+        });
+        if may_change_level {
+            let mut recorded = self.0.upgrades.lock();
+            let upgrades = self.upgrades_after(changes, recorded.clone())?;
+            if upgrades != *recorded {
+                level::put_upgrades(database, &mut batch, &upgrades)?;
+                database.write(batch, Durability::Synced)?;
+                *recorded = upgrades;
+                return Ok(());
+            }
+        }
+        database.write(batch, if sync { Durability::Synced } else { Durability::Logged })
     }
 
     fn put_raft_state(&self, batch: &mut WriteBatch, change: &LogChange) -> Result<(), StoreError> {

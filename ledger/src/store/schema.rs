@@ -8,18 +8,29 @@ use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term, TimeMs, Transac
 use quipu_crypto::merkle::{Frontier, MAX_PATH};
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
 
 use crate::block::ExecutionCommitment;
 use crate::codec::{self, DecodeError};
 use crate::execute::ReplayKey;
+use crate::governance::Level;
 use crate::journal::{ActiveEntry, KeyLink};
 use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_ENTRY_BYTES, MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
 use crate::operation::Version;
+use crate::policy::Detail;
 use crate::result::Outcome;
 use crate::state::{StateKey, StoredRef, StoredValue, split_namespace};
 
 /// The version of this schema, stored in `meta` under `format` as 4 big-endian bytes.
 pub const FORMAT_VERSION: u32 = 3;
+/// The version of a store whose log has, or once had, a valid upgrade. Only such a store can have [`meta::LEVEL`],
+/// [`meta::COMPUTED_FROM`], details ([`detail_key`]) and computed history ([`encode_computed_write`]).
+pub const UPGRADED_FORMAT_VERSION: u32 = 4;
+
+/// Whether this program reads stores of this format version.
+pub(crate) const fn is_known_format(version: u32) -> bool {
+    matches!(version, FORMAT_VERSION | UPGRADED_FORMAT_VERSION)
+}
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +49,7 @@ pub enum Family {
     Results,
     /// The key history: every write, by key and version.
     History,
-    /// The first position of each transaction id.
+    /// The first position of each transaction id, and the details of refusals ([`detail_key`]).
     Transactions,
     /// The replay-protection set: the ids of unexpired transactions, by expiry time.
     Recent,
@@ -90,7 +101,7 @@ impl Family {
 /// The keys of the `meta` column family. `EXECUTED`, `LATTICE` and `FRONTIER` are derived data, written by the
 /// executor.
 pub mod meta {
-    /// [`super::FORMAT_VERSION`], 4 bytes, big-endian.
+    /// [`super::FORMAT_VERSION`] or [`super::UPGRADED_FORMAT_VERSION`], 4 bytes, big-endian.
     pub const FORMAT: &[u8] = b"format";
     /// The network id, 32 bytes.
     pub const NETWORK: &[u8] = b"network";
@@ -118,6 +129,30 @@ pub mod meta {
     pub const LATTICE: &[u8] = b"lattice";
     /// Encoding of the Merkle frontier over the hashes of blocks 0 up to the executed one.
     pub const FRONTIER: &[u8] = b"frontier";
+    /// The valid upgrades in the log, committed or not, oldest first: their number, then the level and the height of
+    /// each ([`super::RequiredLevel`]), all as varints. Absent if there are none. The encoding is the same at every
+    /// level, so that a program can tell that it is too old.
+    pub const LEVEL: &[u8] = b"level";
+    /// The first height that this store executed itself: 8 bytes, big-endian. Details and computed history count only
+    /// from there. Absent unless the store was restored from a snapshot that was taken at level 1 or higher.
+    pub const COMPUTED_FROM: &[u8] = b"computed_from";
+}
+
+/// A valid upgrade in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequiredLevel {
+    /// The level that a program must implement to execute the block.
+    pub level: Level,
+    /// The height of the block with the upgrade.
+    pub height: Height,
+}
+
+/// Decodes the value of [`meta::LEVEL`].
+///
+/// # Errors
+/// If the bytes are malformed.
+pub fn decode_required_levels(bytes: &[u8]) -> Result<Vec<RequiredLevel>, DecodeError> {
+    codec::decode(bytes, 4096)
 }
 
 /// Raft's current term and vote.
@@ -180,6 +215,16 @@ pub struct HistoryRecord {
     pub deleted: bool,
     /// The operation's index in the transaction.
     pub operation: u32,
+}
+
+/// A value in `history`, of either kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredWrite {
+    /// The operation that wrote the key, or that made a policy write it. `deleted` says whether the key was removed.
+    pub record: HistoryRecord,
+    /// The value, if a policy computed it. It is empty if the policy removed the key.
+    pub computed: Option<Vec<u8>>,
 }
 
 /// Key in `headers`, `bodies`, `certificates` and `results`: the height, 8 bytes.
@@ -302,7 +347,8 @@ fn push_version(bytes: &mut Vec<u8>, version: Version) {
     bytes.extend_from_slice(&version.position.to_be_bytes());
 }
 
-fn decode_version(bytes: &[u8]) -> Result<Version, DecodeError> {
+/// Decodes a [`detail_key`], or the end of a [`history_key`].
+pub(crate) fn decode_version(bytes: &[u8]) -> Result<Version, DecodeError> {
     let bytes: &[u8; 12] = bytes.try_into().map_err(|_| DecodeError::Malformed)?;
     let (height, position) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Malformed)?;
     let position: [u8; 4] = position.try_into().map_err(|_| DecodeError::Malformed)?;
@@ -312,12 +358,68 @@ fn decode_version(bytes: &[u8]) -> Result<Version, DecodeError> {
     })
 }
 
-/// Decodes a value in `history`.
+/// Decodes a value in `history` that an operation wrote. [`decode_stored_write`] also decodes computed ones.
 ///
 /// # Errors
 /// If the bytes are malformed.
 pub fn decode_history_record(bytes: &[u8]) -> Result<HistoryRecord, DecodeError> {
     codec::decode(bytes, 6)
+}
+
+/// Value in `history` for a key that a policy wrote, whose value is in no block: the [`HistoryRecord`] (`deleted` in
+/// one byte, `operation` as a varint), then the value's length as a varint, then the value. The length is 0 if the key
+/// was removed.
+#[must_use]
+pub fn encode_computed_write(record: HistoryRecord, value: &[u8]) -> Vec<u8> {
+    codec::encode_sized(&(record, Bytes::new(value)), value.len().saturating_add(8))
+}
+
+/// Decodes any value in `history`.
+///
+/// # Errors
+/// If the bytes are malformed.
+pub fn decode_stored_write(bytes: &[u8]) -> Result<StoredWrite, DecodeError> {
+    if let Ok(record) = decode_history_record(bytes) {
+        return Ok(StoredWrite { record, computed: None });
+    }
+    let (record, value): (HistoryRecord, ByteBuf) = codec::decode(bytes, MAX_TRANSACTION_BYTES)?;
+    if record.deleted && !value.is_empty() {
+        return Err(DecodeError::Malformed);
+    }
+    let computed = Some(value.into_vec());
+    Ok(StoredWrite { record, computed })
+}
+
+/// Key in `transactions` of the detail of a refused transaction: its height (8 bytes) and position (4 bytes). The
+/// length tells it from an id. The value is the [`Detail::code`] in ASCII.
+#[must_use]
+pub fn detail_key(version: Version) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(12);
+    push_version(&mut bytes, version);
+    bytes
+}
+
+/// Decodes the value under a [`detail_key`].
+///
+/// # Errors
+/// If it is not the code of a detail.
+pub fn decode_detail(bytes: &[u8]) -> Result<Detail, DecodeError> {
+    let detail = str::from_utf8(bytes).ok().and_then(Detail::from_code);
+    detail.ok_or(DecodeError::Malformed)
+}
+
+/// Whether a record is a detail or computed history of a block below `height`.
+pub(crate) fn is_computed_below(height: Height, family: Family, key: &[u8], value: &[u8]) -> bool {
+    let is_below = |version: Version| version.height < height;
+    match family {
+        _ if height == Height::ZERO => false,
+        Family::Transactions => decode_version(key).is_ok_and(is_below),
+        Family::History => {
+            decode_stored_write(value).is_ok_and(|write| write.computed.is_some())
+                && decode_history_key(key).is_ok_and(|(_, version)| is_below(version))
+        }
+        _ => false,
+    }
 }
 
 /// Value in `transactions`: the version, encoded. Its key is the id, 32 bytes.

@@ -14,7 +14,8 @@ use super::records::scratch_store_error;
 use super::replay::Replay;
 use super::report::{Level, VerifyError, VerifyPhase, VerifyProgress};
 use super::source::{BlockSource, DecodedBlock};
-use crate::store::schema::Family;
+use super::upgrades::computed_from;
+use crate::store::schema::{Family, is_computed_below};
 use crate::store::{DerivedReader, RecordChecksums};
 
 /// Whether the copy's records in `family` match the `expected` checksum. `replay` reads the records that the replay
@@ -48,8 +49,11 @@ pub(super) fn checksum_matches(
 
 fn add_to_checksum(copy: &RawStore, family: Family, actual: &mut RecordChecksums) -> Result<(), RecordReadError> {
     let mut records = copy.cursor(family)?;
+    let computed_from = computed_from(copy);
     while let Some((key, value)) = records.item()? {
-        actual.add(family, key, value);
+        if !is_computed_below(computed_from, family, key, value) {
+            actual.add(family, key, value);
+        }
         records.advance();
     }
     Ok(())
@@ -73,9 +77,9 @@ pub(super) fn replay_storing_all(
         Ok(_) => Err(VerifyError::Changed(format!("block {height} is missing"))),
         Err(finding) => Err(VerifyError::Changed(finding.to_string())),
     };
-    let mut replay = Replay::storing_all(dir, &next(Height::ZERO)?)?;
+    let mut replay = Replay::storing_all(dir, &next(Height::ZERO)?, computed_from(copy))?;
     for height in (1..=last.get()).map(Height) {
-        replay.execute(&[next(height)?], &[])?;
+        replay.execute(&[next(height)?], &[], None)?;
         progress(VerifyProgress {
             step: VerifyPhase::Blocks,
             done: height.next().get(),

@@ -21,6 +21,7 @@ use super::scratch::SavedProgress;
 use super::snapshot::SnapshotCheck;
 use super::source::{BlockSource, DecodedBlock};
 use super::threads::VerifyPool;
+use super::upgrades::UpgradeTracker;
 use super::{network_mismatch, partial, scratch_io_error};
 use crate::block::BlockKind;
 use crate::certificate::{self, Certificate};
@@ -40,6 +41,7 @@ pub(super) struct Audit<'a> {
     /// The last block that passed validation.
     pub(super) tip: ChainTip,
     pub(super) ancestors: VerifiedAncestors,
+    pub(super) upgrades: UpgradeTracker,
     pub(super) batch: ValidatedBatch,
     pub(super) deferred_signatures: DeferredSignatures,
     /// `None` if transactions are not executed.
@@ -73,6 +75,7 @@ impl<'a> Audit<'a> {
             source,
             copy: None,
             progress,
+            upgrades: UpgradeTracker::new(&tip),
             tip,
             ancestors,
             batch: ValidatedBatch::default(),
@@ -227,6 +230,8 @@ impl<'a> Audit<'a> {
             Err(finding) => return Ok(Err(finding)),
         };
         self.tip = tip;
+        let block = self.batch.blocks.last().filter(|block| block.id() == self.tip.id());
+        self.upgrades.advance(&self.tip, block, self.copy)?;
         self.ancestors.extend(&self.tip).map_err(scratch_io_error)?;
         self.check_expected_block();
         if let Some(certificate) = certificate {
@@ -309,7 +314,10 @@ impl<'a> Audit<'a> {
         let ValidatedBatch { blocks, certificates } = std::mem::take(&mut self.batch);
         let partial = self.copy.filter(|_| self.options.level == Level::Replay);
         let findings: Vec<AuditFinding> = match (&mut self.replay, partial) {
-            (Some(replay), _) => replay.execute(&blocks, &certificates)?,
+            (Some(replay), copy) => {
+                let upgraded_copy = copy.filter(|_| self.upgrades.is_involved());
+                replay.execute(&blocks, &certificates, upgraded_copy)?
+            }
             (None, Some(copy)) => blocks
                 .iter()
                 .filter_map(|block| partial::check_results(copy, block))

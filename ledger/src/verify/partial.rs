@@ -197,7 +197,7 @@ fn compare_digest(expected: Hash, executed: &ExecutionCommitment, findings: &mut
     None
 }
 
-fn stored_results(copy: &RawStore, height: Height) -> Option<ResultsRecord> {
+pub(super) fn stored_results(copy: &RawStore, height: Height) -> Option<ResultsRecord> {
     let bytes = copy.get(Family::Results, &height_key(height)).ok()??;
     decode_results_record(&bytes).ok()
 }

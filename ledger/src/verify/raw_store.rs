@@ -15,7 +15,7 @@ use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use crate::store::db::open_files;
-use crate::store::schema::{FORMAT_VERSION, Family, meta};
+use crate::store::schema::{FORMAT_VERSION, Family, is_known_format, meta};
 use crate::store::{FamilyScan, RawRecord, ScanSource, is_environmental};
 
 /// The size limit of `CURRENT`, which holds one file name and which RocksDB reads into memory in full.
@@ -94,7 +94,7 @@ impl RawStore {
             .and_then(|bytes| bytes.try_into().ok())
             .map(u32::from_be_bytes);
         match found {
-            Some(FORMAT_VERSION) => Ok(copy),
+            Some(found) if is_known_format(found) => Ok(copy),
             Some(found) => Err(RawOpenError::Error(VerifyError::Format {
                 dir,
                 found,

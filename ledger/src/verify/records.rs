@@ -10,6 +10,7 @@ use quipu_crypto::id::{BlockId, Height, NetworkId};
 
 use super::raw_store::{RawCursor, RawStore, RecordReadError};
 use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
+use super::upgrades::computed_from;
 use crate::codec;
 use crate::state::StateKey;
 use crate::store::schema::{Family, SignedRecord, VoteRecord, meta};
@@ -80,7 +81,14 @@ pub(super) fn compare(
             return Ok(());
         }
     };
+    let computed_from = computed_from(copy);
     while !findings.is_full() {
+        if let Ok(Some((key, value))) = stored.item()
+            && schema::is_computed_below(computed_from, family, key, value)
+        {
+            stored.advance();
+            continue;
+        }
         match diff_next(&stored, next.as_ref(), family) {
             Ok(RecordDiff::Equal) => {
                 stored.advance();
@@ -208,10 +216,17 @@ fn finding(kind: FindingKind, family: Family, key: &[u8], what: &str) -> AuditFi
             ),
             Err(_) => (unknown(), "the history entry".to_owned()),
         },
-        Family::Transactions => {
-            let location = schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
-            (location, "its position in the index of transactions".to_owned())
-        }
+        Family::Transactions => match schema::decode_version(key) {
+            Ok(version) => (
+                FindingLocation::Height(version.height),
+                format!("the detail of its transaction {}", version.position),
+            ),
+            Err(_) => {
+                let location =
+                    schema::decode_id(key).map_or_else(|_| unknown(), |id| FindingLocation::Key(id.to_string()));
+                (location, "its position in the index of transactions".to_owned())
+            }
+        },
         Family::Recent => match schema::decode_recent_key(key) {
             Ok(entry) => {
                 let what = format!("its replay-protection entry (until {})", entry.expires_at);
@@ -293,9 +308,10 @@ fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Fi
             return Some((FindingKind::ChangedRecord, "does not match the chain's network"));
         }
         meta::FORMAT | meta::NETWORK | meta::EXECUTED | meta::LATTICE | meta::FRONTIER => true,
+        meta::LEVEL => schema::decode_required_levels(value).is_ok(),
         meta::INCARNATION => value.len() == 16,
         meta::VOTE => codec::decode::<VoteRecord>(value, 32).is_ok(),
-        meta::COMMIT | meta::START | meta::PRUNED => value.len() == 8,
+        meta::COMMIT | meta::START | meta::PRUNED | meta::COMPUTED_FROM => value.len() == 8,
         meta::RECOVER => codec::decode::<BlockId>(value, 64).is_ok(),
         meta::GAP => codec::decode::<Gap>(value, 128).is_ok(),
         meta::SIGNED => codec::decode::<SignedRecord>(value, 96).is_ok(),

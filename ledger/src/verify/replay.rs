@@ -6,18 +6,27 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::id::{Height, Incarnation, TransactionId};
 use quipu_crypto::multiset_checksum::MultisetChecksumKey;
 
-use super::digest;
+use super::raw_store::RawStore;
 use super::report::{AuditFinding, FindingKind, VerifyError};
 use super::scratch::SavedProgress;
+use super::{digest, partial};
 use crate::block::{Block, ExecutionCommitment, Header};
 use crate::certificate::Certificate;
+use crate::operation::Version;
+use crate::policy::Detail;
+use crate::result::{Outcome, TransactionResult};
 use crate::store::{
     DerivedReader, ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions,
     WriteOnlyPolicy,
 };
+
+/// The most refusals that are kept for a finding about a header.
+const MAX_REFUSALS: usize = 1024;
+/// The most refusals that such a finding lists.
+const MAX_LISTED_REFUSALS: usize = 10;
 
 /// A store and its executor.
 pub(super) struct Replay {
@@ -26,6 +35,9 @@ pub(super) struct Replay {
     /// The computed execution commitments, from the last height that a header committed to onwards.
     commitments: VecDeque<ExecutionCommitment>,
     last_claimed: Height,
+    /// The transactions above `last_claimed` that a policy refused. A header has only a hash of the outcomes, so if
+    /// that is wrong, these are the ones that it may count as applied.
+    refusals: Vec<(Version, TransactionId, Detail)>,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
@@ -36,10 +48,15 @@ impl Replay {
     /// Opens a replay in a scratch directory. Resumes an earlier replay there if it is intact and not past `last`.
     ///
     /// `last` is the height at which a copy will be compared. Write-only records are checksummed if it is given, and
-    /// dropped otherwise.
-    pub(super) fn scratch(dir: &Path, genesis: &Block, last: Option<Height>) -> Result<Self, VerifyError> {
+    /// dropped otherwise. Details and computed history below `computed_from` are left out, as in that copy.
+    pub(super) fn scratch(
+        dir: &Path,
+        genesis: &Block,
+        last: Option<Height>,
+        computed_from: Height,
+    ) -> Result<Self, VerifyError> {
         let (dir, settings) = (dir.join("replay"), replay_store_options());
-        if let Some(resumed) = Self::resume(&dir, &settings, last) {
+        if let Some(resumed) = Self::resume(&dir, &settings, last, computed_from) {
             return Ok(resumed);
         }
         remove(&dir)?;
@@ -50,11 +67,11 @@ impl Replay {
             }
             None => WriteOnlyPolicy::Dropped,
         };
-        Self::new(&dir, genesis, Incarnation::default(), &settings, policy)
+        Self::new(&dir, genesis, Incarnation::default(), &settings, policy, computed_from)
     }
 
-    /// Creates a temporary replay in `dir` that stores every record.
-    pub(super) fn storing_all(dir: &Path, genesis: &Block) -> Result<Self, VerifyError> {
+    /// Creates a temporary replay in `dir` that stores every record, except the computed ones below `computed_from`.
+    pub(super) fn storing_all(dir: &Path, genesis: &Block, computed_from: Height) -> Result<Self, VerifyError> {
         remove(dir)?;
         Self::new(
             dir,
@@ -62,16 +79,20 @@ impl Replay {
             Incarnation::default(),
             &replay_store_options(),
             WriteOnlyPolicy::Stored,
+            computed_from,
         )
     }
 
     /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
-    fn resume(dir: &Path, options: &StoreOptions, last: Option<Height>) -> Option<Self> {
+    fn resume(dir: &Path, options: &StoreOptions, last: Option<Height>, computed_from: Height) -> Option<Self> {
         let store = Store::open_with(dir, options).ok()?;
         let executor = Executor::open_with(&store, ExecutionPool::new(0).ok()?).ok()?;
         let checked = executor.last();
         let lacks_checksums = last.is_some() && matches!(executor.write_only_policy(), WriteOnlyPolicy::Dropped);
         if lacks_checksums || last.is_some_and(|last| last < checked.height) {
+            return None;
+        }
+        if last.is_some() && store.view().ok()?.computed_from().ok()? != computed_from {
             return None;
         }
         let genesis = store.header(Height::ZERO).ok()??;
@@ -87,6 +108,7 @@ impl Replay {
             executor,
             commitments,
             last_claimed: Height::ZERO,
+            refusals: Vec::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: checked.height,
@@ -103,6 +125,7 @@ impl Replay {
             incarnation,
             &StoreOptions::default(),
             WriteOnlyPolicy::Stored,
+            Height::ZERO,
         )?;
         Ok(Self {
             keeps_bodies: true,
@@ -116,10 +139,14 @@ impl Replay {
         incarnation: Incarnation,
         options: &StoreOptions,
         policy: WriteOnlyPolicy,
+        computed_from: Height,
     ) -> Result<Self, VerifyError> {
         let network = genesis.header().network;
         let store = Store::create_with(dir, network, genesis, incarnation, options)
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
+        store
+            .set_computed_from(computed_from)
+            .map_err(|error| store_error(&error))?;
         let pool = ExecutionPool::new(0).map_err(|error| store_error(&error))?;
         let executor = Executor::open_with_policy(&store, pool, policy).map_err(|error| store_error(&error))?;
         let commitments = VecDeque::from([executor.executed()]);
@@ -128,6 +155,7 @@ impl Replay {
             executor,
             commitments,
             last_claimed: Height::ZERO,
+            refusals: Vec::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: Height::ZERO,
@@ -142,11 +170,12 @@ impl Replay {
     }
 
     /// Appends and executes blocks, and stores their certificates if this is an import. Returns a finding for each
-    /// header whose execution commitment differs from the replay.
+    /// header whose execution commitment differs from the replay, and for each block whose outcomes in `copy` do.
     pub(super) fn execute(
         &mut self,
         blocks: &[Block],
         certificates: &[Certificate],
+        copy: Option<&RawStore>,
     ) -> Result<Vec<AuditFinding>, VerifyError> {
         let new = |block: &&Block| block.header().height > self.saved_progress.height;
         let new: Vec<Block> = blocks.iter().filter(new).cloned().collect();
@@ -163,13 +192,45 @@ impl Replay {
             let height = block.header().height;
             findings.extend(self.check_commitment(block.header()));
             let executed = if height > self.saved_progress.height {
-                self.executor.execute(block).map(|done| Some(done.executed))
+                let done = self.executor.execute(block).map_err(|error| store_error(&error))?;
+                self.keep_refusals(height, &done.results);
+                findings.extend(copy.and_then(|copy| self.check_outcomes(copy, height, &done.results)));
+                Ok(Some(done.executed))
             } else {
                 self.store.executed_at(height)
             };
             self.commitments.extend(executed.map_err(|error| store_error(&error))?);
         }
         Ok(findings)
+    }
+
+    fn keep_refusals(&mut self, height: Height, results: &[TransactionResult]) {
+        let refusals = self.executor.details().iter().filter_map(|&(position, detail)| {
+            let id = results.get(usize::try_from(position).ok()?)?.id;
+            Some((Version { height, position }, id, detail))
+        });
+        let room = MAX_REFUSALS.saturating_sub(self.refusals.len());
+        self.refusals.extend(refusals.take(room));
+    }
+
+    /// Names the first transaction of the block just executed whose outcome in the copy differs from `results`.
+    fn check_outcomes(&self, copy: &RawStore, height: Height, results: &[TransactionResult]) -> Option<AuditFinding> {
+        let stored = partial::stored_results(copy, height)?.outcomes;
+        let mut pairs = results.iter().zip(stored).zip(0_u32..);
+        let ((result, stored), position) = pairs.find(|((result, stored), _)| result.outcome != *stored)?;
+        let describe = |outcome| match outcome {
+            Outcome::Applied => "applied",
+            Outcome::Failed(reason) => reason.code(),
+        };
+        let detail = self.executor.details().iter().find(|(at, _)| *at == position);
+        let text = format!(
+            "transaction {position} ({}) is recorded as {}, but replaying the chain gives {}{}",
+            result.id,
+            describe(stored),
+            describe(result.outcome),
+            detail.map(|(_, detail)| format!(": {detail}")).unwrap_or_default()
+        );
+        Some(FindingKind::ChangedRecord.at_height(height, text))
     }
 
     /// Makes an imported store durable. Other replays are only flushed when progress is saved.
@@ -191,6 +252,10 @@ impl Replay {
             return None;
         }
         self.last_claimed = claimed.height;
+        let covered = self
+            .refusals
+            .partition_point(|(version, ..)| version.height <= claimed.height);
+        let refusals: Vec<_> = self.refusals.drain(..covered).collect();
         while self
             .commitments
             .front()
@@ -208,10 +273,23 @@ impl Replay {
         } else {
             "state root"
         };
-        let detail = format!(
+        let mut detail = format!(
             "its {what} for height {} differs from the result of replaying the chain",
             claimed.height
         );
+        if computed.results_chain != claimed.results_chain && !refusals.is_empty() {
+            let listed = refusals.iter().take(MAX_LISTED_REFUSALS).map(|(version, id, cause)| {
+                format!(
+                    "transaction {} ({id}) of block {}: {cause}",
+                    version.position, version.height
+                )
+            });
+            detail = format!(
+                "{detail}. It may count as applied what a policy refuses ({} in all): {}",
+                refusals.len(),
+                listed.collect::<Vec<_>>().join("; ")
+            );
+        }
         Some(FindingKind::WrongExecuted.at_height(header.height, detail))
     }
 }

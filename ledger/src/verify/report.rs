@@ -13,6 +13,7 @@ use crate::block::{Block, Items};
 use crate::membership::MembershipRecord;
 use crate::recovery::RecoverySummary;
 use crate::rules::BlockValidationError;
+use crate::store::StoreError;
 
 /// How thoroughly a chain is verified. Each level includes the checks of the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -400,7 +401,8 @@ pub enum VerifyError {
     /// The file is not an export, or could not be read.
     #[error(transparent)]
     Export(crate::export::ExportError),
-    /// A file of a backup could not be read. This says nothing about the backup's validity.
+    /// A file of a backup could not be read, or this program is too old for the chain ([`Self::is_upgrade_needed`]).
+    /// This says nothing about the backup's or the chain's validity.
     #[error(transparent)]
     Backup(BackupError),
     /// The scratch directory holds progress from a different or longer chain.
@@ -423,4 +425,16 @@ pub enum VerifyError {
     /// The scratch directory or the replay in it failed. This says nothing about the copy's validity.
     #[error("the scratch directory cannot be used: {0}")]
     Scratch(String),
+}
+
+impl VerifyError {
+    pub(super) fn upgrade_needed(error: StoreError) -> Self {
+        Self::Backup(BackupError::Store(error.into()))
+    }
+
+    /// Whether verification stopped at a valid upgrade to a level that this program does not implement.
+    #[must_use]
+    pub fn is_upgrade_needed(&self) -> bool {
+        matches!(self, Self::Backup(BackupError::Store(error)) if error.is_upgrade_needed())
+    }
 }

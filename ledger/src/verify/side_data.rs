@@ -102,6 +102,10 @@ impl Audit<'_> {
     pub(super) fn check_side_data(&mut self) {
         let Some(copy) = self.copy else { return };
         records::check_meta(copy, self.tip.network(), &mut self.record_findings);
+        if self.chain_findings.is_empty() {
+            let note = self.upgrades.check_records(copy, &mut self.record_findings);
+            self.report.unchecked.extend(note);
+        }
         // At the `headers` level, the newest certificates were verified with the headers.
         if self.options.level != Level::Headers {
             self.verify_certificates(copy);

@@ -104,6 +104,12 @@ impl Overlay {
         self.families.get(&family)?.predecessor(key)
     }
 
+    /// Whether the overlay has a live record whose key starts with `prefix`.
+    pub(crate) fn has_prefix(&self, family: Family, prefix: &[u8]) -> bool {
+        let column = self.families.get(&family);
+        column.is_some_and(|column| column.has_prefix(prefix))
+    }
+
     /// Whether the overlay has a value or tombstone for `key`, which makes the database's record stale.
     pub(crate) fn shadows(&self, family: Family, key: &[u8]) -> bool {
         let column = self.families.get(&family);

@@ -10,7 +10,7 @@ use rocksdb::WriteBatch;
 use super::read_pool::ReadPool;
 use super::view::RawRecords;
 use crate::store::Store;
-use crate::store::db::{Database, bulk_read};
+use crate::store::db::{Database, bulk_read, read_error};
 use crate::store::error::StoreError;
 use crate::store::replay::overlay::Overlay;
 use crate::store::replay::write_only::WriteOnlyPolicy;
@@ -177,6 +177,23 @@ impl<'d> DerivedReader<'d> {
             None => read(key, self.database.get(family, key.as_ref())?.as_deref()),
         });
         results.collect()
+    }
+
+    /// Whether any key starts with `prefix`.
+    pub(crate) fn has_prefix(&self, family: Family, prefix: &[u8]) -> Result<bool, StoreError> {
+        if self.overlay.is_some_and(|overlay| overlay.has_prefix(family, prefix)) {
+            return Ok(true);
+        }
+        let mut records = self.database.iterate(family)?;
+        records.seek(prefix);
+        while let Some(key) = records.key().filter(|key| key.starts_with(prefix)) {
+            if !self.overlay.is_some_and(|overlay| overlay.shadows(family, key)) {
+                return Ok(true);
+            }
+            records.next();
+        }
+        records.status().map_err(|error| read_error(family, error))?;
+        Ok(false)
     }
 
     pub(crate) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {

@@ -18,16 +18,18 @@ use super::pre_state::PreState;
 use super::{journal, tx_index};
 use crate::block::{Block, BlockKind, ExecutionCommitment};
 use crate::codec;
-use crate::execute::{self, Effects, ExecutionProgress};
+use crate::execute::{self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange};
+use crate::governance::{Governance, Level};
 use crate::journal::Journal;
 use crate::membership::Membership;
 use crate::operation::Version;
+use crate::policy::Detail;
 use crate::result::TransactionResult;
 use crate::store::db::Durability;
 use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
 use crate::store::replay::write_only::{RESUME_STATE_KEY, RecordChecksums, ResumeState, WriteOnlyPolicy};
-use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::{Store, corrupt_record, log, read_executed, read_meta, required, schema};
+use crate::store::schema::{Family, HistoryRecord, RequiredLevel, ResultsRecord, height_key, meta};
+use crate::store::{Store, corrupt_record, level, log, read_executed, read_meta, required, schema};
 
 /// Executes blocks in order and stores the results. A store has at most one executor at a time.
 pub struct Executor {
@@ -43,6 +45,13 @@ pub struct Executor {
     time: TimeMs,
     /// The membership in force at the last executed block.
     membership: Arc<Membership>,
+    /// What is in force for the next block. At level 0, older memberships are only taken into account once a block
+    /// may hold an upgrade, so that opening a store need not read them.
+    governance: Governance,
+    /// The details of the last block that this executor has executed.
+    details: Vec<(u32, Detail)>,
+    /// Details and computed history are written from this height on. A verifier's store has that of the copy.
+    computed_from: Height,
 }
 
 /// The result of executing a block.
@@ -113,7 +122,15 @@ impl Executor {
         if executed.state_root != state_root_at(journal.as_ref(), executed.height) {
             return Err(mismatch(meta::EXECUTED));
         }
+        let view = store.view()?;
+        let governance = match store.has_upgraded_format()? {
+            true => view.governance()?,
+            false => Governance::genesis(&membership),
+        };
         Ok(Self {
+            governance,
+            details: Vec::new(),
+            computed_from: view.computed_from()?,
             store: store.clone(),
             derived: DerivedWriter::new(
                 store,
@@ -143,6 +160,9 @@ impl Executor {
         let has_journal = membership.parameters.state_proofs;
         let journal = has_journal.then(|| journal::create(&mut derived)).transpose()?;
         let mut executor = Self {
+            governance: Governance::genesis(&membership),
+            details: Vec::new(),
+            computed_from: store.view()?.computed_from()?,
             store: store.clone(),
             derived,
             pool,
@@ -177,6 +197,13 @@ impl Executor {
         &self.membership
     }
 
+    /// The position and the precise cause of each transaction that a policy refused in the last call of
+    /// [`Self::execute`], in block order.
+    #[must_use]
+    pub fn details(&self) -> &[(u32, Detail)] {
+        &self.details
+    }
+
     /// The policy for records that execution never reads back.
     pub(crate) const fn write_only_policy(&self) -> &WriteOnlyPolicy {
         &self.derived.write_only
@@ -206,7 +233,8 @@ impl Executor {
     /// Executes the next block, which must be committed and in the log.
     ///
     /// # Errors
-    /// If it is not the next block, or the database fails. A failed write poisons the store.
+    /// If it is not the next block, or the database fails. A failed write poisons the store. A block that
+    /// upgrades the chain beyond [`Level::HIGHEST`] changes nothing, and gives [`StoreError::is_upgrade_needed`].
     pub fn execute(&mut self, block: &Block) -> Result<ExecutedBlock, StoreError> {
         self.store.check_writable()?;
         let (id, tip) = (block.id(), self.store.tip());
@@ -218,21 +246,30 @@ impl Executor {
         if block.header().kind == BlockKind::Membership {
             self.membership = membership_of(block)?;
         }
+        self.record_upgrades(block)?;
         let pre_state = PreState::new(self.derived.reader(), self.journal.is_some());
-        let effects = execute::execute_with(&self.pool, &pre_state, block, &self.membership)?;
+        let governed = execute::execute_governed(&self.pool, &pre_state, block, &self.membership, &self.governance);
+        let governed = governed.map_err(|error| execution_error(error, id.height))?;
+        let effects = &governed.effects;
+        let all_changes = (!governed.computed.is_empty()).then(|| governed.all_changes());
+        let changes = all_changes.as_deref().unwrap_or(&effects.changes);
         let cached_entries = pre_state.into_journal_entries();
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
         let write_guard = self.store.0.derived_write_lock.lock();
-        put_effects(&mut self.derived, id.height, &effects)?;
+        put_state(&mut self.derived, changes)?;
+        put_history(&mut self.derived, id.height, &effects.changes)?;
+        if id.height >= self.computed_from {
+            put_computed(&mut self.derived, id.height, &governed)?;
+        }
         self.store.0.position.lock().replay_set_complete_after = Some(block.header().time);
-        tx_index::put(&mut self.derived, block, &effects, self.time)?;
+        tx_index::put(&mut self.derived, block, effects, self.time)?;
         if let Some(journal) = &mut self.journal {
-            journal::advance(&mut self.derived, journal, id.height, &effects.changes, cached_entries)?;
+            journal::advance(&mut self.derived, journal, id.height, changes, cached_entries)?;
         }
         let root = state_root_at(self.journal.as_ref(), id.height);
-        let progress = self.progress.after(&effects, root);
+        let progress = self.progress.after(effects, root);
         let trees = (&frontier, self.journal.as_ref());
         put_progress(&mut self.derived, &progress, trees, &effects.results)?;
         self.derived.finish_block(id.height)?;
@@ -243,22 +280,57 @@ impl Executor {
         self.frontier = frontier;
         self.last = id;
         self.time = block.header().time;
+        self.details = governed.details;
+        if let Some(governance) = governed.governance {
+            self.governance = governance;
+        }
         Ok(ExecutedBlock {
             executed: self.progress.executed,
-            results: effects.results,
+            results: governed.effects.results,
         })
+    }
+
+    /// Ensures that the store has recorded the block's upgrades before they are executed. It already has, unless the
+    /// block came in by another way than [`Store::write_log`].
+    fn record_upgrades(&mut self, block: &Block) -> Result<(), StoreError> {
+        if !self.governance.is_upgradable() || !level::may_upgrade(block) {
+            return Ok(());
+        }
+        if self.governance.level() == Level::INITIAL {
+            self.governance = self.store.initial_governance(self.last.height)?;
+        }
+        for upgrade in level::upgrades_in(block, &self.membership, &self.governance) {
+            level::check_implemented(upgrade)?;
+            self.store.update_upgrades(|recorded| {
+                if recorded.last().is_none_or(|last| last.level < upgrade.level) {
+                    recorded.push(upgrade);
+                }
+            })?;
+        }
+        Ok(())
     }
 }
 
-/// Writes a block's state changes and their key history entries.
-fn put_effects(derived: &mut DerivedWriter, height: Height, effects: &Effects<'_>) -> Result<(), StoreError> {
-    let changes = effects.changes.iter();
-    let values = changes.filter_map(|change| match change.after {
+fn execution_error(error: ExecuteError<StoreError>, height: Height) -> StoreError {
+    match error {
+        ExecuteError::View(error) => error,
+        ExecuteError::UpgradeNeeded(level) => StoreError::upgrade_needed(RequiredLevel { level, height }),
+        ExecuteError::CorruptValue(key) => corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling),
+    }
+}
+
+/// Writes a block's state changes.
+fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
+    let values = changes.iter().filter_map(|change| match change.after {
         Some(stored) => Some((&change.key, Some(schema::encode_state_value(stored)))),
         None => change.before.is_some().then_some((&change.key, None)),
     });
-    derived.put(Family::State, values)?;
-    let written = effects.changes.iter().flat_map(|change| {
+    derived.put(Family::State, values)
+}
+
+/// Writes the history of the keys that a block's operations wrote.
+fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
+    let written = changes.iter().flat_map(|change| {
         change.written.iter().map(move |written| {
             let value = HistoryRecord {
                 deleted: written.deleted,
@@ -270,6 +342,25 @@ fn put_effects(derived: &mut DerivedWriter, height: Height, effects: &Effects<'_
         })
     });
     derived.put_write_only(Family::History, written)
+}
+
+/// Writes the records that backfill cannot derive: the history of the keys that policies wrote, and the details.
+fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &GovernedEffects<'_>) -> Result<(), StoreError> {
+    let written = governed.computed.iter().flat_map(|change| {
+        let writes = change.written.iter().zip(&change.values);
+        writes.map(|(written, (version, value))| {
+            let record = HistoryRecord {
+                deleted: written.deleted,
+                operation: written.operation,
+            };
+            let value = schema::encode_computed_write(record, value.as_deref().unwrap_or_default());
+            (schema::history_key(&change.key, *version), value)
+        })
+    });
+    derived.put_write_only(Family::History, written)?;
+    let details = governed.details.iter();
+    let details = details.map(|&(position, detail)| (schema::detail_key(Version { height, position }), detail.code()));
+    derived.put_write_only(Family::Transactions, details)
 }
 
 /// Writes a block's results, and the metadata needed to resume execution after it.

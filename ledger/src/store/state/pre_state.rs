@@ -9,9 +9,10 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 
 use super::batch::DerivedReader;
-use crate::execute::{ReplayKey, StateView};
+use crate::execute::{GovernedView, ReplayKey, StateView};
 use crate::journal::ActiveEntry;
-use crate::state::{DigestMode, PriorValue, StateKey};
+use crate::operation::Namespace;
+use crate::state::{DigestMode, PriorValue, StateKey, namespace_prefix};
 use crate::store::error::StoreError;
 use crate::store::schema::Family;
 use crate::store::{decoded, required, schema};
@@ -61,6 +62,20 @@ impl<'d> PreState<'d> {
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
             Ok(Some(digest_mode.prior_value(stored)))
         })
+    }
+}
+
+impl GovernedView for PreState<'_> {
+    fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        self.reader.get_many(Family::State, keys, |key, bytes| {
+            let Some(bytes) = bytes else { return Ok(None) };
+            let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
+            Ok(Some(stored.value))
+        })
+    }
+
+    fn is_empty(&self, namespace: &Namespace) -> Result<bool, StoreError> {
+        Ok(!self.reader.has_prefix(Family::State, &namespace_prefix(namespace))?)
     }
 }
 

@@ -1,8 +1,10 @@
 //! Reads of derived data: values, scans, key history, transaction results and raw records.
 //!
 //! A [`ReadView`] stays at one executed height while execution continues. Old values are read from the blocks that
-//! wrote them. The caller must check that the view is recent enough.
+//! wrote them or, if a policy computed them, from the key history. The caller must check that the view is recent
+//! enough.
 
+mod computed;
 mod history_scan;
 mod state_scan;
 
@@ -12,11 +14,11 @@ use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use crate::block::{Block, ExecutionCommitment};
 use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
-use crate::result::TransactionResult;
+use crate::result::{Outcome, TransactionResult};
 use crate::state::{StateEntry, StateKey};
 use crate::store::db::{bulk_read, read_error};
 use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
-use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
+use crate::store::schema::{Family, HistoryRecord, ResultsRecord, StoredWrite, height_key, meta};
 use crate::store::{FamilyScan, Store, corrupt_record, decoded, schema};
 
 /// One page of a paginated result.
@@ -42,6 +44,9 @@ pub struct HistoryItem {
 }
 
 /// The position and result of an executed transaction.
+///
+/// An upgrade can be applied although it has failed before. The applied occurrence then stands in for the first one, as
+/// long as the store has the body of its block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundTransaction {
     /// The height and position of its first occurrence in the chain.
@@ -148,6 +153,10 @@ impl Iterator for RawRecords<'_> {
 }
 
 impl ReadView<'_> {
+    pub(crate) const fn store(&self) -> &Store {
+        self.store
+    }
+
     /// The view's execution commitment, or `None` if not even block 0 has been executed.
     #[must_use]
     pub const fn executed(&self) -> Option<ExecutionCommitment> {
@@ -195,16 +204,21 @@ impl ReadView<'_> {
         let mut records = self.iterate(Family::History, bulk_read())?;
         records.seek_for_prev(&last);
         let found = records.item().filter(|(key, _)| key.starts_with(&prefix));
+        records.status()?;
+        let written = found.map(|(bytes, _)| decoded(Family::History, bytes, schema::decode_history_key(bytes)));
+        let written = written.transpose()?.map_or(Height::ZERO, |(_, version)| version.height);
+        if let Err(unknown) = self.unknown_writes(&state_key)?.check(written, height) {
+            let unchanged = self.get(namespace, key)?.filter(|entry| entry.version.height <= height);
+            return unchanged.map(Some).ok_or(unknown);
+        }
         let Some((bytes, value)) = found else {
-            records.status()?;
             self.store.check_known(Height::ZERO, height)?;
             return Ok(None);
         };
-        let (_, version) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;
-        self.store.check_known(version.height, height)?;
-        let record = decoded(Family::History, bytes, schema::decode_history_record(value))?;
-        let item = OldValueReader::new(self.store).item(bytes, version, record)?;
-        Ok(item.value.map(|value| StateEntry {
+        self.store.check_known(written, height)?;
+        let (version, write) = self.decode_write(bytes, value)?;
+        let value = OldValueReader::new(self.store).value(bytes, version, write)?;
+        Ok(value.map(|value| StateEntry {
             key: key.to_vec(),
             value,
             version,
@@ -233,6 +247,11 @@ impl ReadView<'_> {
         self.store
             .check_known(after.map_or(Height::ZERO, |after| after.height), self.height())?;
         let state_key = StateKey::new(namespace, key);
+        let first = after.map_or(Height::ZERO, |after| match after.position {
+            u32::MAX => after.height.next(),
+            _ => after.height,
+        });
+        self.unknown_writes(&state_key)?.check(first, self.height())?;
         let prefix = schema::history_prefix(&state_key);
         let after = after.map(|version| schema::history_key(&state_key, version));
         let mut page = Page {
@@ -252,9 +271,8 @@ impl ReadView<'_> {
                 page.next = page.items.last().map(|item: &HistoryItem| item.version);
                 return Ok(page);
             }
-            let (_, version) = decoded(Family::History, key, schema::decode_history_key(key))?;
-            let record = decoded(Family::History, key, schema::decode_history_record(value))?;
-            let item = old_values.item(key, version, record)?;
+            let (version, write) = self.decode_write(key, value)?;
+            let item = old_values.item(key, version, write)?;
             bytes = bytes.saturating_add(item.value.as_ref().map_or(0, Vec::len));
             page.items.push(item);
             records.next();
@@ -278,6 +296,11 @@ impl ReadView<'_> {
             record.outcomes.get(position).copied()
         });
         let outcome = outcome.ok_or_else(|| corrupt_record(Family::Transactions, key, RecordCorruption::Dangling))?;
+        if outcome != Outcome::Applied
+            && let Some(applied) = self.applied_upgrade(id, version.height)?
+        {
+            return Ok(Some(applied));
+        }
         Ok(Some(FoundTransaction {
             version,
             result: TransactionResult { id, outcome },
@@ -347,20 +370,30 @@ impl<'s> OldValueReader<'s> {
         Self { store, block: None }
     }
 
-    fn item(&mut self, key: &[u8], version: Version, record: HistoryRecord) -> Result<HistoryItem, StoreError> {
+    /// The value that `write` left. A computed value needs no block.
+    fn value(&mut self, key: &[u8], version: Version, write: StoredWrite) -> Result<Option<Vec<u8>>, StoreError> {
+        match write.computed {
+            Some(value) => Ok((!write.record.deleted).then_some(value)),
+            None => Ok(self.item(key, version, write)?.value),
+        }
+    }
+
+    fn item(&mut self, key: &[u8], version: Version, write: StoredWrite) -> Result<HistoryItem, StoreError> {
+        let HistoryRecord { deleted, operation } = write.record;
         let block = self.block(version.height)?;
         let transaction = at(block.transactions(), version.position);
-        let operation = transaction.and_then(|transaction| at(&transaction.body().operations, record.operation));
+        let operation = transaction.and_then(|transaction| at(&transaction.body().operations, operation));
         let dangling = || corrupt_record(Family::History, key, RecordCorruption::Dangling);
         let value = match operation {
-            Some(Operation::Put { value, .. }) if !record.deleted => Some(value.clone()),
-            Some(Operation::Delete { .. }) if record.deleted => None,
+            Some(_) if write.computed.is_some() => write.computed.filter(|_| !deleted),
+            Some(Operation::Put { value, .. }) if !deleted => Some(value.clone()),
+            Some(Operation::Delete { .. }) if deleted => None,
             _ => return Err(dangling()),
         };
         Ok(HistoryItem {
             version,
             id: transaction.ok_or_else(dangling)?.id(),
-            deleted: record.deleted,
+            deleted,
             value,
         })
     }

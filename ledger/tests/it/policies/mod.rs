@@ -1,7 +1,10 @@
-//! Protocol levels, namespace policies and assets, executed without a store.
+//! Protocol levels, namespace policies and assets: the rules alone, and in a store and its copies.
 
 mod assets;
 mod chain;
 mod governance;
 mod keys;
 mod model;
+mod store;
+mod store_chain;
+mod store_copies;

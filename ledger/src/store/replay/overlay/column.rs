@@ -69,6 +69,17 @@ impl OverlayColumn {
         below.find_map(|(key, value)| Some((key.borrow(), value.as_deref()?)))
     }
 
+    /// Whether a live record has a key that starts with `prefix`. Visits every record.
+    pub(super) fn has_prefix(&self, prefix: &[u8]) -> bool {
+        let matches = |(key, value): (&OverlayKey, &OverlayValue)| {
+            value.is_some() && Borrow::<[u8]>::borrow(key).starts_with(prefix)
+        };
+        match self {
+            Self::Ordered(records) => records.iter().any(matches),
+            Self::Hashed(records) => records.iter().any(matches),
+        }
+    }
+
     /// All values and tombstones, in key order.
     pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &OverlayValue)> + '_> {
         match self {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::id::Height;
 use rocksdb::{DBRawIterator, ReadOptions};
 
+use super::computed::UnknownWrites;
 use super::state_scan::StateKeys;
 use super::{OldValueReader, Page, ReadView};
 use crate::block::Block;
@@ -17,7 +18,7 @@ use crate::operation::{Namespace, Version};
 use crate::range::{Interval, KeyRange};
 use crate::state::{StateEntry, StateKey, namespace_prefix};
 use crate::store::db::read_error;
-use crate::store::schema::{Family, HistoryRecord};
+use crate::store::schema::{Family, StoredWrite};
 use crate::store::{Gap, Store, StoreError, decoded, schema};
 
 /// A page ends after this many candidate keys, even if none of them had a value at the height.
@@ -73,7 +74,10 @@ impl Store {
         }
         // A key that was deleted inside the gap has left no trace in the state or in the history.
         check_outside_gap(gap, height.next(), view.height())?;
+        let unknown = view.unknown_balances(range.namespace.as_str())?;
+        unknown.check(height.next(), view.height())?;
         let scan = HistoricalScan {
+            unknown,
             store: self,
             state: StateKeys::new(&view, range, after)?,
             history: HistoryKeys::new(&view, range, after)?,
@@ -104,6 +108,7 @@ struct HistoricalScan<'v> {
     history: HistoryKeys<'v>,
     height: Height,
     gap: Option<Gap>,
+    unknown: UnknownWrites,
     /// The blocks read for this page, and their total size.
     blocks: BTreeMap<Height, Block>,
     block_bytes: usize,
@@ -113,8 +118,8 @@ struct HistoricalScan<'v> {
 enum ValueSource {
     /// The key has not changed since.
     State(StateEntry),
-    /// The key was overwritten or deleted since, so the value is only in the block that wrote it.
-    Block(Version, HistoryRecord),
+    /// The key was overwritten or deleted since, so the value is in this record or the block that it refers to.
+    History(Version, StoredWrite),
 }
 
 impl HistoricalScan<'_> {
@@ -155,23 +160,24 @@ impl HistoricalScan<'_> {
             return Ok(Some(ValueSource::State(entry)));
         }
         let write = self.history.last_write(key, self.height)?;
-        let written = write.map_or(Height::ZERO, |(version, _)| version.height);
+        let written = write.as_ref().map_or(Height::ZERO, |(version, _)| version.height);
+        self.unknown.check(written, self.height)?;
         check_outside_gap(self.gap, written, self.height)?;
-        let put = write.filter(|(_, record)| !record.deleted);
-        Ok(put.map(|(version, record)| ValueSource::Block(version, record)))
+        let put = write.filter(|(_, write)| !write.record.deleted);
+        Ok(put.map(|(version, write)| ValueSource::History(version, write)))
     }
 
     fn load(&mut self, key: &[u8], source: ValueSource) -> Result<StateEntry, StoreError> {
-        let (version, record) = match source {
+        let (version, write) = match source {
             ValueSource::State(entry) => return Ok(entry),
-            ValueSource::Block(version, record) => (version, record),
+            ValueSource::History(version, write) => (version, write),
         };
         let mut old_values = OldValueReader {
             store: self.store,
             block: self.blocks.get(&version.height).cloned(),
         };
         let history_key = schema::history_key(&StateKey::new(self.history.namespace, key), version);
-        let item = old_values.item(&history_key, version, record)?;
+        let value = old_values.value(&history_key, version, write)?;
         if let Some(block) = old_values.block {
             let size = block.size();
             if self.blocks.insert(version.height, block).is_none() {
@@ -180,7 +186,7 @@ impl HistoricalScan<'_> {
         }
         Ok(StateEntry {
             key: key.to_vec(),
-            value: item.value.unwrap_or_default(),
+            value: value.unwrap_or_default(),
             version,
         })
     }
@@ -188,6 +194,7 @@ impl HistoricalScan<'_> {
 
 /// The keys in the scanned range that were ever written, in the order of the scan.
 struct HistoryKeys<'v> {
+    view: &'v ReadView<'v>,
     records: DBRawIterator<'v>,
     namespace: &'v Namespace,
     interval: Interval,
@@ -200,6 +207,7 @@ impl<'v> HistoryKeys<'v> {
     fn new(view: &'v ReadView<'_>, range: &'v KeyRange, after: Option<&[u8]>) -> Result<Self, StoreError> {
         let Interval { start, end } = range.remaining(after);
         let mut keys = Self {
+            view,
             records: view.iterate(Family::History, ReadOptions::default())?,
             namespace: &range.namespace,
             interval: range.remaining(after),
@@ -269,7 +277,7 @@ impl<'v> HistoryKeys<'v> {
         } else {
             self.records.seek(target);
         }
-        let found = self.current()?.map(|(key, ..)| key);
+        let found = self.current()?;
         let Some(key) = found.filter(|key| key.namespace() == self.namespace.as_str()) else {
             return Ok(None);
         };
@@ -281,24 +289,26 @@ impl<'v> HistoryKeys<'v> {
     }
 
     /// The last put or delete of `key` up to the block at `height`.
-    fn last_write(&mut self, key: &[u8], height: Height) -> Result<Option<(Version, HistoryRecord)>, StoreError> {
+    fn last_write(&mut self, key: &[u8], height: Height) -> Result<Option<(Version, StoredWrite)>, StoreError> {
         let key = StateKey::new(self.namespace, key);
         let position = u32::MAX;
         self.records
             .seek_for_prev(schema::history_key(&key, Version { height, position }));
-        let found = self.current()?.filter(|(found, ..)| *found == key);
-        Ok(found.map(|(_, version, record)| (version, record)))
+        let is_found = self.current()? == Some(key);
+        let record = self.records.item().filter(|_| is_found);
+        record
+            .map(|(key, value)| self.view.decode_write(key, value))
+            .transpose()
     }
 
-    fn current(&self) -> Result<Option<(StateKey, Version, HistoryRecord)>, StoreError> {
-        let Some((bytes, value)) = self.records.item() else {
+    fn current(&self) -> Result<Option<StateKey>, StoreError> {
+        let Some(bytes) = self.records.key() else {
             self.records
                 .status()
                 .map_err(|error| read_error(Family::History, error))?;
             return Ok(None);
         };
-        let (key, version) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;
-        let record = decoded(Family::History, bytes, schema::decode_history_record(value))?;
-        Ok(Some((key, version, record)))
+        let (key, _) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;
+        Ok(Some(key))
     }
 }

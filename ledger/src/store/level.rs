@@ -1,0 +1,256 @@
+//! The protocol level that a store requires of the program, and the governance of its chain.
+//!
+//! The batch that appends a valid upgrade records it in `meta` and raises the store's format version, so an older
+//! program refuses the store before it could execute the block by the wrong rules. The record follows the log, and is
+//! durable before the upgrade is executed. The level and the policies *in force* are read from the state.
+
+use quipu_crypto::id::Height;
+use rocksdb::WriteBatch;
+
+use super::db::{Database, Durability};
+use super::log::missing_header;
+use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, UPGRADED_FORMAT_VERSION, meta};
+use super::{BlockCorruption, LogChange, ReadView, RecordCorruption, Store, StoreError, corrupt_record, read_meta};
+use crate::block::{Block, Header};
+use crate::codec;
+use crate::governance::{Governance, LEVEL_PREFIX, Level, POLICY_PREFIX, SYSTEM_NAMESPACE, system_namespace};
+use crate::limits::MAX_BLOCK_BYTES;
+use crate::membership::Membership;
+use crate::operation::{Namespace, Operation};
+use crate::policy::Policy;
+use crate::state::{StateEntry, StateKey};
+use crate::transaction::SignedTransaction;
+
+/// More upgrades than any chain has. It bounds the read if members have filled the system namespace at level 0.
+const MAX_UPGRADES: usize = 256;
+
+/// Whether a transaction of the block has the shape of an upgrade. This is cheap, and checks no approval.
+pub(crate) fn may_upgrade(block: &Block) -> bool {
+    block.transactions().iter().any(|transaction| {
+        matches!(
+            transaction.body().operations.as_slice(),
+            [Operation::Put { namespace, key, .. }]
+                if namespace.as_str() == SYSTEM_NAMESPACE && key.starts_with(LEVEL_PREFIX.as_bytes())
+        )
+    })
+}
+
+/// The upgrades that executing `block` applies, in order.
+pub(crate) fn upgrades_in(block: &Block, membership: &Membership, governance: &Governance) -> Vec<RequiredLevel> {
+    let header = block.header();
+    let mut upgrades: Vec<RequiredLevel> = Vec::new();
+    for body in block.transactions().iter().map(SignedTransaction::body) {
+        if let Some(Ok(level)) = governance.check_upgrade(body, header, membership)
+            && upgrades.last().is_none_or(|last| last.level < level)
+        {
+            let height = header.height;
+            upgrades.push(RequiredLevel { level, height });
+        }
+    }
+    upgrades
+}
+
+/// Fails with "upgrade needed" if this program does not implement the level.
+pub(crate) fn check_implemented(required: RequiredLevel) -> Result<(), StoreError> {
+    if required.level > Level::HIGHEST {
+        return Err(StoreError::upgrade_needed(required));
+    }
+    Ok(())
+}
+
+/// Reads the recorded upgrades, and checks that this program implements them.
+pub(super) fn read_upgrades(database: &Database) -> Result<Vec<RequiredLevel>, StoreError> {
+    let upgrades = read_meta(database, meta::LEVEL, schema::decode_required_levels)?.unwrap_or_default();
+    upgrades.iter().copied().try_for_each(check_implemented)?;
+    Ok(upgrades)
+}
+
+/// Adds the record of the upgrades to `batch`. The format version never falls again.
+pub(super) fn put_upgrades(
+    database: &Database,
+    batch: &mut WriteBatch,
+    upgrades: &[RequiredLevel],
+) -> Result<(), StoreError> {
+    let family = database.family(Family::Meta)?;
+    if upgrades.is_empty() {
+        batch.delete_cf(family, meta::LEVEL);
+    } else {
+        batch.put_cf(family, meta::LEVEL, codec::encode(upgrades));
+        batch.put_cf(family, meta::FORMAT, UPGRADED_FORMAT_VERSION.to_be_bytes());
+    }
+    Ok(())
+}
+
+impl Store {
+    /// The level of the last valid upgrade in the log, even if its block is not committed yet. `None` if there is none.
+    /// A program that does not implement this level cannot follow the log.
+    #[must_use]
+    pub fn required_level(&self) -> Option<RequiredLevel> {
+        self.0.upgrades.lock().last().copied()
+    }
+
+    /// The valid upgrades in the log, in order.
+    pub(crate) fn upgrades(&self) -> Vec<RequiredLevel> {
+        self.0.upgrades.lock().clone()
+    }
+
+    /// Changes the recorded upgrades outside of [`Self::write_log`], durably. Writes nothing if they stay the same.
+    pub(crate) fn update_upgrades(&self, update: impl FnOnce(&mut Vec<RequiredLevel>)) -> Result<(), StoreError> {
+        let mut recorded = self.0.upgrades.lock();
+        let mut upgrades = recorded.clone();
+        update(&mut upgrades);
+        if upgrades != *recorded && self.0.database.is_writable() {
+            let mut batch = WriteBatch::default();
+            put_upgrades(&self.0.database, &mut batch, &upgrades)?;
+            self.write_ingested(batch, Durability::Synced)?;
+        }
+        *recorded = upgrades;
+        Ok(())
+    }
+
+    /// The upgrades that the log has once `changes` are written, given those that it has now.
+    pub(super) fn upgrades_after(
+        &self,
+        changes: &[LogChange],
+        mut upgrades: Vec<RequiredLevel>,
+    ) -> Result<Vec<RequiredLevel>, StoreError> {
+        for (index, change) in changes.iter().enumerate() {
+            match change {
+                LogChange::Truncate { from } => upgrades.retain(|upgrade| upgrade.height < *from),
+                LogChange::Append(block) if may_upgrade(block) => {
+                    let log = PendingLog {
+                        store: self,
+                        changes: changes.get(..=index).unwrap_or_default(),
+                    };
+                    let header = block.header();
+                    let end_of_level_0 = upgrades.first().map_or(header.height, |first| first.height);
+                    let mut governance = log.initial_governance(end_of_level_0)?;
+                    if let Some(last) = upgrades.last() {
+                        governance.on_upgrade(last.level);
+                    }
+                    upgrades.extend(upgrades_in(block, &log.membership(header.membership)?, &governance));
+                }
+                _ => {}
+            }
+        }
+        Ok(upgrades)
+    }
+
+    /// The governance after the block at `height`, if the chain is still at level 0 there.
+    pub(super) fn initial_governance(&self, height: Height) -> Result<Governance, StoreError> {
+        PendingLog::of(self).initial_governance(height)
+    }
+
+    /// Whether the log has ever held a valid upgrade.
+    pub(super) fn has_upgraded_format(&self) -> Result<bool, StoreError> {
+        Ok(self.0.database.format()? != Some(FORMAT_VERSION))
+    }
+}
+
+/// The log as it will be once `changes` are written.
+struct PendingLog<'l> {
+    store: &'l Store,
+    changes: &'l [LogChange],
+}
+
+impl<'l> PendingLog<'l> {
+    const fn of(store: &'l Store) -> Self {
+        Self { store, changes: &[] }
+    }
+
+    fn pending(&self, height: Height) -> Option<&Block> {
+        self.changes.iter().rev().find_map(|change| match change {
+            LogChange::Append(block) | LogChange::Restore(block) if block.header().height == height => Some(block),
+            _ => None,
+        })
+    }
+
+    fn header(&self, height: Height) -> Result<Header, StoreError> {
+        match self.pending(height) {
+            Some(block) => Ok(block.header().clone()),
+            None => self.store.header(height)?.ok_or_else(|| missing_header(height)),
+        }
+    }
+
+    /// The membership that the block at `height` carries.
+    fn membership(&self, height: Height) -> Result<Membership, StoreError> {
+        let block = match self.pending(height) {
+            Some(block) => block.clone(),
+            None => self.store.read_block(height)?.ok_or_else(|| missing_header(height))?,
+        };
+        let damage = BlockCorruption::NoMembership;
+        let membership = block.membership().cloned();
+        membership.ok_or(StoreError::DamagedBlock { height, damage })
+    }
+
+    /// Reads the membership blocks up to `height`, newest first, until one lists the system namespace.
+    fn initial_governance(&self, height: Height) -> Result<Governance, StoreError> {
+        let mut at = self.header(height)?.membership.min(height);
+        let mut governance = Governance::genesis(&self.membership(at)?);
+        while let Some(below) = at.previous().filter(|_| governance.is_upgradable()) {
+            at = self.header(below)?.membership.min(below);
+            governance.on_membership(&self.membership(at)?);
+        }
+        Ok(governance)
+    }
+}
+
+impl ReadView<'_> {
+    /// The level and the policies that are in force for the block after the view's height.
+    ///
+    /// This reads membership blocks and verifies approvals, so keep the result rather than ask for each transaction.
+    ///
+    /// # Errors
+    /// If a system record or a membership block is corrupt, or [`StoreError::is_upgrade_needed`].
+    pub fn governance(&self) -> Result<Governance, StoreError> {
+        Ok(self.read_governance(self.height())?.0)
+    }
+
+    /// Rebuilds the governance from the state, which is that after `height`, and lists its upgrades.
+    ///
+    /// The state may be a snapshot that is not verified yet. So an upgrade counts only with valid approvals, and any
+    /// record that execution cannot have written is a [`StoreError::DamagedRecord`].
+    pub(crate) fn read_governance(&self, height: Height) -> Result<(Governance, Vec<RequiredLevel>), StoreError> {
+        let (log, system) = (PendingLog::of(self.store()), system_namespace());
+        let corrupt = |entry: &StateEntry| {
+            let key = StateKey::new(&system, &entry.key);
+            corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling)
+        };
+        let levels = self.scan(&system, LEVEL_PREFIX.as_bytes(), None, MAX_UPGRADES, MAX_BLOCK_BYTES)?;
+        let mut levels = levels.items;
+        levels.sort_by_key(|entry| entry.version);
+        if let Some(entry) = levels.last().filter(|entry| entry.version.height > height) {
+            return Err(corrupt(entry));
+        }
+        // If a member wrote the oldest of these records, a membership listed the system namespace by then.
+        let mut governance = log.initial_governance(levels.first().map_or(height, |first| first.version.height))?;
+        let mut upgrades = Vec::new();
+        if levels.is_empty() || !governance.is_upgradable() {
+            return Ok((governance, upgrades));
+        }
+        for entry in &levels {
+            let header = log.header(entry.version.height)?;
+            let membership = log.membership(header.membership)?;
+            let level = governance.check_upgrade_put(&entry.key, &entry.value, &header, &membership);
+            let upgrade = RequiredLevel {
+                level: level.map_err(|_| corrupt(entry))?,
+                height: header.height,
+            };
+            check_implemented(upgrade)?;
+            governance.on_upgrade(upgrade.level);
+            upgrades.push(upgrade);
+        }
+        let policies = self.scan(&system, POLICY_PREFIX.as_bytes(), None, usize::MAX, usize::MAX)?;
+        for entry in &policies.items {
+            let (namespace, policy) = decode_policy(entry).ok_or_else(|| corrupt(entry))?;
+            governance.on_policy(&namespace, policy);
+        }
+        Ok((governance, upgrades))
+    }
+}
+
+/// Decodes a `policy/NAME` record.
+pub(super) fn decode_policy(entry: &StateEntry) -> Option<(Namespace, Policy)> {
+    let name = str::from_utf8(entry.key.strip_prefix(POLICY_PREFIX.as_bytes())?).ok()?;
+    Some((Namespace::new(name).ok()?, codec::decode(&entry.value, 5).ok()?))
+}

@@ -1,0 +1,358 @@
+//! Copies of an upgraded chain: snapshots, backups, exports and imports, and their verification.
+#![cfg(feature = "store")]
+
+use std::os::unix::fs::PermissionsExt;
+
+use quipu_crypto::id::Height;
+use quipu_ledger::backup::STORE_DIR;
+use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::operation::{Operation, Version};
+use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::result::{self, Outcome, TransactionResult};
+use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, StateSnapshot};
+use quipu_ledger::state::{StateKey, StoredRef};
+use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
+use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::verify::Level::{Bodies, Headers, Replay};
+use quipu_ledger::verify::{self, VerifyOptions};
+use quipu_ledger::{codec, transfer};
+use tempfile::TempDir;
+
+use super::chain::{ALICE, CAROL, namespace};
+use super::store_chain::*;
+use crate::fixture::raw::Raw;
+use crate::fixture::{self, delete, put};
+
+/// A copy of `store` with changed records.
+fn changed(store: &Store, change: impl FnOnce(&Raw) -> &Raw) -> TempDir {
+    let raw = Raw::of(copy_of(store).path());
+    change(&raw);
+    raw.into_dir()
+}
+
+/// Writes the state record that `upgrade` would leave if it were applied at `height`.
+fn put_upgrade<'r>(raw: &'r Raw, upgrade: &Operation, height: Height) -> &'r Raw {
+    let Operation::Put { key, value, .. } = upgrade else {
+        panic!("an upgrade is a put");
+    };
+    let version = Version { height, position: 0 };
+    let stored = schema::encode_state_value(StoredRef { version, value });
+    raw.put(
+        Family::State,
+        StateKey::new(&system_namespace(), key).as_bytes(),
+        &stored,
+    )
+}
+
+/// A bank whose last transactions are a payment of 10 and an overdraft. Also returns the overdraft's version.
+fn bank_with_overdraft(kind: Kind) -> (StoredChain, Version) {
+    let mut chain = StoredChain::bank(kind);
+    let block = vec![chain.pay(10), chain.pay(91)];
+    chain.run(block);
+    let height = chain.height();
+    (chain, Version { height, position: 1 })
+}
+
+#[test]
+fn an_import_has_the_same_records_and_verifies() {
+    for_every_kind(|kind| {
+        let (mut chain, _) = bank_with_overdraft(kind);
+        chain.settle();
+        let (dir, genesis, export) = (tempfile::tempdir().unwrap(), &chain.blocks[0], chain.export());
+        let options = VerifyOptions::default;
+        let report = transfer::import((export.as_slice(), 0), genesis, dir.path(), options(), &mut |_| ());
+        assert_eq!(report.unwrap().findings, []);
+        let report = verify::run_backup(dir.path(), genesis, options(), &mut |_| ()).unwrap();
+        assert_eq!((report.findings, report.unchecked), (vec![], vec![]));
+
+        let data = dir.path().join(STORE_DIR);
+        for level in [Headers, Bodies] {
+            assert_eq!(chain.verify(&data, level).unwrap().findings, []);
+        }
+        let imported = Store::open_with(&data, &small()).unwrap();
+        assert_eq!(
+            (meta_record(&imported, "level"), format_of(&imported)),
+            (Some(vec![1, 1, 2]), 4)
+        );
+        for family in [Family::State, Family::History, Family::Transactions] {
+            assert_eq!(records(&imported, family), records(&chain.store, family));
+        }
+    });
+}
+
+#[test]
+fn a_replay_sees_its_unflushed_keys_when_it_sets_a_policy() {
+    for_every_kind(|kind| {
+        let scratch = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(scratch.path(), PermissionsExt::from_mode(0o700)).unwrap();
+        let verify_resuming = |chain: &StoredChain| {
+            let options = VerifyOptions {
+                scratch: Some(scratch.path().to_owned()),
+                ..VerifyOptions::default()
+            };
+            let report = verify::run(copy_of(&chain.store).path(), &chain.blocks[0], options, &mut |_| ()).unwrap();
+            assert_eq!(report.findings, []);
+            report.resumed
+        };
+        let mut chain = StoredChain::new(kind);
+        chain.apply(CAROL, chain.upgrade(1, 2));
+        chain.list(&["emptied", "filled", "kept"]);
+        chain.apply(ALICE, put("kept", "key", "value"));
+        let flushed = chain.apply(ALICE, put("emptied", "key", "value"));
+        verify_resuming(&chain);
+
+        chain.apply(ALICE, delete("emptied", "key"));
+        chain.apply(ALICE, put("filled", "key", "value"));
+        chain.list(&["default"]);
+        for space in ["filled", "kept"] {
+            chain.send(CAROL, chain.set_policy(0, space, Policy::WriteOnce));
+            assert_eq!(chain.executor().details(), [(0, Detail::NamespaceInUse)]);
+        }
+        chain.apply(CAROL, chain.set_policy(0, "emptied", Policy::WriteOnce));
+        chain.settle();
+        assert_eq!(verify_resuming(&chain), flushed);
+    });
+}
+
+#[test]
+fn a_wrong_detail_computed_value_or_level_is_found() {
+    for_every_kind(|kind| {
+        let (mut chain, overdraft) = bank_with_overdraft(kind);
+        chain.settle();
+        let balance = StateKey::new(&namespace("cash.balance"), &balance_key("bob"));
+        let history_key = schema::history_key(
+            &balance,
+            Version {
+                position: 0,
+                ..overdraft
+            },
+        );
+        let copy = changed(&chain.store, |raw| {
+            raw.put(Family::History, &history_key, &[0, 0, 3, 22, 0, 0])
+                .put(Family::Transactions, &schema::detail_key(overdraft), b"not_owner")
+                .delete(Family::Meta, b"level")
+                .put(Family::Meta, b"format", &3_u32.to_be_bytes())
+                .put(Family::Meta, b"computed_from", &height_key(Height(1)))
+        });
+        let findings = Vec::from_iter(chain.findings(copy.path()).iter().map(ToString::to_string));
+        let expected = [
+            format!("{balance}: its history entry"),
+            format!("block {}: the detail of its transaction 1 differs", overdraft.height),
+            "meta/level: the record is missing".to_owned(),
+            "meta/format: ".to_owned(),
+            "meta/computed_from: ".to_owned(),
+        ];
+        assert_eq!(findings.len(), expected.len(), "{findings:#?}");
+        for (finding, start) in findings.iter().zip(expected) {
+            assert!(finding.starts_with(&start), "{finding}");
+        }
+    });
+}
+
+#[test]
+fn a_copy_that_counts_an_overdraft_as_applied_is_refused_with_its_id() {
+    for_every_kind(|kind| {
+        let (mut chain, Version { height, .. }) = bank_with_overdraft(kind);
+        let outcome = Outcome::Applied;
+        let ids = chain
+            .blocks
+            .last()
+            .unwrap()
+            .transactions()
+            .iter()
+            .map(SignedTransaction::id);
+        let results = Vec::from_iter(ids.map(|id| TransactionResult { id, outcome }));
+        let before = chain.store.executed_at(height.previous().unwrap()).unwrap().unwrap();
+        let mut executed = chain.executor().executed();
+        executed.results_chain = result::results_chain(&before.results_chain, &results);
+        chain.append(fixture::next_executed(
+            &chain.tip,
+            executed,
+            fixture::transactions_of(Vec::new()),
+        ));
+        let outcomes = vec![outcome; 2];
+        let forged = codec::encode(&ResultsRecord { executed, outcomes });
+        let copy = changed(&chain.store, |raw| {
+            raw.put(Family::Results, &height_key(height), &forged)
+        });
+
+        let (export, options) = (chain.export(), VerifyOptions::default());
+        let of_export = transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ());
+        let of_copy = chain.findings(copy.path());
+        assert_eq!(of_copy[0].height(), Some(height));
+        for finding in [&of_copy[0], &of_export.unwrap().findings[0]] {
+            let names = |text: String| finding.detail.contains(&text);
+            assert!(names(format!("transaction 1 ({})", results[1].id)), "{finding}");
+            assert!(names(Detail::InsufficientFunds.to_string()), "{finding}");
+            assert!(!names(results[0].id.to_string()), "{finding}");
+        }
+    });
+}
+
+#[test]
+fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
+    for_every_kind(|kind| {
+        let mut chain = StoredChain::new(kind);
+        chain.send(CAROL, chain.upgrade(2, 1));
+        let claimed = changed(&chain.store, |raw| raw.put(Family::Meta, b"level", &[1, 2, 2]));
+        let findings = chain.verify(claimed.path(), Headers).unwrap().findings;
+        assert_eq!(findings[0].key(), Some("meta/level"), "the copy's word does not count");
+
+        let upgrade = chain.upgrade(2, 2);
+        let transaction = chain.sign(CAROL, upgrade.clone());
+        chain.append(chain.next_block(vec![transaction]));
+        let (height, copy) = (chain.height(), copy_of(&chain.store));
+        let pruned = changed(&chain.store, |raw| {
+            put_upgrade(raw, &upgrade, height)
+                .delete(Family::Bodies, &height_key(height))
+                .put(Family::Meta, b"pruned", &height_key(height.next()))
+        });
+        let (export, options) = (chain.export(), VerifyOptions::default());
+        let results = [
+            chain.verify(copy.path(), Headers),
+            chain.verify(copy.path(), Bodies),
+            chain.verify(copy.path(), Replay),
+            chain.verify(pruned.path(), Replay),
+            transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ()),
+        ];
+        for error in results.map(Result::unwrap_err) {
+            assert!(
+                error.is_upgrade_needed() && error.to_string().starts_with("upgrade needed: block 3 "),
+                "{error}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
+    for_every_kind(|kind| {
+        let (mut chain, overdraft) = bank_with_overdraft(kind);
+        let (source, from) = (chain.store.clone(), overdraft.height.next());
+        let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
+        let block = vec![chain.pay(1), chain.pay(91)];
+        chain.run(block);
+        let block = vec![chain.pay(2)];
+        chain.run(block);
+        chain.settle();
+        let dir = tempfile::tempdir().unwrap();
+        let store = chain.join(dir.path(), &snapshot);
+        assert_eq!(
+            (store.gap(), store.required_level(), format_of(&store)),
+            (None, source.required_level(), 4)
+        );
+        assert_eq!(meta_record(&store, "computed_from"), Some(height_key(from).to_vec()));
+
+        let (view, balances, alice) = (store.view().unwrap(), namespace("cash.balance"), balance_key("alice"));
+        assert_eq!(view.governance(), source.view().unwrap().governance());
+        let is_unknown = |error: StoreError| matches!(error, StoreError::NotHere { from: known, .. } if known == from);
+        let scan = |height| store.scan_history(&balances, &[], None, height, 100, usize::MAX);
+        assert!(is_unknown(view.detail(overdraft).unwrap_err()));
+        assert!(is_unknown(
+            view.get_at(&balances, &alice, overdraft.height).unwrap_err()
+        ));
+        assert!(is_unknown(
+            view.history(&balances, &alice, None, 100, usize::MAX).unwrap_err()
+        ));
+        assert!(is_unknown(
+            view.history(&system_namespace(), b"policy/cash", None, 100, usize::MAX)
+                .unwrap_err()
+        ));
+        assert!(is_unknown(scan(overdraft.height).unwrap_err()));
+        if kind.1 {
+            let query = StateQuery::Key(StateKey::new(&balances, &alice));
+            assert!(is_unknown(
+                store
+                    .prove_state(query, overdraft.height.previous(), None, 1)
+                    .unwrap_err()
+            ));
+        }
+
+        let detail = view.detail(Version {
+            height: from,
+            position: 1,
+        });
+        assert_eq!(detail, Ok(Some(Detail::InsufficientFunds)));
+        let amount = |key: &[u8], height| available(&view.get_at(&balances, key, height).unwrap().unwrap().value);
+        assert_eq!(
+            (amount(&alice, from), amount(&balance_key("carol"), overdraft.height)),
+            (89, -100)
+        );
+        assert_eq!(view.get_at(&balances, &alice, Height(2)), Ok(None), "before the policy");
+        assert_eq!(
+            scan(from),
+            source.scan_history(&balances, &[], None, from, 100, usize::MAX)
+        );
+        let after = Some(Version {
+            position: u32::MAX,
+            ..overdraft
+        });
+        assert_eq!(
+            view.history(&balances, &alice, after, 100, usize::MAX)
+                .unwrap()
+                .items
+                .len(),
+            2
+        );
+
+        // A node that catches up by snapshot keeps the computed records that it had before.
+        let marked = changed(&source, |raw| {
+            raw.put(Family::Meta, b"computed_from", &height_key(from))
+        });
+        for copy in [copy_of(&store), marked] {
+            let report = chain.verify(copy.path(), Replay).unwrap();
+            assert_eq!((report.findings, report.unchecked.len()), (vec![], 1));
+        }
+    });
+}
+
+#[test]
+fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() {
+    for_every_kind(|kind| {
+        let mut chain = StoredChain::new(kind);
+        chain.apply(ALICE, put("default", "key", "value"));
+        let source = chain.store.clone();
+        let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
+        chain.apply(CAROL, chain.upgrade(1, 2));
+        chain.settle();
+        let dir = tempfile::tempdir().unwrap();
+        let store = chain.join(dir.path(), &snapshot);
+        assert_eq!(
+            store.required_level().map(|required| required.level),
+            Some(Level::POLICIES)
+        );
+        assert_eq!((format_of(&store), meta_record(&store, "computed_from")), (4, None));
+    });
+}
+
+#[test]
+fn a_snapshot_of_a_higher_level_accuses_its_sender_only_if_the_upgrade_is_not_approved() {
+    for_every_kind(|kind| {
+        let mut chain = StoredChain::new(kind);
+        let height = chain.apply(ALICE, put("default", "key", "value"));
+        // No header commits to the snapshot's own height, so only execution could check its state.
+        chain.run(Vec::new());
+        chain.settle();
+        for approvers in [1, 2] {
+            let copy = changed(&chain.store, |raw| {
+                put_upgrade(raw, &chain.upgrade(2, approvers), height)
+            });
+            let (peer, dir) = (
+                Store::open_with(copy.path(), &small()).unwrap(),
+                tempfile::tempdir().unwrap(),
+            );
+            match (
+                approvers,
+                chain
+                    .restore(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap())
+                    .1,
+            ) {
+                (1, Ok(RestoreOutcome::Deceived(_, _, data))) => assert_eq!(data, InvalidSyncData::State(height)),
+                (2, Err(error)) => assert!(error.is_upgrade_needed(), "{error}"),
+                (_, outcome) => panic!("{approvers} approvals: {:?}", outcome.err()),
+            }
+        }
+    });
+}
