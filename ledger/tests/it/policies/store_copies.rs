@@ -356,3 +356,25 @@ fn a_snapshot_of_a_higher_level_accuses_its_sender_only_if_the_upgrade_is_not_ap
         }
     });
 }
+
+#[test]
+fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
+    for_every_kind(|kind| {
+        let mut chain = StoredChain::new(kind);
+        let upgrade = chain.sign(CAROL, chain.upgrade(1, 2));
+        chain.append(chain.next_block(vec![upgrade]));
+        let (block, key) = (chain.blocks[2].clone(), height_key(Height(2)));
+        let torn = changed(&chain.store, |raw| raw.put(Family::Headers, &key, b"torn"));
+        let store = Store::open_with(torn.path(), &small()).unwrap();
+        assert_eq!((store.required_level(), meta_record(&store, "level")), (None, None));
+
+        chain.executor().execute(&block).unwrap();
+        chain.settle();
+        let pruned = changed(&chain.store, |raw| {
+            raw.delete(Family::Bodies, &key)
+                .put(Family::Meta, b"pruned", &height_key(Height(3)))
+        });
+        let report = chain.verify(pruned.path(), Replay).unwrap();
+        assert_eq!((report.findings, report.partial), (vec![], true));
+    });
+}
