@@ -13,7 +13,8 @@ thing that is wrong, and says what it is.
 
 This is one file, to be copied anywhere. It needs Python 3.11 and `pip install blake3 cryptography`.
 
-Exit codes: 0 all is true; 1 something cannot be read; 2 wrong usage; 3 something is false, or less than was demanded.
+Exit codes: 0 all is true; 1 something cannot be read; 2 wrong usage; 3 something is false, or less than was demanded;
+7 upgrade needed: the chain moves to a protocol level that this file does not implement.
 """
 
 import argparse
@@ -26,7 +27,9 @@ import sys
 import time
 import tomllib
 from collections import namedtuple
+from collections.abc import Iterator
 from datetime import datetime, timezone
+from typing import Any
 
 from blake3 import blake3
 from cryptography.exceptions import InvalidSignature
@@ -39,6 +42,10 @@ class Error(Exception):
 
 class Wrong(Error):
     """What is checked is not what it claims to be; the text says why."""
+
+
+class UpgradeNeeded(Error):
+    """The chain has a valid upgrade to a protocol level that this file does not implement. It is not invalid."""
 
 
 def expect(holds, what):
@@ -864,6 +871,452 @@ class Journal:
         return H("state root", le64(self.entries.count), frontier_root(self.entries), merkle_root(bits))
 
 
+# --- Section 21: protocol levels, policies and assets ---------------------------------------------------------------
+
+HIGHEST_LEVEL = 1
+SYSTEM_NAMESPACE = "quipu.system"
+MAX_AMOUNT = 10**38 - 1
+COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
+NOT_PERMITTED_DETAILS = {"read_only", "no_owner", "not_owner", "not_approved", "wrong_network"}
+
+
+def read_i128(source: Source) -> int:
+    """Reads a signed number in zigzag encoding."""
+    number = source.varint(128)
+    return -(number + 1) // 2 if number & 1 else number // 2
+
+
+u128 = Kind(lambda source: source.varint(128), varint)
+i128 = Kind(read_i128, lambda number: varint(2 * number if number >= 0 else -2 * number - 1))
+
+Policy = choice("write-once", "owned", "assets")
+Upgrade = structure(network=hash32, level=u32, expires_at=u64)
+ApprovedUpgrade = structure(request=Upgrade, approvals=approvals)
+GovernanceRequest = structure(
+    network=hash32, sequence=u64, expires_at=u64, action=enum(set_policy=structure(namespace=namespace, policy=Policy))
+)
+ApprovedGovernanceRequest = structure(request=GovernanceRequest, approvals=approvals)
+
+Name = only(text, lambda name: 1 <= len(name.encode()) <= 64, "a name")
+Owner = enum(member=Name, organisation=Name)
+Amount = only(u128, lambda amount: 1 <= amount <= MAX_AMOUNT, "an amount")
+Account = structure(owner=Owner, label=option(Name))
+Payment = structure(payer=Account, payee=Account, amount=Amount)
+Definition = structure(
+    issuer=Account, decimals=only(u8, lambda decimals: decimals <= 18, "the number of decimals"), cap=option(Amount)
+)
+InstructionId = structure(owner=Owner, id=Name)
+Instruction = structure(
+    asset=Name,
+    action=enum(
+        define=Definition,
+        open=Account,
+        transfer=Payment,
+        hold=structure(payment=Payment, deadline=u64),
+        post=structure(hold=Name, payment=Payment),
+        void=structure(hold=Name, payer=Account, payee=Account),
+    ),
+)
+RecordKey = enum(asset=Name, account=structure(account=Account, asset=Name), hold=InstructionId)
+Balance = structure(available=i128, held=i128, credit_limit=option(Amount))
+OpenHold = structure(asset=Name, payment=Payment, deadline=u64)
+
+
+class Refusal(Exception):
+    """A rule refuses an operation. The argument is the detail. This fails a transaction; the chain remains valid."""
+
+
+def ensure(condition: object, detail: str) -> None:
+    """Refuses the current operation with `detail` unless `condition` holds."""
+    if not condition:
+        raise Refusal(detail)
+
+
+def decode_or_refuse(kind: Kind, data: bytes) -> Any:
+    """Decodes the key or the value of a put. A sender may put any bytes, so an error only fails its transaction."""
+    try:
+        return decode(kind, data)
+    except Wrong:
+        raise Refusal("malformed") from None
+
+
+def check_authorised(approved: Any, request_hash: bytes, header: Any, membership: Any) -> None:
+    """Checks the network, the expiry and the approvals of an upgrade or a governance request."""
+    request, signatures = approved
+    ensure(request.network == header.network, "wrong_network")
+    ensure(header.time < request.expires_at, "request_expired")
+    keys = dict(membership.organisations)
+    ensure(len(signatures) >= membership.parameters.approvals, "not_approved")
+    ensure(is_sorted([name for name, _ in signatures]), "not_approved")
+    for name, signature in signatures:
+        ensure(name in keys and verify(keys[name], request_hash, signature), "not_approved")
+
+
+def is_upgrade_attempt(body: Any, header: Any, in_force: Block) -> bool:
+    """Whether a transaction is a member's single put under the key of an upgrade, with an acceptable expiry."""
+    name, operation = body.operations[0]
+    return (
+        operation.namespace == SYSTEM_NAMESPACE
+        and (name, len(body.operations)) == ("put", 1)
+        and operation.key.startswith(b"level/")
+        and body.sender in in_force.members
+        and header.time < body.expires_at <= header.time + in_force.membership.parameters.max_lifetime_ms
+    )
+
+
+def request_key(sequence: int) -> bytes:
+    """The key of the governance request with this sequence number."""
+    return b"request/%020d" % sequence
+
+
+def acts_for(sender: Any, owner: tuple[str, str]) -> bool:
+    """Whether the member `sender` is `owner`, or belongs to it."""
+    return owner in (("member", sender.name), ("organisation", sender.organisation))
+
+
+class PendingWrites:
+    """The state as one transaction sees it. Its writes stay in `changes` until the whole transaction has succeeded."""
+
+    def __init__(self, entries: dict[tuple[str, bytes], Any], version: tuple[int, int]) -> None:
+        self.entries, self.version = entries, version
+        self.changes: dict[tuple[str, bytes], Any] = {}
+
+    def entry(self, name: str, key: bytes) -> Any:
+        """The value and the version of `key` in the namespace `name`, or None if the key is absent."""
+        return self.changes.get((name, key), self.entries.get((name, key)))
+
+    def write(self, name: str, key: bytes, value: bytes | None) -> None:
+        """Sets the key's value. None deletes the key."""
+        self.changes[name, key] = None if value is None else (value, self.version)
+
+
+class AssetBooks:
+    """The records of one asset in a companion namespace, and the actions on them in a block with the time `now`."""
+
+    def __init__(self, pending: PendingWrites, companion: str, asset: str, now: int) -> None:
+        self.pending, self.companion, self.asset, self.now = pending, companion, asset, now
+
+    def read(self, key: Any, kind: Kind) -> Any:
+        """The decoded record under a record key, or None if it is absent."""
+        entry = self.pending.entry(self.companion, encode(RecordKey, key))
+        return None if entry is None else decode(kind, entry[0])
+
+    def write(self, key: Any, kind: Kind, record: Any) -> None:
+        """Writes a record. None deletes it."""
+        self.pending.write(self.companion, encode(RecordKey, key), None if record is None else encode(kind, record))
+
+    def account_key(self, account: Any) -> Any:
+        return "account", (account, self.asset)
+
+    def check_accounts(self, payment: Any) -> None:
+        ensure(payment.payer != payment.payee, "same_account")
+        ensure(self.read(self.account_key(payment.payer), Balance), "unknown_payer")
+        ensure(self.read(self.account_key(payment.payee), Balance), "unknown_payee")
+
+    def adjust(self, account: Any, add_available: int, add_held: int) -> None:
+        """Adds to the two parts of an existing account's balance."""
+        available, held, limit = self.read(self.account_key(account), Balance)
+        available, held = available + add_available, held + add_held
+        ensure(available >= -(limit or 0), "insufficient_funds" if limit is None else "cap_exceeded")
+        ensure(max(available, held) <= MAX_AMOUNT, "overflow")
+        self.write(self.account_key(account), Balance, (available, held, limit))
+
+    def take_hold(self, name: str, payer: Any, payee: Any) -> tuple[int, int]:
+        """Deletes an open hold, and returns its amount and its deadline."""
+        key = "hold", (payer.owner, name)
+        hold = self.read(key, OpenHold)
+        ensure(hold, "unknown_hold")
+        ensure((hold.asset, hold.payment.payer, hold.payment.payee) == (self.asset, payer, payee), "hold_mismatch")
+        self.write(key, OpenHold, None)
+        return hold.payment.amount, hold.deadline
+
+    def apply(self, instruction_id: Any, action: str, content: Any) -> None:
+        """Runs the steps of an action. The caller has checked the sender and the id."""
+        if action == "define":
+            ensure(not self.read(("asset", self.asset), Definition), "asset_exists")
+            self.write(("asset", self.asset), Definition, content)
+            self.write(self.account_key(content.issuer), Balance, (0, 0, content.cap or MAX_AMOUNT))
+        elif action == "open":
+            ensure(self.read(("asset", self.asset), Definition), "unknown_asset")
+            ensure(not self.read(self.account_key(content), Balance), "account_exists")
+            self.write(self.account_key(content), Balance, (0, 0, None))
+        elif action == "transfer":
+            self.check_accounts(content)
+            self.adjust(content.payer, -content.amount, 0)
+            self.adjust(content.payee, content.amount, 0)
+        elif action == "hold":
+            payment, deadline = content
+            self.check_accounts(payment)
+            ensure(self.now < deadline, "deadline_passed")
+            self.adjust(payment.payer, -payment.amount, payment.amount)
+            self.write(("hold", instruction_id), OpenHold, (self.asset, payment, deadline))
+        elif action == "post":
+            payer, payee, amount = content.payment
+            reserved, deadline = self.take_hold(content.hold, payer, payee)
+            ensure(self.now < deadline, "deadline_passed")
+            ensure(amount <= reserved, "exceeds_hold")
+            self.adjust(payer, reserved - amount, -reserved)
+            self.adjust(payee, amount, 0)
+        else:
+            reserved, deadline = self.take_hold(*content)
+            ensure(instruction_id.owner == content.payee.owner or self.now >= deadline, "not_owner")
+            self.adjust(content.payer, reserved, -reserved)
+
+
+def acting_owner(action: str, content: Any) -> Any:
+    """The owner under whose ids an action must be given. None for a void, which any owner may attempt."""
+    if action == "define":
+        return content.issuer.owner
+    if action == "open":
+        return content.owner
+    if action == "transfer":
+        return content.payer.owner
+    if action == "hold":
+        return content.payment.payer.owner
+    return content.payment.payee.owner if action == "post" else None
+
+
+def apply_instruction(put: Any, sender: Any, now: int, pending: PendingWrites) -> None:
+    """The rule for a put into an assets namespace."""
+    instruction_id = decode_or_refuse(InstructionId, put.key)
+    asset, (action, content) = decode_or_refuse(Instruction, put.value)
+    ensure(acting_owner(action, content) in (None, instruction_id.owner), "not_owner")
+    ensure(acts_for(sender, instruction_id.owner), "not_owner")
+    ensure(pending.entry(put.namespace, put.key) is None, "id_used")
+    AssetBooks(pending, put.namespace + COMPANION_SUFFIXES["assets"], asset, now).apply(instruction_id, action, content)
+
+
+def check_owned_write(operation: Any, sender: Any, pending: PendingWrites) -> None:
+    """The rule for a put or a delete in an owned namespace."""
+    record = pending.entry(operation.namespace + COMPANION_SUFFIXES["owned"], operation.key)
+    ensure(record, "no_owner")
+    ensure(acts_for(sender, decode(Owner, record[0])), "not_owner")
+
+
+def check_new_owner(put: Any, sender: Any, membership: Any, pending: PendingWrites) -> None:
+    """The rule for a put into the companion of an owned namespace."""
+    variant, name = decode_or_refuse(Owner, put.value)
+    record = pending.entry(put.namespace, put.key)
+    ensure(record is None or acts_for(sender, decode(Owner, record[0])), "not_owner")
+    listed = membership.members if variant == "member" else membership.organisations
+    ensure(any(entry.name == name for entry in listed), "unknown_owner")
+
+
+class GovernedState(State):
+    """A state that follows the chain's protocol level. `State` executes the transactions that no level affects."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(version)
+        self.level, self.is_upgradable = 0, True
+        self.policies: dict[str, str] = {}
+        # For each namespace that is not an ordinary one: its kind, and the namespace whose grants apply to it. The kind
+        # is "system", a policy, or the suffix of a companion.
+        self.kinds: dict[str, tuple[str, str]] = {}
+        # The rest describes the current block. The keys of `attempts` and `details` are positions in it.
+        self.header: Any = None
+        self.next_level = 0
+        self.new_policies: dict[str, str] = {}
+        self.attempts: dict[int, int | str] = {}
+        self.details: dict[int, str] = {}
+
+    def execute(self, header: Any, transactions: list[Transaction], in_force: Block) -> list[Any]:
+        """Executes the next block and returns its outcomes, or raises `UpgradeNeeded` without executing any of it."""
+        if self.level == 0 and SYSTEM_NAMESPACE in in_force.writers:
+            self.is_upgradable = False
+        self.header, self.new_policies, self.details = header, {}, {}
+        self.attempts = self.judge_upgrades(transactions, in_force)
+        outcomes = super().execute(header, transactions, in_force)
+        if self.next_level > self.level:
+            self.level = self.next_level
+            self.kinds[SYSTEM_NAMESPACE] = "system", SYSTEM_NAMESPACE
+        for name, policy in self.new_policies.items():
+            self.policies[name] = policy
+            self.kinds[name] = policy, name
+            if suffix := COMPANION_SUFFIXES.get(policy):
+                self.kinds[name + suffix] = suffix, name
+        return outcomes
+
+    def judge_upgrades(self, transactions: list[Transaction], in_force: Block) -> dict[int, int | str]:
+        """Returns the level of each valid upgrade attempt and, from level 1 on, the detail of each invalid one."""
+        attempts: dict[int, int | str] = {}
+        for position, (_, body) in enumerate(transactions):
+            if not is_upgrade_attempt(body, self.header, in_force):
+                continue
+            try:
+                attempts[position] = level = self.check_upgrade(body.operations[0][1], in_force.membership)
+            except Refusal as refusal:
+                if self.level > 0:
+                    attempts[position] = str(refusal)
+                continue
+            if level > HIGHEST_LEVEL:
+                raise UpgradeNeeded(
+                    f"upgrade needed: block {self.header.height} moves the chain to protocol level {level}, and this "
+                    f"verifier implements levels up to {HIGHEST_LEVEL}. It found no fault before that block. Use a "
+                    "newer verify.py to check the rest"
+                )
+        return attempts
+
+    def check_upgrade(self, put: Any, membership: Any) -> int:
+        """Returns the level of an upgrade attempt, or refuses it if it is not valid."""
+        approved = decode_or_refuse(ApprovedUpgrade, put.value)
+        level = approved.request.level
+        ensure(level >= 1 and put.key == b"level/%d" % level, "malformed")
+        check_authorised(approved, H("upgrade request", encode(Upgrade, approved.request)), self.header, membership)
+        ensure(self.is_upgradable, "not_upgradable")
+        ensure(level > self.level, "already_upgraded")
+        return level
+
+    def run(self, transaction: Transaction, now: int, version: tuple[int, int], in_force: Block) -> Any:
+        """Executes one transaction and returns its outcome."""
+        body, position = transaction.body, version[1]
+        attempt = self.attempts.get(position)
+        if attempt is None and not (self.kinds and any(each.namespace in self.kinds for _, each in body.operations)):
+            return super().run(transaction, now, version, in_force)
+        if isinstance(attempt, int) and attempt > self.next_level:
+            self.next_level = attempt
+            return self.apply(body.operations, version)
+        # Without its operations, the transaction goes through exactly the first four checks of section 9.
+        outcome = super().run(Transaction(transaction.id, body._replace(operations=[])), now, version, in_force)
+        if outcome[0] == "failed":
+            return outcome
+        if attempt is not None:
+            return self.refuse(position, 0, attempt if isinstance(attempt, str) else "already_upgraded")
+        return self.check_rights(body, position, in_force) or self.apply_with_rules(body, version, in_force)
+
+    def refuse(self, position: int, operation: int, detail: str) -> Any:
+        """Records the detail of a transaction, and returns the outcome that it stands for."""
+        self.details[position] = detail
+        return failed("not_permitted" if detail in NOT_PERMITTED_DETAILS else "requirement_failed", operation)
+
+    def check_rights(self, body: Any, position: int, in_force: Block) -> Any:
+        """Returns the failed outcome if the sender may not perform one of the operations, and None otherwise."""
+        sender = in_force.members[body.sender]
+        for number, (name, operation) in enumerate(body.operations):
+            kind, granting = self.kinds.get(operation.namespace, (None, operation.namespace))
+            if kind != "system" and not is_permitted(sender, name, in_force.writers.get(granting)):
+                return failed("not_permitted", number)
+            if (name == "put" and kind == ".balance") or (name == "delete" and kind not in (None, "owned")):
+                return self.refuse(position, number, "read_only")
+        return None
+
+    def apply_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
+        """Applies all operations together with their computed records, or none of them. Returns the outcome."""
+        pending = PendingWrites(self.entries, version)
+        for number, (name, operation) in enumerate(body.operations):
+            if name == "require":
+                if not is_met(operation.condition, pending.entry(operation.namespace, operation.key)):
+                    return failed("requirement_failed", number)
+                continue
+            try:
+                self.apply_rule(operation, body, in_force, pending)
+            except Refusal as refusal:
+                return self.refuse(version[1], number, str(refusal))
+            pending.write(operation.namespace, operation.key, operation.value if name == "put" else None)
+        for place, entry in pending.changes.items():
+            self.replace(place, entry)
+            self.written[state_key_of(*place)] = entry and entry[0], version
+        return "applied", None
+
+    def apply_rule(self, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
+        """Checks a put or a delete by the rule for its namespace, if there is one, and writes its computed records."""
+        kind, _ = self.kinds.get(operation.namespace, (None, None))
+        sender = in_force.members[body.sender]
+        if kind == "write-once":
+            ensure(pending.entry(operation.namespace, operation.key) is None, "already_written")
+        elif kind == "owned":
+            check_owned_write(operation, sender, pending)
+        elif kind == ".owner":
+            check_new_owner(operation, sender, in_force.membership, pending)
+        elif kind == "assets":
+            apply_instruction(operation, sender, self.header.time, pending)
+        elif kind == "system":
+            ensure(len(body.operations) == 1, "malformed")
+            self.apply_request(operation, in_force, pending)
+
+    def apply_request(self, put: Any, in_force: Block, pending: PendingWrites) -> None:
+        """The rule for a put into the system namespace that is its transaction's only operation."""
+        approved = decode_or_refuse(ApprovedGovernanceRequest, put.value)
+        sequence, (_, (name, policy)) = approved.request.sequence, approved.request.action
+        ensure(put.key == request_key(sequence), "malformed")
+        request_hash = H("governance request", encode(GovernanceRequest, approved.request))
+        check_authorised(approved, request_hash, self.header, in_force.membership)
+        is_reserved = name == SYSTEM_NAMESPACE or name.endswith(tuple(COMPANION_SUFFIXES.values()))
+        ensure(len(name) <= 56 and not is_reserved, "reserved_name")
+        ensure(pending.entry(SYSTEM_NAMESPACE, put.key) is None, "wrong_sequence")
+        ensure(sequence == 0 or pending.entry(SYSTEM_NAMESPACE, request_key(sequence - 1)), "wrong_sequence")
+        record_key = b"policy/" + name.encode()
+        ensure(pending.entry(SYSTEM_NAMESPACE, record_key) is None, "policy_exists")
+        affected = {name, name + COMPANION_SUFFIXES.get(policy, "")}
+        ensure(not any(in_force.writers.get(each) for each in affected), "namespace_in_use")
+        # Nobody can write in these namespaces, so their keys are still those from before the block.
+        ensure(not any(each in affected for each, _ in self.entries), "namespace_in_use")
+        pending.write(SYSTEM_NAMESPACE, record_key, encode(Policy, policy))
+        self.new_policies[name] = policy
+
+
+# The results of a block that no header has committed to yet. `before` is the results chain after the previous block,
+# `results` has (transaction id, outcome) in block order, and `details` has the details by position.
+BlockResults = namedtuple("BlockResults", "height before results details")
+
+# Limits the search for a false outcome, in hashes, so that a forged export cannot keep the verifier busy for long.
+MAX_SEARCH_HASHES = 2_000_000
+
+
+def results_root(results: list[Any]) -> bytes:
+    """The Merkle root of transaction results."""
+    return merkle_root([H("result leaf", encode(TransactionResult, result)) for result in results])
+
+
+def roots_with_one_applied(results: list[Any]) -> Iterator[tuple[int, bytes]]:
+    """Yields the position of each failed transaction, with the root that `results` would have if it were applied."""
+    if len(results) == 1 and results[0][1][0] == "failed":
+        yield 0, results_root([(results[0][0], ("applied", None))])
+    elif len(results) > 1:
+        middle = split(len(results))
+        left, right = results_root(results[:middle]), results_root(results[middle:])
+        for position, root in roots_with_one_applied(results[:middle]):
+            yield position, merkle_node(root, right)
+        for position, root in roots_with_one_applied(results[middle:]):
+            yield middle + position, merkle_node(left, root)
+
+
+def find_falsely_applied(blocks: list[BlockResults], claimed: bytes) -> tuple[BlockResults, int] | None:
+    """Finds the one failed transaction that, counted as applied, gives the results chain `claimed` after `blocks`."""
+    links = [(le64(len(block.results)), results_root(block.results)) for block in blocks]
+    budget = MAX_SEARCH_HASHES
+    for index, block in enumerate(blocks):
+        for position, root in roots_with_one_applied(block.results):
+            link = H("results chain", block.before, links[index][0], root)
+            for count, later_root in links[index + 1 :]:
+                link = H("results chain", link, count, later_root)
+            if link == claimed:
+                return block, position
+            budget -= len(blocks) - index + len(block.results).bit_length()
+            if budget < 0:
+                return None
+    return None
+
+
+def describe_failure(block: BlockResults, position: int) -> str:
+    """Names a failed transaction, and says why it fails."""
+    transaction_id, (_, (reason, operation)) = block.results[position]
+    cause = block.details.get(position, reason) + ("" if operation is None else f" in operation {operation}")
+    return f"transaction {transaction_id.hex()} (block {block.height}, position {position}) fails with {cause}"
+
+
+def explain_false_commitment(blocks: list[BlockResults], claimed: Any, results_chain: bytes) -> str:
+    """Says what is false in the execution commitment `claimed`, as far as an export reveals it. `blocks` are those
+    that it newly covers, and `results_chain` is the true one after them."""
+    span = f"blocks {blocks[0].height} to {claimed.height}" if len(blocks) > 1 else f"block {claimed.height}"
+    if claimed.results_chain == results_chain:
+        return f"the outcomes are right, but the state that it claims after {span} does not follow from them"
+    if found := find_falsely_applied(blocks, claimed.results_chain):
+        return f"a rule was broken: {describe_failure(*found)}, but the chain counts it as applied"
+    refused = [describe_failure(block, position) for block in blocks for position in block.details]
+    words = f"it claims false outcomes by the end of {span}, and no single transaction was found that explains them"
+    return words + (f". Policies refuse {len(refused)} there: {'; '.join(refused[:5])}" if refused else "")
+
+
 # --- Section 12: what makes a chain valid ---------------------------------------------------------------------------
 
 
@@ -996,7 +1449,8 @@ class Chain:
         self.headers = []  # encoded, for certificates to come
         self.memberships = {}  # the membership blocks by height
         self.frontier = NO_BLOCKS
-        self.state = State(zero.header.version)
+        self.state = GovernedState(zero.header.version)
+        self.unconfirmed = []  # `BlockResults` that no header has committed to yet, from the upgrade on
         self.executed = {}  # quadruples by height, from the last one on that a header has named
         self.certificate = None  # the one of the highest block
         self.transactions = 0
@@ -1022,12 +1476,27 @@ class Chain:
             self.certify(block.record.certificate)
         for height in range(self.last.header.executed.height, header.executed.height):
             del self.executed[height]
+        self.confirm_results(header.executed)
         expect(header.executed == self.executed[header.executed.height], "executing the chain gives another result")
         transactions = self.read_transactions(block) if header.kind == "transactions" else []
+        before = self.state.results_chain
         outcomes = self.state.execute(header, transactions, self.in_force)
+        if self.state.level > 0:
+            results = [(transaction.id, outcome) for transaction, outcome in zip(transactions, outcomes, strict=True)]
+            self.unconfirmed.append(BlockResults(header.height, before, results, self.state.details))
         self.transactions += len(transactions)
         self.extend(block)
         return transactions, outcomes
+
+    def confirm_results(self, claimed: Any) -> None:
+        """Rule 11 on an upgraded chain, where the error also names the transaction that broke a rule, if it can."""
+        count = bisect.bisect_right(self.unconfirmed, claimed.height, key=lambda block: block.height)
+        computed = self.executed[claimed.height]
+        if count and claimed != computed:
+            _, _, results_chain, _ = computed
+            explanation = explain_false_commitment(self.unconfirmed[:count], claimed, results_chain)
+            raise Wrong(f"executing the chain gives another result: {explanation}")
+        del self.unconfirmed[:count]
 
     def certify(self, certificate):
         """Rule 6: the certificate is valid for a block of this chain."""
@@ -1570,6 +2039,10 @@ def run_export(options, network, zero):
     say("proven", f"all blocks and all their results follow from the genesis of {network} by every rule")
     say("tip", f"{height} {tip.hex()}, {date(chain.last.header.time)}")
     say("transactions", chain.transactions)
+    if chain.state.level > 0:
+        say("level", chain.state.level)
+        for name, policy in sorted(chain.state.policies.items()):
+            say("policy", f"{name}: {policy}")
     if chain.certificate is None:
         say("certified", "none: only who was elected has signed these blocks")
     else:
@@ -1693,6 +2166,9 @@ def main():
     except Wrong as fault:
         print(f"error: {options.file} is refused: {fault}", file=sys.stderr)
         return 3
+    except UpgradeNeeded as error:
+        print(f"error: {options.file}: {error}", file=sys.stderr)
+        return 7
     return 0
 
 

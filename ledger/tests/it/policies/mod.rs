@@ -5,3 +5,7 @@ mod chain;
 mod governance;
 mod keys;
 mod model;
+mod spec;
+mod spec_chain;
+mod spec_random;
+mod spec_vectors;

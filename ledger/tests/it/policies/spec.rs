@@ -1,0 +1,283 @@
+//! Differential tests of protocol level 1: the independent verifier, `tools/verifiers/verify.py`, must accept the
+//! chains that this crate executes, and refuse those in which a rule was broken.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use quipu_ledger::asset::{self, Amount, AssetAction, AssetDefinition, Instruction};
+use quipu_ledger::block::HEADER_VERSION;
+use quipu_ledger::codec;
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::membership::Grant;
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Policy;
+use quipu_ledger::result::{Outcome, Reason};
+use serde_json::json;
+
+use super::chain::{ALICE, BOB, CAROL, STRANGER, member, put_bytes};
+use super::spec_chain::{ExportedChain, account, approve_request, grant, instruct, payment};
+use super::spec_random::Traffic;
+use crate::fixture;
+
+/// A Python script, by its path from this crate. `-P` keeps the slow BLAKE3 of `tests/independent` off the module path.
+fn python(script: &str) -> Command {
+    let mut python = Command::new("python3");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
+    python.args(["-B", "-P"]).arg(script);
+    python
+}
+
+fn has_python() -> bool {
+    let mut python = Command::new("python3");
+    python.args(["-P", "-c", "import blake3, cryptography"]);
+    let is_there = python.output().is_ok_and(|output| output.status.success());
+    if !is_there {
+        quipu_testkit::skip("no Python 3.11 or later with blake3 and cryptography");
+    }
+    is_there
+}
+
+/// Runs `verify.py export`, checks its exit code, and returns what it printed.
+#[track_caller]
+fn verify(chain: &ExportedChain, exit_code: i32) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("chain.export"), chain.export()).unwrap();
+    fs::write(dir.path().join("genesis.toml"), &chain.genesis_file).unwrap();
+    let mut verifier = python("../tools/verifiers/verify.py");
+    verifier.args(["export", "chain.export", "--genesis", "genesis.toml"]);
+    let Output { status, stdout, stderr } = verifier.current_dir(dir.path()).output().unwrap();
+    let printed = String::from_utf8([stdout, stderr].concat()).unwrap();
+    assert_eq!(status.code(), Some(exit_code), "{printed}");
+    printed
+}
+
+/// Alice issues EUR with a cap and USD without one, and Bob gets 10 EUR.
+fn define_assets(chain: &mut ExportedChain) {
+    let define = |asset, cap| {
+        let definition = AssetDefinition {
+            issuer: account("alice"),
+            decimals: 2.try_into().unwrap(),
+            cap,
+        };
+        (
+            ALICE,
+            instruct(member("alice"), asset, asset, AssetAction::Define(definition)),
+        )
+    };
+    let outcomes = chain.send([
+        define("EUR", Amount::new(150).ok()),
+        define("USD", None),
+        (
+            BOB,
+            instruct(member("bob"), "o", "EUR", AssetAction::Open(account("bob"))),
+        ),
+        (ALICE, transfer("issue", "alice", "bob", 10)),
+    ]);
+    assert_eq!(outcomes, [Outcome::Applied; 4]);
+}
+
+fn transfer(id: &str, from: &str, to: &str, units: u128) -> Operation {
+    instruct(member(from), id, "EUR", AssetAction::Transfer(payment(from, to, units)))
+}
+
+fn random_chain(format: u8, has_journal: bool, seed: u64) -> ExportedChain {
+    let mut chain = ExportedChain::new(format, |membership| membership.parameters.state_proofs = has_journal);
+    let mut traffic = Traffic::new(seed);
+    traffic.fill(&mut chain, 3);
+
+    // The request is sound, but none of these transactions is an upgrade attempt.
+    let sound = chain.upgrade(2).to_put();
+    let not_attempts = vec![
+        chain.sign(STRANGER, 30_000, vec![sound.clone()]),
+        chain.sign(CAROL, 0, vec![sound.clone()]),
+        chain.sign(CAROL, 30_000, vec![sound.clone(), sound]),
+    ];
+    chain.append(not_attempts);
+
+    // An upgrade that first expires too late is applied in the next block, although it is a duplicate there.
+    let early = chain.sign(CAROL, 60_001, vec![chain.upgrade(1).to_put()]);
+    let audit = chain.sign(BOB, 30_000, vec![fixture::put("audit", "kept", "")]);
+    chain.append(vec![early.clone(), audit]);
+    let second = chain.sign(BOB, 30_000, vec![chain.upgrade(1).to_put()]);
+    let too_soon = chain.sign(BOB, 30_000, vec![fixture::delete(SYSTEM_NAMESPACE, "level/1")]);
+    assert_eq!(
+        chain.append(vec![early.clone(), second, early, too_soon]),
+        [
+            Outcome::Applied,
+            Outcome::Failed(Reason::RequirementFailed { operation: 0 }),
+            Outcome::Failed(Reason::Duplicate),
+            Outcome::Failed(Reason::NotPermitted { operation: 0 }),
+        ]
+    );
+    traffic.is_upgraded = true;
+    chain.add_policies();
+    define_assets(&mut chain);
+    traffic.fill(&mut chain, 25);
+
+    chain.change_membership(|membership| {
+        // `audit` keeps its keys, and `half` has writers only in one of its possible companions.
+        membership.namespaces.retain(|rights| rights.name.as_str() != "audit");
+        grant(membership, "half.owner", &[Grant::Everyone]);
+        // These entries must be ignored.
+        grant(membership, "cash.balance", &[Grant::Everyone]);
+        grant(membership, "deeds.owner", &[Grant::Everyone]);
+        grant(membership, SYSTEM_NAMESPACE, &[]);
+        // These are ordinary namespaces.
+        grant(membership, "cash.owner", &[Grant::Everyone]);
+        grant(membership, "notary.owner", &[Grant::Everyone]);
+        grant(membership, "deeds", &[Grant::Organisation("org-1".to_owned())]);
+    });
+    let half = |policy| {
+        (
+            BOB,
+            approve_request(chain.request(chain.next_sequence(), "half", policy)).to_put(),
+        )
+    };
+    assert_eq!(
+        chain.send([half(Policy::Owned), half(Policy::Assets)]),
+        [
+            Outcome::Failed(Reason::RequirementFailed { operation: 0 }),
+            Outcome::Applied
+        ]
+    );
+    traffic.fill(&mut chain, 25);
+    chain.end_with(Vec::new());
+    chain
+}
+
+#[test]
+fn the_verifier_replays_random_chains_to_the_same_state_and_details() {
+    if !has_python() {
+        return;
+    }
+    let chains = [
+        random_chain(1, true, 1),
+        random_chain(2, true, 2),
+        random_chain(2, false, 3),
+    ];
+
+    // All details but `overflow` and `not_upgradable`, which no chain records.
+    let details: BTreeSet<_> = chains.iter().flat_map(|chain| chain.details.values()).collect();
+    assert_eq!(details.len(), 27, "{details:?}");
+    for chain in &chains {
+        let applied = chain.maps.state.iter().filter(|(key, _)| key.namespace() == "cash");
+        let actions = applied.map(|(_, stored)| asset::decode::<Instruction>(&stored.value).unwrap().action);
+        let variants: BTreeSet<u8> = actions.map(|action| codec::encode(&action)[0]).collect();
+        assert_eq!(variants.len(), 6, "every action is applied");
+    }
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let examples = json!({ "chains": chains.each_ref().map(ExportedChain::to_json) });
+    fs::write(file.path(), examples.to_string()).unwrap();
+    let mut script = python("tests/independent/verify_level_1.py");
+    let output = script.arg(file.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let printed = verify(&chains[0], 0);
+    assert!(printed.contains("level         1\n"), "{printed}");
+    assert!(printed.contains("policy        cash: assets\n"), "{printed}");
+}
+
+/// A chain whose voters ignore the policies in one block, and compute all hashes and signatures from that result. The
+/// commitment that reveals this also covers an honest block before and after it. Returns the chain, and how the
+/// verifier should name each of `forged`.
+fn forge(format: u8, forged: Vec<(u8, Operation)>) -> (ExportedChain, Vec<String>) {
+    let mut chain = ExportedChain::with_policies(format);
+    define_assets(&mut chain);
+    chain.send([
+        (ALICE, fixture::put("notary", "contract", "hash")),
+        (ALICE, put_bytes("deeds.owner", b"plot", &member("alice").encode())),
+        (BOB, transfer("refused", "bob", "alice", 99)),
+    ]);
+    (chain.commits, chain.ignores_policies) = (false, true);
+    // Carol may not write in `audit`, so the forged transactions are not the only ones that fail.
+    let honest = [
+        (CAROL, fixture::put("audit", "a", "")),
+        (BOB, fixture::put("audit", "b", "")),
+    ];
+    let operations = honest.iter().cloned().chain(forged).chain(honest.clone());
+    let sign = |(sender, operation)| chain.sign(sender, 30_000, vec![operation]);
+    let transactions: Vec<_> = operations.map(sign).collect();
+    let height = chain.height() + 1;
+    let names = (2..transactions.len() - 2).map(|position| {
+        let id = transactions[position].id();
+        format!("transaction {id} (block {height}, position {position})")
+    });
+    let names = names.collect();
+    chain.append(transactions);
+    chain.send(honest);
+    chain.end_with(Vec::new());
+    (chain, names)
+}
+
+#[test]
+fn the_verifier_names_the_transaction_that_broke_a_rule() {
+    if !has_python() {
+        return;
+    }
+    for (format, operation, detail) in [
+        (1, fixture::put("notary", "contract", "other"), "already_written"),
+        (2, fixture::put("deeds", "plot", "mine"), "not_owner"),
+        (2, transfer("overdraft", "bob", "alice", 11), "insufficient_funds"),
+    ] {
+        let (chain, names) = forge(format, vec![(BOB, operation)]);
+        let printed = verify(&chain, 3);
+        let expected = format!("a rule was broken: {} fails with {detail} in operation 0", names[0]);
+        assert!(printed.contains(&expected), "{printed}");
+    }
+}
+
+#[test]
+fn the_verifier_refuses_a_forgery_that_no_single_outcome_explains() {
+    if !has_python() {
+        return;
+    }
+    let thefts = ["first", "second"].map(|id| (BOB, transfer(id, "alice", "bob", 1)));
+    let (chain, names) = forge(HEADER_VERSION, thefts.into());
+    let printed = verify(&chain, 3);
+    assert!(printed.contains("no single transaction"), "{printed}");
+    assert!(names.iter().all(|name| printed.contains(name)), "{printed}");
+
+    // A lawful payment that leaves the balances unchanged.
+    let (chain, _) = forge(HEADER_VERSION, vec![(BOB, transfer("lawful", "bob", "alice", 10))]);
+    let printed = verify(&chain, 3);
+    let expected = "the outcomes are right, but the state that it claims after blocks 7 to 9";
+    assert!(printed.contains(expected), "{printed}");
+}
+
+#[test]
+fn a_valid_upgrade_above_level_1_needs_a_newer_verifier() {
+    if !has_python() {
+        return;
+    }
+    for mut chain in [ExportedChain::new(1, |_| ()), ExportedChain::with_policies(2)] {
+        let height = chain.height() + 1;
+        let upgrade = chain.sign(CAROL, 30_000, vec![chain.upgrade(2).to_put()]);
+        chain.end_with(vec![upgrade]);
+        let printed = verify(&chain, 7);
+        let expected = format!("upgrade needed: block {height} moves the chain to protocol level 2");
+        assert!(printed.contains(&expected) && !printed.contains("refused"), "{printed}");
+    }
+}
+
+#[test]
+fn a_chain_that_has_listed_the_system_namespace_stays_at_level_0_for_the_verifier() {
+    if !has_python() {
+        return;
+    }
+    let mut chain = ExportedChain::new(HEADER_VERSION, |_| ());
+    let upgrades = |chain: &ExportedChain| [1, 2].map(|level| (CAROL, chain.upgrade(level).to_put()));
+    chain.change_membership(|membership| grant(membership, SYSTEM_NAMESPACE, &[Grant::Everyone]));
+    assert_eq!(chain.send(upgrades(&chain)), [Outcome::Applied; 2]);
+    chain.change_membership(|membership| {
+        let namespaces = &mut membership.namespaces;
+        namespaces.retain(|rights| rights.name.as_str() != SYSTEM_NAMESPACE);
+    });
+    chain.send(upgrades(&chain));
+    chain.end_with(Vec::new());
+    let printed = verify(&chain, 0);
+    let labels: Vec<_> = printed.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(labels, ["verified", "proven", "tip", "transactions", "certified"]);
+}
