@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use quipu_ledger::store::schema::{FORMAT_VERSION, Family};
+use quipu_ledger::store::schema::{FORMAT_VERSION, Family, UPGRADED_FORMAT_VERSION};
 
 use crate::processes::{Processes, program};
 
@@ -25,7 +25,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
     };
     for (format, advice) in [
         (FORMAT_VERSION - 1, "docs/operating.md, \"Upgrading\""),
-        (FORMAT_VERSION + 1, "later version"),
+        (UPGRADED_FORMAT_VERSION + 1, "later version"),
     ] {
         write(format);
         let run = Command::new(program())
