@@ -95,6 +95,16 @@ impl Governance {
         governance
     }
 
+    /// The governance of a chain that was upgraded to `level`, without its policies.
+    #[cfg(feature = "store")]
+    pub(crate) fn upgraded(level: Level) -> Self {
+        Self {
+            level,
+            is_upgradable: true,
+            namespaces: BTreeMap::from([(system_namespace(), NamespaceKind::System)]),
+        }
+    }
+
     /// The chain's protocol level.
     #[must_use]
     pub const fn level(&self) -> Level {

@@ -152,6 +152,11 @@ fn audit_copy(
     audit.report.executed = audit.executed_height.unwrap_or_default();
     audit.verify_blocks()?;
     audit.check_side_data();
+    if audit.chain_findings.is_empty() {
+        let (upgrades, certified) = (&audit.upgrades, audit.report.certified);
+        let note = upgrades.check_unconfirmed(copy, &audit.ancestors, &audit.tip, certified)?;
+        audit.report.unchecked.extend(note);
+    }
     *snapshot_check = audit.snapshot_check.take();
     audit.report.unchecked.extend(absent.unchecked_notes());
     audit.report.unchecked.extend(copy.unchecked());

@@ -18,8 +18,10 @@ use super::download::{SnapshotDownload, block};
 use super::{InvalidSyncData, StateSyncError, file_error};
 use crate::block::ExecutionCommitment;
 use crate::execute::{ReplayKey, replay_boundary};
+use crate::governance::{Governance, Level};
 use crate::journal::{Journal, JournalEntry};
 use crate::result::{Outcome, Reason};
+use crate::store::schema::RequiredLevel;
 use crate::store::{ExecutionPool, Executor, Store, StoreError, StoreOptions};
 use crate::sync::{SignedManifest, SnapshotManifest};
 
@@ -56,18 +58,19 @@ impl SnapshotDownload {
         let misbehaviour = InvalidSyncData::State(manifest.height);
         let certified = first_commitment_from(self.store(), manifest.height)?;
         let loaded = self.load_snapshot(manifest)?;
-        match loaded.filter(|(executed, _)| certified.height > executed.height || certified == *executed) {
-            Some((executed, lthash)) if self.adopt_level(executed.height)? => {
-                // Record the executed height only after this check, so that a rejected state is never marked as
-                // executed.
-                self.store().set_executed(executed, &lthash)?;
-            }
-            _ => {
-                self.forget_manifest()?;
-                return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
-            }
+        let loaded = loaded.filter(|(executed, _)| certified.height > executed.height || certified == *executed);
+        let (Some((executed, lthash)), Some((governance, upgrades))) = (loaded, self.claimed_governance(manifest)?)
+        else {
+            self.forget_manifest()?;
+            return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
+        };
+        let unimplemented = upgrades.iter().copied().find(|upgrade| upgrade.level > Level::HIGHEST);
+        if unimplemented.is_none() {
+            self.adopt_level(executed.height, upgrades)?;
         }
-        let mut executor = Executor::open_with(self.store(), pool)?;
+        // Record the executed height only after these checks, so that a rejected state is never marked as executed.
+        self.store().set_executed(executed, &lthash)?;
+        let mut executor = Executor::open_unverified(self.store(), pool, governance)?;
         let is_valid = match self.execute_to(&mut executor, certified.height) {
             Ok(()) => executor.executed() == certified,
             // Inconsistent records must come from the snapshot: disk corruption would fail a checksum first.
@@ -76,10 +79,23 @@ impl SnapshotDownload {
         };
         if !is_valid {
             drop(executor);
-            // Discard everything that was derived from the invalid state.
+            // At a level that this program does not implement, a true state can fail too. The upgrade's block decides.
+            let misbehaviour = match unimplemented {
+                None => Ok(misbehaviour),
+                Some(upgrade) => match self.store().confirms(upgrade)? {
+                    Some(true) => Err(StoreError::upgrade_needed(upgrade)),
+                    Some(false) => Ok(misbehaviour),
+                    // The snapshot is unusable, but it is no evidence of a false state.
+                    None => Ok(InvalidSyncData::Block { height: upgrade.height }),
+                },
+            };
+            // Discard everything that was derived from the unverified state.
             let mut download = self.reset_staging_store(current, options)?;
             download.forget_manifest()?;
-            return Ok(RestoreOutcome::Deceived(download, signed, misbehaviour));
+            return Ok(RestoreOutcome::Deceived(download, signed, misbehaviour?));
+        }
+        if let Some(upgrade) = unimplemented {
+            return Err(StoreError::upgrade_needed(upgrade).into());
         }
         self.execute_to(&mut executor, self.tip().height)?;
         drop(executor);
@@ -87,29 +103,26 @@ impl SnapshotDownload {
         Ok(RestoreOutcome::Whole(self))
     }
 
-    /// Records the upgrades in the loaded state, which is that after `height`. Returns whether its system records are
-    /// valid.
-    fn adopt_level(&mut self, height: Height) -> Result<bool, StateSyncError> {
-        let read = self.store().view()?.read_governance(height);
-        let upgrades = match read {
-            Ok((_, upgrades)) => upgrades,
-            Err(StoreError::DamagedRecord { .. }) => return Ok(false),
-            Err(error) => {
-                // The approvals are valid, but the state is not verified, so the next attempt must not depend on it.
-                if error.is_upgrade_needed() {
-                    self.forget_manifest()?;
-                }
-                return Err(error.into());
-            }
-        };
+    /// The governance and the upgrades in the loaded state, or `None` if its system records are invalid.
+    fn claimed_governance(
+        &self,
+        manifest: &SnapshotManifest,
+    ) -> Result<Option<(Governance, Vec<RequiredLevel>)>, StoreError> {
+        match self.store().view()?.read_governance(manifest.height) {
+            Err(StoreError::DamagedRecord { .. }) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// Records the upgrades of the snapshot at `height`.
+    fn adopt_level(&self, height: Height, upgrades: Vec<RequiredLevel>) -> Result<(), StoreError> {
         let computed_from = if upgrades.is_empty() {
             Height::ZERO
         } else {
             height.next()
         };
         self.store().update_upgrades(|recorded| *recorded = upgrades)?;
-        self.store().set_computed_from(computed_from)?;
-        Ok(true)
+        self.store().set_computed_from(computed_from)
     }
 
     fn execute_to(&self, executor: &mut Executor, last: Height) -> Result<(), StoreError> {

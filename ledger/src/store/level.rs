@@ -141,6 +141,20 @@ impl Store {
         PendingLog::of(self).initial_governance(height)
     }
 
+    /// Whether the block that `upgrade` names has that upgrade, whose level must be above [`Level::HIGHEST`]. `None` if
+    /// the store lacks the block's body.
+    pub(crate) fn confirms(&self, upgrade: RequiredLevel) -> Result<Option<bool>, StoreError> {
+        if !self.has_body(upgrade.height)? {
+            return Ok(None);
+        }
+        let block = self
+            .block(upgrade.height)?
+            .ok_or_else(|| missing_header(upgrade.height))?;
+        let membership = PendingLog::of(self).membership(block.header().membership)?;
+        let upgrades = upgrades_in(&block, &membership, &Governance::upgraded(Level::HIGHEST));
+        Ok(Some(upgrades.contains(&upgrade)))
+    }
+
     /// Whether the log has ever held a valid upgrade.
     pub(super) fn has_upgraded_format(&self) -> Result<bool, StoreError> {
         Ok(self.0.database.format()? != Some(FORMAT_VERSION))
@@ -203,19 +217,18 @@ impl ReadView<'_> {
     /// # Errors
     /// If a system record or a membership block is corrupt, or [`StoreError::is_upgrade_needed`].
     pub fn governance(&self) -> Result<Governance, StoreError> {
-        Ok(self.read_governance(self.height())?.0)
+        let (governance, upgrades) = self.read_governance(self.height())?;
+        upgrades.into_iter().try_for_each(check_implemented)?;
+        Ok(governance)
     }
 
     /// Rebuilds the governance from the state, which is that after `height`, and lists its upgrades.
     ///
     /// The state may be a snapshot that is not verified yet. So an upgrade counts only with valid approvals, and any
-    /// record that execution cannot have written is a [`StoreError::DamagedRecord`].
+    /// record that execution cannot have written is a [`StoreError::DamagedRecord`]. Approvals do not prove that an
+    /// upgrade was in a block, so one that this program does not implement is listed like any other.
     pub(crate) fn read_governance(&self, height: Height) -> Result<(Governance, Vec<RequiredLevel>), StoreError> {
         let (log, system) = (PendingLog::of(self.store()), system_namespace());
-        let corrupt = |entry: &StateEntry| {
-            let key = StateKey::new(&system, &entry.key);
-            corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling)
-        };
         let levels = self.scan(&system, LEVEL_PREFIX.as_bytes(), None, MAX_UPGRADES, MAX_BLOCK_BYTES)?;
         let mut levels = levels.items;
         levels.sort_by_key(|entry| entry.version);
@@ -236,17 +249,36 @@ impl ReadView<'_> {
                 level: level.map_err(|_| corrupt(entry))?,
                 height: header.height,
             };
-            check_implemented(upgrade)?;
             governance.on_upgrade(upgrade.level);
             upgrades.push(upgrade);
         }
-        let policies = self.scan(&system, POLICY_PREFIX.as_bytes(), None, usize::MAX, usize::MAX)?;
-        for entry in &policies.items {
-            let (namespace, policy) = decode_policy(entry).ok_or_else(|| corrupt(entry))?;
-            governance.on_policy(&namespace, policy);
-        }
-        Ok((governance, upgrades))
+        Ok((self.with_policies(governance)?, upgrades))
     }
+
+    /// Adds the policies in the state to `governance`.
+    pub(super) fn with_policies(&self, mut governance: Governance) -> Result<Governance, StoreError> {
+        let policies = self.scan(
+            &system_namespace(),
+            POLICY_PREFIX.as_bytes(),
+            None,
+            usize::MAX,
+            usize::MAX,
+        )?;
+        for entry in &policies.items {
+            match decode_policy(entry) {
+                Some((namespace, policy)) => governance.on_policy(&namespace, policy),
+                // A later level may have further policies.
+                None if governance.level() > Level::HIGHEST => {}
+                None => return Err(corrupt(entry)),
+            }
+        }
+        Ok(governance)
+    }
+}
+
+fn corrupt(entry: &StateEntry) -> StoreError {
+    let key = StateKey::new(&system_namespace(), &entry.key);
+    corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling)
 }
 
 /// Decodes a `policy/NAME` record.

@@ -2,18 +2,21 @@
 //!
 //! Verification stops at a valid upgrade that this program does not implement, before it judges anything that follows.
 //! Where a block's transactions are not read, the copy's records say where to look, but only valid approvals count.
+//! If the block's body is absent, such an upgrade also needs a certified header that commits to the copy's state.
 
 use quipu_crypto::id::Height;
 
-use super::raw_store::RawStore;
+use super::digest;
+use super::raw_store::{RawCursor, RawStore};
 use super::records::{Findings, height_in_meta};
 use super::report::{FindingKind, VerifyError};
 use super::side_data::executed_height;
 use crate::block::{Block, BlockKind};
 use crate::codec;
 use crate::governance::{Governance, Level, level_key, system_namespace};
-use crate::rules::ChainTip;
+use crate::rules::{Ancestors, ChainTip};
 use crate::state::{StateKey, StoredValue};
+use crate::store::StoreError;
 use crate::store::level::{check_implemented, upgrades_in};
 use crate::store::schema::{self, Family, RequiredLevel, UPGRADED_FORMAT_VERSION, height_key, meta};
 
@@ -24,6 +27,8 @@ pub(super) struct UpgradeTracker {
     found: Vec<RequiredLevel>,
     /// The upgrades that the copy's `meta` or state records.
     claimed: Vec<RequiredLevel>,
+    /// The first approved upgrade that this program does not implement, and that only the copy's state shows.
+    unconfirmed: Option<RequiredLevel>,
 }
 
 impl UpgradeTracker {
@@ -32,6 +37,7 @@ impl UpgradeTracker {
             governance: Governance::genesis(genesis.membership()),
             found: Vec::new(),
             claimed: Vec::new(),
+            unconfirmed: None,
         }
     }
 
@@ -77,7 +83,8 @@ impl UpgradeTracker {
     }
 
     /// The valid ones among the upgrades that the copy claims for the tip: from its body, or else from the state.
-    fn confirm_claims(&self, tip: &ChainTip, copy: &RawStore) -> Vec<RequiredLevel> {
+    /// One from the state that this program does not implement is set aside for [`Self::check_unconfirmed`].
+    fn confirm_claims(&mut self, tip: &ChainTip, copy: &RawStore) -> Vec<RequiredLevel> {
         let (header, membership) = (tip.header(), tip.membership());
         let mut claims = self
             .claimed
@@ -96,12 +103,46 @@ impl UpgradeTracker {
                 record.version.height == claim.height && checked.is_ok()
             })
         };
-        claims.filter(is_valid).copied().collect()
+        let (implemented, others): (Vec<_>, Vec<_>) = claims
+            .filter(is_valid)
+            .copied()
+            .partition(|claim| claim.level <= Level::HIGHEST);
+        self.unconfirmed = self.unconfirmed.or(others.first().copied());
+        implemented
+    }
+
+    /// Fails with "upgrade needed" if a header up to `certified` commits to a state with the unconfirmed upgrade.
+    /// Otherwise returns a note for the report, if there is such an upgrade.
+    pub(super) fn check_unconfirmed(
+        &self,
+        copy: &RawStore,
+        chain: &dyn Ancestors,
+        tip: &ChainTip,
+        certified: Option<Height>,
+    ) -> Result<Option<String>, VerifyError> {
+        let Some(upgrade @ RequiredLevel { level, height }) = self.unconfirmed else {
+            return Ok(None);
+        };
+        let records = |family| copy.cursor(family).map(RawCursor::records);
+        if let Ok(Ok(digest)) = digest::compute((tip.header(), tip.membership()), records) {
+            let heights = (height.get()..=certified.unwrap_or_default().get()).rev();
+            let mut headers = heights.filter_map(|at| chain.header(Height(at)));
+            if headers.any(|(_, header)| header.executed.state_digest == digest) {
+                return Err(VerifyError::upgrade_needed(StoreError::upgrade_needed(upgrade)));
+            }
+        }
+        Ok(Some(format!(
+            "the copy's claim that block {height} raises the chain to protocol level {level}, which this version does \
+             not implement: the block's body is absent, and no certified header commits to the copy's state"
+        )))
     }
 
     /// Checks the copy's records of the level, once its whole chain is validated. Returns a note for the report if the
     /// copy lacks computed records.
     pub(super) fn check_records(&self, copy: &RawStore, findings: &mut Findings) -> Option<String> {
+        if self.unconfirmed.is_some() {
+            return None;
+        }
         let is_upgraded = !self.found.is_empty();
         let mut report = |kind: FindingKind, key: &[u8], what: &str| {
             findings.push(kind.at_key(format!("meta/{}", key.escape_ascii()), format!("the record {what}")));

@@ -88,10 +88,21 @@ impl Executor {
         policy: WriteOnlyPolicy,
     ) -> Result<Self, StoreError> {
         store.claim_executor()?;
-        Self::resume(store, pool, policy).inspect_err(|_| store.release_executor())
+        Self::resume(store, pool, policy, None).inspect_err(|_| store.release_executor())
     }
 
-    fn resume(store: &Store, pool: ExecutionPool, policy: WriteOnlyPolicy) -> Result<Self, StoreError> {
+    /// Like [`Self::open_with`], for a snapshot that is not verified yet, with the governance that it claims.
+    pub(crate) fn open_unverified(store: &Store, pool: ExecutionPool, claimed: Governance) -> Result<Self, StoreError> {
+        store.claim_executor()?;
+        Self::resume(store, pool, WriteOnlyPolicy::Stored, Some(claimed)).inspect_err(|_| store.release_executor())
+    }
+
+    fn resume(
+        store: &Store,
+        pool: ExecutionPool,
+        policy: WriteOnlyPolicy,
+        governance: Option<Governance>,
+    ) -> Result<Self, StoreError> {
         let database = &store.0.database;
         let Some(executed) = read_executed(database)? else {
             return Self::execute_genesis(store, pool, policy);
@@ -123,9 +134,10 @@ impl Executor {
             return Err(mismatch(meta::EXECUTED));
         }
         let view = store.view()?;
-        let governance = match store.has_upgraded_format()? {
-            true => view.governance()?,
-            false => Governance::genesis(&membership),
+        let governance = match governance {
+            Some(governance) => governance,
+            None if store.has_upgraded_format()? => view.governance()?,
+            None => Governance::genesis(&membership),
         };
         Ok(Self {
             governance,

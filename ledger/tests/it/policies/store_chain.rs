@@ -7,7 +7,7 @@ use quipu_crypto::id::{Height, Incarnation, Term};
 use quipu_ledger::asset::{
     self, Account, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, Payment, RecordKey,
 };
-use quipu_ledger::block::Block;
+use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec;
 use quipu_ledger::export::ExportWriter;
@@ -277,7 +277,13 @@ impl StoredChain {
 
     /// Appends a certified block that commits to the execution of all earlier ones.
     pub fn settle(&mut self) {
-        let (executed, body) = (self.executor().executed(), fixture::transactions_of(Vec::new()));
+        let executed = self.executor().executed();
+        self.settle_on(executed);
+    }
+
+    /// Appends a certified block with this execution commitment.
+    pub fn settle_on(&mut self, executed: ExecutionCommitment) {
+        let body = fixture::transactions_of(Vec::new());
         self.write(fixture::next_executed(&self.tip, executed, body));
         self.keep(fixture::certificate(self.tip.header(), Term(1), &by(&[0, 1])));
     }
@@ -315,7 +321,7 @@ impl StoredChain {
                 NextFetch::Chunk(hash) => download.add_chunk(hash, &snapshot.chunk(hash).unwrap().unwrap()),
                 NextFetch::Headers(first) => download.add_headers(self.store.header_run(first).unwrap().unwrap()),
                 NextFetch::Blocks(first, last) => {
-                    download.add_blocks(self.store.backfill_blocks(first, last, 1 << 20).unwrap())
+                    download.add_blocks(self.store.backfill_blocks(first, last, 1).unwrap())
                 }
             };
             added.unwrap();

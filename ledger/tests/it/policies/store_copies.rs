@@ -3,7 +3,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Term};
+use quipu_crypto::lthash::LtHash;
 use quipu_ledger::backup::STORE_DIR;
 use quipu_ledger::governance::{Level, system_namespace};
 use quipu_ledger::operation::{Operation, Version};
@@ -13,7 +14,7 @@ use quipu_ledger::result::{self, Outcome, TransactionResult};
 use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, StateSnapshot};
 use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
-use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::store::{LogChange, Store, StoreError};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::Level::{Bodies, Headers, Replay};
 use quipu_ledger::verify::{self, VerifyOptions};
@@ -22,6 +23,7 @@ use tempfile::TempDir;
 
 use super::chain::{ALICE, CAROL, namespace};
 use super::store_chain::*;
+use crate::chain::by;
 use crate::fixture::raw::Raw;
 use crate::fixture::{self, delete, put};
 
@@ -200,21 +202,14 @@ fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
         let findings = chain.verify(claimed.path(), Headers).unwrap().findings;
         assert_eq!(findings[0].key(), Some("meta/level"), "the copy's word does not count");
 
-        let upgrade = chain.upgrade(2, 2);
-        let transaction = chain.sign(CAROL, upgrade.clone());
+        let transaction = chain.sign(CAROL, chain.upgrade(2, 2));
         chain.append(chain.next_block(vec![transaction]));
-        let (height, copy) = (chain.height(), copy_of(&chain.store));
-        let pruned = changed(&chain.store, |raw| {
-            put_upgrade(raw, &upgrade, height)
-                .delete(Family::Bodies, &height_key(height))
-                .put(Family::Meta, b"pruned", &height_key(height.next()))
-        });
+        let copy = copy_of(&chain.store);
         let (export, options) = (chain.export(), VerifyOptions::default());
         let results = [
             chain.verify(copy.path(), Headers),
             chain.verify(copy.path(), Bodies),
             chain.verify(copy.path(), Replay),
-            chain.verify(pruned.path(), Replay),
             transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ()),
         ];
         for error in results.map(Result::unwrap_err) {
@@ -327,34 +322,135 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
     });
 }
 
+/// Restores the snapshot of `copy`. Returns what its sender is blamed for, or `None` for "upgrade needed".
+fn blame(chain: &StoredChain, copy: &TempDir) -> Option<InvalidSyncData> {
+    let (peer, dir) = (
+        Store::open_with(copy.path(), &small()).unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
+    match chain
+        .restore(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap())
+        .1
+    {
+        Ok(RestoreOutcome::Deceived(_, _, data)) => Some(data),
+        Ok(RestoreOutcome::Whole(_)) => panic!("the snapshot was accepted"),
+        Err(error) => {
+            assert!(error.is_upgrade_needed(), "{error}");
+            None
+        }
+    }
+}
+
+/// A copy whose records claim that `upgrade`, to level 2, was in the block at `height`, which it has pruned.
+fn pruned_with_claim(chain: &StoredChain, upgrade: &Operation, height: Height) -> TempDir {
+    changed(&chain.store, |raw| {
+        put_upgrade(raw, upgrade, height)
+            .delete(Family::Bodies, &height_key(height))
+            .put(Family::Meta, b"pruned", &height_key(height.next()))
+            .put(Family::Meta, b"level", &[1, 2, height.get().try_into().unwrap()])
+            .put(Family::Meta, b"format", &4_u32.to_be_bytes())
+    })
+}
+
 #[test]
-fn a_snapshot_of_a_higher_level_accuses_its_sender_only_if_the_upgrade_is_not_approved() {
+fn a_planted_upgrade_does_not_give_upgrade_needed() {
+    for_every_kind(|kind| {
+        let mut chain = StoredChain::new(kind);
+        let old = chain.apply(ALICE, put("default", "key", "old"));
+        // This takes the block out of the replay window, so it is not downloaded.
+        (0..150).for_each(|_| chain.settle());
+        let height = chain.apply(ALICE, put("default", "key", "value"));
+        // No header commits to the snapshot's own height, so only execution can check its state.
+        chain.run(Vec::new());
+        chain.settle();
+        for (approvers, at, expected) in [
+            (1, height, InvalidSyncData::State(height)),
+            (2, height, InvalidSyncData::State(height)),
+            (2, old, InvalidSyncData::Block { height: old }),
+        ] {
+            let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(2, approvers), at));
+            assert_eq!(blame(&chain, &copy), Some(expected));
+        }
+    });
+}
+
+#[test]
+fn a_planted_upgrade_in_a_pruned_copy_is_a_finding() {
     for_every_kind(|kind| {
         let mut chain = StoredChain::new(kind);
         let height = chain.apply(ALICE, put("default", "key", "value"));
-        // No header commits to the snapshot's own height, so only execution could check its state.
-        chain.run(Vec::new());
         chain.settle();
-        for approvers in [1, 2] {
-            let copy = changed(&chain.store, |raw| {
-                put_upgrade(raw, &chain.upgrade(2, approvers), height)
-            });
-            let (peer, dir) = (
-                Store::open_with(copy.path(), &small()).unwrap(),
-                tempfile::tempdir().unwrap(),
-            );
-            match (
-                approvers,
-                chain
-                    .restore(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap())
-                    .1,
-            ) {
-                (1, Ok(RestoreOutcome::Deceived(_, _, data))) => assert_eq!(data, InvalidSyncData::State(height)),
-                (2, Err(error)) => assert!(error.is_upgrade_needed(), "{error}"),
-                (_, outcome) => panic!("{approvers} approvals: {:?}", outcome.err()),
-            }
-        }
+        let pruned = pruned_with_claim(&chain, &chain.upgrade(2, 2), height);
+        assert_ne!(chain.findings(pruned.path()), []);
+        let report = chain.verify(pruned.path(), Headers).unwrap();
+        assert!(report.unchecked.iter().any(|note| note.contains("protocol level 2")));
     });
+}
+
+#[test]
+fn an_upgrade_in_a_certified_state_gives_upgrade_needed() {
+    let mut chain = StoredChain::new((2, false));
+    let height = chain.apply(ALICE, put("default", "key", "value"));
+    chain.run(Vec::new());
+    let upgrade = chain.upgrade(2, 2);
+    let Operation::Put { namespace, key, value } = &upgrade else {
+        panic!("an upgrade is a put");
+    };
+    let lthash = meta_record(&chain.store, "lattice").unwrap();
+    let (mut lthash, version) = (
+        LtHash::from_bytes(&lthash.try_into().unwrap()),
+        Version { height, position: 0 },
+    );
+    let digesting = chain.tip.header().digesting();
+    lthash.add_element(&digesting.element(&StateKey::new(namespace, key), StoredRef { version, value }));
+    let mut executed = chain.executor().executed();
+    executed.state_digest = lthash.digest();
+    chain.settle_on(executed);
+
+    let copy = changed(&chain.store, |raw| put_upgrade(raw, &upgrade, height));
+    assert_eq!(blame(&chain, &copy), None);
+    let pruned = pruned_with_claim(&chain, &upgrade, height);
+    for level in [Headers, Bodies] {
+        assert!(chain.verify(pruned.path(), level).unwrap_err().is_upgrade_needed());
+    }
+}
+
+#[test]
+fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
+    let mut chain = StoredChain::new((2, false));
+    let upgrade = chain.upgrade(2, 2);
+    let transaction = chain.sign(CAROL, upgrade.clone());
+    let (id, outcome) = (transaction.id(), Outcome::Applied);
+    let mut executed = chain.executor().executed();
+    chain.append(chain.next_block(vec![transaction]));
+    // What a later program would store and certify. No execution by this one gives the certified state.
+    let (height, raw) = (chain.height(), Raw::of(copy_of(&chain.store).path()));
+    let mut record = |results: &[TransactionResult]| {
+        executed.height = executed.height.next();
+        executed.results_chain = result::results_chain(&executed.results_chain, results);
+        let outcomes = results.iter().map(|result| result.outcome).collect();
+        let (key, record) = (height_key(executed.height), ResultsRecord { executed, outcomes });
+        raw.put(Family::Results, &key, &codec::encode(&record));
+        executed
+    };
+    record(&[TransactionResult { id, outcome }]);
+    let executed = record(&[]);
+    record(&[]);
+    put_upgrade(&raw, &upgrade, height).delete(Family::Meta, b"level");
+    let dir = raw.into_dir();
+    chain.store = Store::open_with(dir.path(), &small()).unwrap();
+    chain.append(chain.next_block(Vec::new()));
+    let block = fixture::next_executed(&chain.tip, executed, fixture::transactions_of(Vec::new()));
+    chain.append(block);
+    let certificate = fixture::certificate(chain.tip.header(), Term(1), &by(&[0, 1]));
+    chain
+        .store
+        .write_log(&[LogChange::Certify(certificate)], false)
+        .unwrap();
+    let copy = changed(&chain.store, |raw| {
+        raw.put(Family::Meta, b"executed", &codec::encode(&executed))
+    });
+    assert_eq!(blame(&chain, &copy), None);
 }
 
 #[test]
