@@ -123,12 +123,18 @@ impl Store {
                         changes: changes.get(..=index).unwrap_or_default(),
                     };
                     let header = block.header();
-                    let end_of_level_0 = upgrades.first().map_or(header.height, |first| first.height);
-                    let mut governance = log.initial_governance(end_of_level_0)?;
-                    if let Some(last) = upgrades.last() {
-                        governance.on_upgrade(last.level);
+                    let membership = log.membership(header.membership)?;
+                    let governance = match upgrades.last() {
+                        Some(last) => Governance::upgraded(last.level),
+                        None => Governance::genesis(&membership),
+                    };
+                    // Approvals come first, so that no member alone can make the store read old membership blocks.
+                    let approved = upgrades_in(block, &membership, &governance);
+                    if !approved.is_empty()
+                        && (!upgrades.is_empty() || log.initial_governance(header.height)?.is_upgradable())
+                    {
+                        upgrades.extend(approved);
                     }
-                    upgrades.extend(upgrades_in(block, &log.membership(header.membership)?, &governance));
                 }
                 _ => {}
             }

@@ -46,7 +46,7 @@ pub struct Executor {
     /// The membership in force at the last executed block.
     membership: Arc<Membership>,
     /// What is in force for the next block. At level 0, older memberships are only taken into account once a block
-    /// may hold an upgrade, so that opening a store need not read them.
+    /// holds an approved upgrade, so that opening a store need not read them.
     governance: Governance,
     /// The details of the last block that this executor has executed.
     details: Vec<(u32, Detail)>,
@@ -308,10 +308,11 @@ impl Executor {
         if !self.governance.is_upgradable() || !level::may_upgrade(block) {
             return Ok(());
         }
-        if self.governance.level() == Level::INITIAL {
+        let approved = level::upgrades_in(block, &self.membership, &self.governance);
+        if !approved.is_empty() && self.governance.level() == Level::INITIAL {
             self.governance = self.store.initial_governance(self.last.height)?;
         }
-        for upgrade in level::upgrades_in(block, &self.membership, &self.governance) {
+        for upgrade in approved.into_iter().filter(|_| self.governance.is_upgradable()) {
             level::check_implemented(upgrade)?;
             self.store.update_upgrades(|recorded| {
                 if recorded.last().is_none_or(|last| last.level < upgrade.level) {

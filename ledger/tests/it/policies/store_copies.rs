@@ -14,7 +14,7 @@ use quipu_ledger::result::{self, Outcome, TransactionResult};
 use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, StateSnapshot};
 use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
-use quipu_ledger::store::{LogChange, Store, StoreError};
+use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::Level::{Bodies, Headers, Replay};
 use quipu_ledger::verify::{self, VerifyOptions};
@@ -473,4 +473,25 @@ fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
         let report = chain.verify(pruned.path(), Replay).unwrap();
         assert_eq!((report.findings, report.partial), (vec![], true));
     });
+}
+
+/// Changes the membership. Returns the height of a membership block that is no longer in force.
+fn outdated_membership(chain: &mut StoredChain) -> Height {
+    let joint = chain.height().next();
+    chain.list(&["default"]);
+    joint
+}
+
+#[test]
+fn an_unapproved_upgrade_reads_no_old_membership_block() {
+    let mut chain = StoredChain::new((2, false));
+    let old = outdated_membership(&mut chain);
+    let copy = changed(&chain.store, |raw| {
+        raw.put(Family::Bodies, &height_key(old), b"damaged")
+    });
+    let store = Store::open_with(copy.path(), &small()).unwrap();
+    let transaction = chain.sign(CAROL, chain.upgrade(1, 1));
+    let block = chain.next_block(vec![transaction]);
+    store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+    Executor::open(&store).unwrap().execute(&block).unwrap();
 }
