@@ -65,9 +65,8 @@ impl SnapshotDownload {
             return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
         };
         let unimplemented = upgrades.iter().copied().find(|upgrade| upgrade.level > Level::HIGHEST);
-        if unimplemented.is_none() {
-            self.adopt_level(executed.height, upgrades)?;
-        }
+        // Execution writes the details and the computed history of every block after the snapshot.
+        self.store().set_computed_from(Height::ZERO)?;
         // Record the executed height only after these checks, so that a rejected state is never marked as executed.
         self.store().set_executed(executed, &lthash)?;
         let mut executor = Executor::open_unverified(self.store(), pool, governance)?;
@@ -97,6 +96,7 @@ impl SnapshotDownload {
         if let Some(upgrade) = unimplemented {
             return Err(StoreError::upgrade_needed(upgrade).into());
         }
+        self.adopt_level(executed.height)?;
         self.execute_to(&mut executor, self.tip().height)?;
         drop(executor);
         self.store().flush()?;
@@ -114,12 +114,14 @@ impl SnapshotDownload {
         }
     }
 
-    /// Records the upgrades of the snapshot at `height`.
-    fn adopt_level(&self, height: Height, upgrades: Vec<RequiredLevel>) -> Result<(), StoreError> {
-        let computed_from = if upgrades.is_empty() {
-            Height::ZERO
-        } else {
-            height.next()
+    /// Records the upgrades in the state, which must be verified, because the store's format version never falls again.
+    /// `height` is that of the snapshot.
+    fn adopt_level(&self, height: Height) -> Result<(), StoreError> {
+        let view = self.store().view()?;
+        let (_, upgrades) = view.read_governance(view.height())?;
+        let computed_from = match upgrades.first() {
+            Some(first) if first.height <= height => height.next(),
+            _ => Height::ZERO,
         };
         self.store().update_upgrades(|recorded| *recorded = upgrades)?;
         self.store().set_computed_from(computed_from)

@@ -311,6 +311,13 @@ impl StoredChain {
     /// Restores a store in `dir` from `snapshot`, with this chain's headers and blocks. Also returns the store that it
     /// would replace.
     pub fn restore(&self, dir: &Path, snapshot: &StateSnapshot<'_>) -> (Store, Result<RestoreOutcome, StateSyncError>) {
+        let (own, download) = self.download(dir, snapshot);
+        let outcome = download.assemble(&own, &small(), ExecutionPool::none());
+        (own, outcome)
+    }
+
+    /// The first half of [`Self::restore`].
+    pub fn download(&self, dir: &Path, snapshot: &StateSnapshot<'_>) -> (Store, SnapshotDownload) {
         let own = create(&dir.join("data"), &self.blocks[0]);
         let mut download = SnapshotDownload::open(&dir.join("staging"), &own, &small()).unwrap();
         let key = fixture::node_key(1);
@@ -326,8 +333,7 @@ impl StoredChain {
             };
             added.unwrap();
         }
-        let outcome = download.assemble(&own, &small(), ExecutionPool::none());
-        (own, outcome)
+        (own, download)
     }
 
     /// Like [`Self::restore`], for an honest snapshot. Returns the new store.

@@ -11,10 +11,10 @@ use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::result::{self, Outcome, TransactionResult};
-use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, StateSnapshot};
+use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, SnapshotDownload, StateSnapshot};
 use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
-use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::Level::{Bodies, Headers, Replay};
 use quipu_ledger::verify::{self, VerifyOptions};
@@ -494,4 +494,32 @@ fn an_unapproved_upgrade_reads_no_old_membership_block() {
     let block = chain.next_block(vec![transaction]);
     store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
     Executor::open(&store).unwrap().execute(&block).unwrap();
+}
+
+#[test]
+fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
+    let mut chain = StoredChain::new((2, false));
+    let height = chain.apply(ALICE, put("default", "key", "value"));
+    chain.run(Vec::new());
+    chain.settle();
+    let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(1, 2), height));
+    let (peer, dir) = (
+        Store::open_with(copy.path(), &small()).unwrap(),
+        tempfile::tempdir().unwrap(),
+    );
+    let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
+    drop(download);
+
+    // A damaged block stops the restore after the state is loaded, and before it is verified.
+    let (staging, staged) = (dir.path().join("staging"), dir.path().join("staging/store"));
+    let raw = Raw::of(&staged);
+    raw.put(Family::Bodies, &height_key(height.next()), b"damaged");
+    let damaged = raw.into_dir();
+    std::fs::remove_dir_all(&staged).unwrap();
+    std::fs::rename(damaged.path(), &staged).unwrap();
+    let download = SnapshotDownload::open(&staging, &own, &small()).unwrap();
+    assert!(download.assemble(&own, &small(), ExecutionPool::none()).is_err());
+    let store = Store::open_with(&staged, &small()).unwrap();
+    assert_eq!(store.view().unwrap().height(), height);
+    assert_eq!((store.required_level(), format_of(&store)), (None, 3));
 }
