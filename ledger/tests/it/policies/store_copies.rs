@@ -523,3 +523,18 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     assert_eq!(store.view().unwrap().height(), height);
     assert_eq!((store.required_level(), format_of(&store)), (None, 3));
 }
+
+#[test]
+fn only_a_computed_key_of_an_upgraded_store_has_a_value_in_its_history() {
+    for mut chain in [StoredChain::new((2, false)), StoredChain::bank((2, false))] {
+        chain.list(&["default", "other.balance"]);
+        for space in ["default", "other.balance"] {
+            let (height, space) = (chain.apply(ALICE, put(space, "key", "value")), namespace(space));
+            let key = schema::history_key(&StateKey::new(&space, b"key"), Version { height, position: 0 });
+            let copy = changed(&chain.store, |raw| raw.put(Family::History, &key, &[0, 0, 0]));
+            let store = Store::open_with(copy.path(), &small()).unwrap();
+            let read = store.view().unwrap().history(&space, b"key", None, 10, usize::MAX);
+            assert!(matches!(read, Err(StoreError::DamagedRecord { .. })), "{read:?}");
+        }
+    }
+}

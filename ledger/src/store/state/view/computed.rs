@@ -32,6 +32,10 @@ impl UnknownWrites {
     }
 }
 
+fn is_policy_key(key: &StateKey) -> bool {
+    key.namespace() == SYSTEM_NAMESPACE && key.key().starts_with(POLICY_PREFIX.as_bytes())
+}
+
 impl ReadView<'_> {
     /// The first height from which this store has details and the history of computed keys.
     ///
@@ -64,17 +68,30 @@ impl ReadView<'_> {
     /// Decodes a record of the key history. A computed one below [`Self::computed_from`] is left over from before a
     /// snapshot. The verifier does not compare it, so it is not served.
     pub(super) fn decode_write(&self, key: &[u8], value: &[u8]) -> Result<(Version, StoredWrite), StoreError> {
-        let (_, version) = decoded(Family::History, key, schema::decode_history_key(key))?;
-        let write = decoded(Family::History, key, schema::decode_stored_write(value))?;
+        let (state_key, version) = decoded(Family::History, key, schema::decode_history_key(key))?;
+        let write = match schema::decode_history_record(value) {
+            Ok(record) => Ok(StoredWrite { record, computed: None }),
+            Err(_) if self.can_be_computed(&state_key, version.height)? => schema::decode_stored_write(value),
+            Err(error) => Err(error),
+        };
+        let write = decoded(Family::History, key, write)?;
         if write.computed.is_some() {
             self.check_computed(version.height)?;
         }
         Ok((version, write))
     }
 
+    /// Whether execution can have computed `key` in the block at `height`.
+    fn can_be_computed(&self, key: &StateKey, height: Height) -> Result<bool, StoreError> {
+        if self.store.required_level().is_none() {
+            return Ok(false);
+        }
+        Ok(is_policy_key(key) || self.balances_from(key.namespace())?.is_some_and(|from| from <= height))
+    }
+
     /// What the history of `key` may lack.
     pub(crate) fn unknown_writes(&self, key: &StateKey) -> Result<UnknownWrites, StoreError> {
-        if key.namespace() != SYSTEM_NAMESPACE || !key.key().starts_with(POLICY_PREFIX.as_bytes()) {
+        if !is_policy_key(key) {
             return self.unknown_balances(key.namespace());
         }
         // A policy record is written once.
@@ -85,19 +102,24 @@ impl ReadView<'_> {
 
     /// What the history of any key in `namespace` may lack, if that is the companion of an assets namespace.
     pub(super) fn unknown_balances(&self, namespace: &str) -> Result<UnknownWrites, StoreError> {
+        Ok(match self.balances_from(namespace)? {
+            Some(from) => UnknownWrites(from..self.computed_from()?),
+            None => UnknownWrites::default(),
+        })
+    }
+
+    /// The height from which `namespace` is the companion of an assets namespace, if it is one.
+    fn balances_from(&self, namespace: &str) -> Result<Option<Height>, StoreError> {
         let Some(Ok(assets)) = namespace.rsplit_once('.').map(|(name, _)| Namespace::new(name)) else {
-            return Ok(UnknownWrites::default());
+            return Ok(None);
         };
         let companion = Policy::Assets.companion(&assets);
         if companion.is_none_or(|companion| companion.as_str() != namespace) {
-            return Ok(UnknownWrites::default());
+            return Ok(None);
         }
         let record = self.get(&system_namespace(), policy_key(&assets).key())?;
         let record = record.filter(|entry| matches!(decode_policy(entry), Some((_, Policy::Assets))));
-        let end = self.computed_from()?;
-        Ok(UnknownWrites(
-            record.map_or(end, |entry| entry.version.height.next())..end,
-        ))
+        Ok(record.map(|entry| entry.version.height.next()))
     }
 
     /// Finds the occurrence at which the transaction `id`, which failed at height `failed`, was later applied as an
