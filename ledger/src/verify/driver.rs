@@ -23,7 +23,7 @@ use super::source::{BlockSource, DecodedBlock};
 use super::threads::VerifyPool;
 use super::upgrades::UpgradeTracker;
 use super::{network_mismatch, partial, scratch_io_error};
-use crate::block::BlockKind;
+use crate::block::{BlockKind, Header};
 use crate::certificate::{self, Certificate};
 use crate::rules::{Ancestors, ChainTip};
 
@@ -102,10 +102,7 @@ impl<'a> Audit<'a> {
         let mut pipeline = BlockPipeline::new(self.options.level, self.saved_progress.height, self.threads.clone());
         while let Some(job) = pipeline.next(self.source, &self.tip)? {
             for prepared in job.prepared {
-                if let Err(finding) = self.accept(prepared)? {
-                    self.execute_batch()?;
-                    self.check_deferred_signatures();
-                    self.end_at(finding);
+                if !self.accept(prepared)? {
                     return Ok(());
                 }
                 if self.tip.id().height == self.saved_progress.height && self.tip.id().hash != self.saved_progress.hash
@@ -213,35 +210,72 @@ impl<'a> Audit<'a> {
             return Ok(false);
         }
         self.report.tip = self.tip.id().hash;
-        self.check_expected_block();
+        self.check_expected_block(self.tip.id());
         if self.executed_height == Some(Height::ZERO) {
             self.compare_records()?;
         }
         Ok(true)
     }
 
-    /// Validates the next block and makes it the tip. The inner result is the finding if it is invalid.
-    fn accept(
-        &mut self,
-        prepared: Result<PreparedBlock, AuditFinding>,
-    ) -> Result<Result<(), AuditFinding>, VerifyError> {
+    /// Validates the next block and makes it the tip. Returns whether to continue.
+    fn accept(&mut self, prepared: Result<PreparedBlock, AuditFinding>) -> Result<bool, VerifyError> {
         let (certificate, tip) = match prepared.and_then(|prepared| self.validate(prepared)) {
             Ok(valid) => valid,
-            Err(finding) => return Ok(Err(finding)),
+            Err(finding) => return self.stop_at_invalid_block(finding).map(|()| false),
         };
+        let block = self.batch.blocks.last().filter(|block| block.id() == tip.id());
+        if let Err(upgrade_needed) = self.upgrades.advance(&tip, block, self.copy) {
+            return self.stop_at_upgrade(&tip, upgrade_needed).map(|()| false);
+        }
         self.tip = tip;
-        let block = self.batch.blocks.last().filter(|block| block.id() == self.tip.id());
-        self.upgrades.advance(&self.tip, block, self.copy)?;
         self.ancestors.extend(&self.tip).map_err(scratch_io_error)?;
-        self.check_expected_block();
+        self.check_expected_block(self.tip.id());
         if let Some(certificate) = certificate {
             self.on_certificate(certificate);
         }
+        match self.check_stored_commitment(self.tip.header()) {
+            Some(finding) => self.stop_at_invalid_block(finding).map(|()| false),
+            None => Ok(true),
+        }
+    }
+
+    /// Compares a header's execution commitment with the results of a copy that cannot be replayed.
+    fn check_stored_commitment(&self, header: &Header) -> Option<AuditFinding> {
         let partial = self.options.level == Level::Replay && self.replay.is_none();
-        let partial_copy = self.copy.filter(|_| partial);
-        Ok(partial_copy
-            .and_then(|copy| partial::check_commitment(copy, self.tip.header()))
-            .map_or(Ok(()), Err))
+        partial::check_commitment(self.copy.filter(|_| partial)?, header)
+    }
+
+    /// Completes the checks of the blocks before an invalid one, and reports it.
+    fn stop_at_invalid_block(&mut self, finding: AuditFinding) -> Result<(), VerifyError> {
+        self.execute_batch()?;
+        self.check_deferred_signatures();
+        self.end_at(finding);
+        Ok(())
+    }
+
+    /// Completes the checks up to the header of `next`, whose block has an upgrade that this program does not
+    /// implement. Fails with `upgrade_needed` only if there are no findings.
+    fn stop_at_upgrade(&mut self, next: &ChainTip, upgrade_needed: VerifyError) -> Result<(), VerifyError> {
+        self.batch.blocks.pop_if(|block| block.id() == next.id());
+        self.execute_batch()?;
+        let finding = match &mut self.replay {
+            Some(replay) => replay.check_commitment(next.header()),
+            None => self.check_stored_commitment(next.header()),
+        };
+        if let Some(finding) = finding {
+            self.chain_findings.push(finding);
+        }
+        self.check_expected_block(next.id());
+        self.check_deferred_signatures();
+        // With a chain finding, the copy's records are not compared with a chain that was only read in part.
+        let record_findings = std::mem::replace(&mut self.record_findings, Findings::new(self.options.max_findings));
+        self.chain_findings.append(record_findings);
+        if self.chain_findings.is_empty() {
+            return Err(upgrade_needed);
+        }
+        let note = format!("blocks from {}: {upgrade_needed}", next.id().height);
+        self.report.unchecked.push(note);
+        Ok(())
     }
 
     /// Checks a block against the chain rules. The pipeline has already checked most signatures.
@@ -357,9 +391,8 @@ impl<'a> Audit<'a> {
         all_valid
     }
 
-    /// Reports a finding if the tip is at the expected block's height but has another hash.
-    fn check_expected_block(&mut self) {
-        let tip = self.tip.id();
+    /// Reports a finding if `tip` is at the expected block's height but has another hash.
+    fn check_expected_block(&mut self, tip: BlockId) {
         let expected = self.options.expect.filter(|expect| expect.0 == tip.height);
         if let Some((height, expected)) = expected.filter(|expect| expect.1 != tip.hash) {
             let detail = format!("block {expected} was expected, the copy has {}", tip.hash);

@@ -246,7 +246,7 @@ impl Replay {
 
     /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules
     /// require it to equal the one already checked.
-    fn check_commitment(&mut self, header: &Header) -> Option<AuditFinding> {
+    pub(super) fn check_commitment(&mut self, header: &Header) -> Option<AuditFinding> {
         let claimed = header.executed;
         if claimed.height == self.last_claimed {
             return None;

@@ -538,3 +538,30 @@ fn only_a_computed_key_of_an_upgraded_store_has_a_value_in_its_history() {
         }
     }
 }
+
+#[test]
+fn a_false_commitment_is_found_although_an_unimplemented_upgrade_follows() {
+    for is_in_upgrade_block in [false, true] {
+        let mut chain = StoredChain::new((2, false));
+        let before = chain.executor().executed();
+        chain.apply(ALICE, put("default", "key", "value"));
+        let mut executed = chain.executor().executed();
+        executed.state_digest = before.state_digest;
+        let false_at = chain.height().next();
+        if !is_in_upgrade_block {
+            chain.settle_on(executed);
+        }
+        let body = fixture::transactions_of(vec![chain.sign(CAROL, chain.upgrade(2, 2))]);
+        chain.append(fixture::next_executed(&chain.tip, executed, body));
+
+        let (export, options) = (chain.export(), VerifyOptions::default());
+        let of_export = transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ());
+        for findings in [
+            chain.findings(copy_of(&chain.store).path()),
+            of_export.unwrap().findings,
+        ] {
+            let heights = Vec::from_iter(findings.iter().map(verify::AuditFinding::height));
+            assert_eq!(heights, [Some(false_at)], "{findings:?}");
+        }
+    }
+}
