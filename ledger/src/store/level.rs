@@ -228,6 +228,21 @@ impl ReadView<'_> {
         Ok(governance)
     }
 
+    /// The governance with which execution resumes. It takes the level from [`meta::LEVEL`], so that a damaged old
+    /// membership block cannot prevent a start. `membership` is the one in force.
+    pub(super) fn recorded_governance(&self, membership: &Membership) -> Result<Governance, StoreError> {
+        let upgrades = self.store().upgrades();
+        if let Some(last) = upgrades.iter().rfind(|upgrade| upgrade.height <= self.height()) {
+            return self.with_policies(Governance::upgraded(last.level));
+        }
+        // If the record was lost, the state still shows the level.
+        let levels = self.scan(&system_namespace(), LEVEL_PREFIX.as_bytes(), None, 1, MAX_BLOCK_BYTES)?;
+        match levels.items.is_empty() {
+            true => Ok(Governance::genesis(membership)),
+            false => self.governance(),
+        }
+    }
+
     /// Rebuilds the governance from the state, which is that after `height`, and lists its upgrades.
     ///
     /// The state may be a snapshot that is not verified yet. So an upgrade counts only with valid approvals, and any

@@ -136,7 +136,7 @@ impl Executor {
         let view = store.view()?;
         let governance = match governance {
             Some(governance) => governance,
-            None if store.has_upgraded_format()? => view.governance()?,
+            None if store.has_upgraded_format()? => view.recorded_governance(&membership)?,
             None => Governance::genesis(&membership),
         };
         Ok(Self {

@@ -565,3 +565,19 @@ fn a_false_commitment_is_found_although_an_unimplemented_upgrade_follows() {
         }
     }
 }
+
+#[test]
+fn an_upgraded_store_starts_with_a_damaged_old_membership_block() {
+    let mut chain = StoredChain::new((2, false));
+    let old = outdated_membership(&mut chain);
+    chain.apply(CAROL, chain.upgrade(1, 2));
+    let copy = changed(&chain.store, |raw| {
+        raw.put(Family::Bodies, &height_key(old), b"damaged")
+    });
+    let store = Store::open_with(copy.path(), &small()).unwrap();
+    let mut executor = Executor::open(&store).unwrap();
+    chain.apply(CAROL, chain.set_policy(0, "cash", Policy::Assets));
+    let block = chain.blocks.last().unwrap();
+    store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+    assert_eq!(executor.execute(block).unwrap().executed, chain.executor().executed());
+}
