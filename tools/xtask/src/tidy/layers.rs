@@ -96,7 +96,15 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "ledger/src",
         parent: &["store"],
-        order: &["ingest checkpoint", "state", "replay", "log", "db", "error", "schema"],
+        order: &[
+            "ingest checkpoint",
+            "state",
+            "replay",
+            "log+level",
+            "db",
+            "error",
+            "schema",
+        ],
     },
     Layers {
         source: "consensus/src",
