@@ -10,16 +10,23 @@
 
 mod amount;
 mod apply;
+mod guarded;
+mod posting;
+
+use std::fmt;
 
 use quipu_crypto::id::TimeMs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::amount::{Amount, AmountError, Decimals};
+pub use self::guarded::{FoundInstruction, guards, instructions_in};
+pub use self::posting::{Posting, PostingKind};
 use crate::codec::{self, DecodeError};
 use crate::limits::MAX_ASSET_RECORD_BYTES;
+use crate::membership::Membership;
 use crate::operation::{Namespace, Operation};
-use crate::policy::{Name, Owner};
+use crate::policy::{Name, Owner, OwnerError};
 
 /// The name of an account. Each owner has its own labels, so a stranger cannot open someone's account first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -28,6 +35,39 @@ pub struct Account {
     pub owner: Owner,
     /// Tells an owner's accounts apart, such as those that a bank keeps for its customers.
     pub label: Option<Name>,
+}
+
+impl Account {
+    /// Reads `OWNER` or `OWNER/LABEL`, with the owner as in [`Owner::parse`]. The label may contain further slashes.
+    ///
+    /// # Errors
+    /// If the owner or the label is invalid.
+    pub fn parse(text: &str, membership: &Membership) -> Result<Self, OwnerError> {
+        let (owner, label) = text
+            .split_once('/')
+            .map_or((text, None), |(owner, label)| (owner, Some(label)));
+        Ok(Self {
+            owner: Owner::parse(owner, membership)?,
+            label: label.map(Name::new).transpose().map_err(|_| OwnerError::Length)?,
+        })
+    }
+
+    /// The shortest text that [`Self::parse`] reads as this account. Control characters are not escaped.
+    #[must_use]
+    pub fn to_text(&self, membership: &Membership) -> String {
+        let owner = self.owner.to_text(membership);
+        match &self.label {
+            Some(label) => format!("{owner}/{}", label.as_str()),
+            None => owner,
+        }
+    }
+}
+
+impl fmt::Display for Account {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.owner.fmt(f)?;
+        self.label.iter().try_for_each(|label| write!(f, "/{label}"))
+    }
 }
 
 /// The key of an instruction. Each owner has its own ids, so a stranger cannot use up a payer's next one.
@@ -139,6 +179,15 @@ pub enum RecordKey {
     Account(Account, Name),
     /// Holds an [`OpenHold`].
     Hold(InstructionId),
+}
+
+impl RecordKey {
+    /// The prefix of the keys of all assets.
+    pub const ASSETS: &[u8] = &[0];
+    /// The prefix of the keys of all accounts. The encoding of the [`Owner`] follows it.
+    pub const ACCOUNTS: &[u8] = &[1];
+    /// The prefix of the keys of all open holds. The encoding of the payer's [`Owner`] follows it.
+    pub const HOLDS: &[u8] = &[2];
 }
 
 /// Decodes a key or a value of an assets namespace or its companion. [`codec::encode`] is the inverse.

@@ -28,7 +28,7 @@ use plan::{BlockKeys, BlockOutput, BlockRules, ExecutionPlan, RunOutput};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::lthash::LtHash;
-pub use rights::check_rights;
+pub use rights::{check_admissible, check_rights};
 
 use crate::block::{Block, ExecutionCommitment};
 #[doc(hidden)]

@@ -9,8 +9,7 @@
 //! | `request/` and 20 digits | An approved [`GovernanceRequest`] with that sequence number | A put |
 //! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
 //!
-//! The store and the verifier follow these rules, but nodes do not admit upgrades yet. Until they offer a level, its
-//! rules and encodings can still change.
+//! The rules and encodings of a level never change, because chains have been executed by them.
 
 mod request;
 
@@ -19,6 +18,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::request::is_approved_request;
 pub use self::request::{Approved, GovernanceAction, GovernanceRequest, Upgrade};
 use crate::membership::Membership;
 use crate::operation::Namespace;

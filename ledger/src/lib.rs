@@ -60,7 +60,7 @@
 //! | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
 //! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
 //! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
-//! | [`governance`], [`policy`], [`asset`] | Protocol levels, policies and assets, which nodes do not offer yet |
+//! | [`governance`], [`policy`], [`asset`] | Protocol levels, namespace policies and assets |
 //! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
 //! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
@@ -82,7 +82,7 @@
 //! # The path of a transaction
 //!
 //! 1. A client creates it with [`transaction::SignedTransaction::sign`]. A node decodes it and verifies its signature
-//!    with [`transaction::VerifiedTransaction::verify_all`]. [`execute::check_rights`] rejects it early if the sender
+//!    with [`transaction::VerifiedTransaction::verify_all`]. [`execute::check_admissible`] rejects it early if the sender
 //!    lacks permission, but execution has the final say.
 //! 2. The leader puts it in a block body, builds the header with [`rules::ChainTip::next`] and signs the block with
 //!    [`rules::seal`].

@@ -4,6 +4,7 @@
 //! still stores its value under its key, and a policy may refuse it or update further keys because of it.
 
 mod detail;
+mod owner;
 
 use std::fmt;
 
@@ -11,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::detail::Detail;
 pub(crate) use self::detail::ensure;
-use crate::codec::{self, DecodeError};
+pub use self::owner::{Owner, OwnerError};
+use crate::codec::DecodeError;
 use crate::display::escape_inline;
 use crate::limits::{MAX_NAME_BYTES, MAX_POLICY_NAMESPACE_BYTES};
-use crate::membership::{Member, Membership};
 use crate::operation::Namespace;
 
 const OWNER_SUFFIX: &str = ".owner";
@@ -36,6 +37,29 @@ pub enum Policy {
 }
 
 impl Policy {
+    /// Every policy.
+    pub const ALL: &[Self] = &[Self::WriteOnce, Self::Owned, Self::Assets];
+
+    /// The policy's name on the command line and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::WriteOnce => "write-once",
+            Self::Owned => "owned",
+            Self::Assets => "assets",
+        }
+    }
+
+    /// If `namespace` is named like a companion, the namespace that it would belong to.
+    #[must_use]
+    pub fn base_of(namespace: &Namespace) -> Option<Namespace> {
+        let name = namespace.as_str();
+        let base = name
+            .strip_suffix(OWNER_SUFFIX)
+            .or_else(|| name.strip_suffix(BALANCE_SUFFIX));
+        Namespace::new(base?).ok()
+    }
+
     /// Whether the name allows a policy. It must leave room for a companion's suffix, and must not look like a
     /// companion, so that no namespace can be both.
     #[must_use]
@@ -95,49 +119,5 @@ impl TryFrom<String> for Name {
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         escape_inline(self.0.as_bytes()).fmt(f)
-    }
-}
-
-/// The owner of a key or an account. It is a name and not a public key, so rotating a key keeps what one owns. A member
-/// whose name is longer than 64 bytes, which the tools do not create, cannot be an owner.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Owner {
-    /// The member of this name.
-    Member(Name),
-    /// This organisation. Each of its members that may write in the namespace acts for it.
-    Organisation(Name),
-}
-
-impl Owner {
-    /// The value that records this owner in a `NAME.owner` namespace.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        codec::encode(self)
-    }
-
-    /// The inverse of [`Self::encode`].
-    ///
-    /// # Errors
-    /// If the bytes are not the canonical encoding of an owner.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode(bytes, MAX_NAME_BYTES + 2)
-    }
-
-    /// Whether `member` is this owner, or belongs to it.
-    #[must_use]
-    pub fn is_represented_by(&self, member: &Member) -> bool {
-        match self {
-            Self::Member(name) => member.name == name.0,
-            Self::Organisation(name) => member.organisation == name.0,
-        }
-    }
-
-    /// Whether `membership` lists this member or organisation.
-    #[must_use]
-    pub fn is_listed_in(&self, membership: &Membership) -> bool {
-        match self {
-            Self::Member(name) => membership.members.iter().any(|member| member.name == name.0),
-            Self::Organisation(name) => membership.organisations.iter().any(|listed| listed.name == name.0),
-        }
     }
 }

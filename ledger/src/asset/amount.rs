@@ -67,6 +67,12 @@ impl TryFrom<u128> for Amount {
 }
 
 impl Decimals {
+    /// The number of decimal places.
+    #[must_use]
+    pub const fn places(self) -> u8 {
+        self.0
+    }
+
     /// Reads an amount such as `12.50`.
     ///
     /// # Errors

@@ -13,7 +13,8 @@ type Record = Option<Vec<u8>>;
 
 impl Instruction {
     /// The owner under whose ids the instruction must be given. `None` for a void, where that depends on the hold.
-    pub(crate) const fn acting_owner(&self) -> Option<&Owner> {
+    #[must_use]
+    pub const fn acting_owner(&self) -> Option<&Owner> {
         match &self.action {
             AssetAction::Define(definition) => Some(&definition.issuer.owner),
             AssetAction::Open(account) => Some(&account.owner),

@@ -1,9 +1,9 @@
 //! Whether a transaction's sender may perform its operations. This depends on no key's value.
 
-use crate::governance::{Governance, NamespaceKind};
+use crate::governance::{self, Governance, NamespaceKind, SYSTEM_NAMESPACE};
 use crate::membership::{Member, Membership};
-use crate::operation::Operation;
-use crate::policy::Detail;
+use crate::operation::{Namespace, Operation};
+use crate::policy::{Detail, Policy};
 use crate::result::Reason;
 use crate::transaction::TransactionBody;
 
@@ -30,13 +30,46 @@ impl From<Reason> for Failure {
 }
 
 /// Checks that the sender is a member and is permitted to perform every operation, on a chain without policies.
-/// Admission also calls this to reject transactions early, but only the check during execution is authoritative.
 ///
 /// # Errors
 /// [`Reason::UnknownMember`] or [`Reason::NotPermitted`].
 pub fn check_rights(body: &TransactionBody, membership: &Membership) -> Result<(), Reason> {
     let checked = permitted_sender(body, membership, None);
     checked.map(drop).map_err(|failure| failure.reason)
+}
+
+/// The check of rights with which a node rejects transactions early. Only execution is authoritative, so this passes
+/// whatever depends on a policy, which the node may not have executed yet. `is_upgraded` says whether the node's log has
+/// an upgrade. Until then, this is [`check_rights`], except that it passes a request that has its approvals.
+///
+/// # Errors
+/// [`Reason::UnknownMember`] or [`Reason::NotPermitted`].
+pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgraded: bool) -> Result<(), Reason> {
+    let member = membership.member(&body.sender).ok_or(Reason::UnknownMember)?;
+    let is_admissible = |operation: &Operation| {
+        let is_granted = |namespace: &Namespace| is_granted(operation, namespace, member, membership);
+        let namespace = operation.namespace();
+        is_granted(namespace)
+            || is_upgraded
+                && (namespace.as_str() == SYSTEM_NAMESPACE
+                    || Policy::base_of(namespace).as_ref().is_some_and(is_granted))
+    };
+    let mut operations = body.operations.iter().zip(0_u32..);
+    match operations.find(|(operation, _)| !is_admissible(operation)) {
+        Some((_, operation)) if !governance::is_approved_request(body, membership) => {
+            Err(Reason::NotPermitted { operation })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether the grants of `namespace` allow `member` to perform `operation`.
+fn is_granted(operation: &Operation, namespace: &Namespace, member: &Member, membership: &Membership) -> bool {
+    if operation.writes() {
+        membership.may_write(member, namespace)
+    } else {
+        membership.rights(namespace).is_some()
+    }
 }
 
 /// Returns the sender if it is permitted to perform every operation.
@@ -54,14 +87,7 @@ pub(super) fn permitted_sender<'m>(
             Some(NamespaceKind::Owners { of } | NamespaceKind::Balances { of }) => Some(of),
             _ => Some(operation.namespace()),
         };
-        let is_granted = granting.is_none_or(|namespace| {
-            if operation.writes() {
-                membership.may_write(member, namespace)
-            } else {
-                membership.rights(namespace).is_some()
-            }
-        });
-        if !is_granted {
+        if granting.is_some_and(|namespace| !is_granted(operation, namespace, member, membership)) {
             return Err(Reason::NotPermitted { operation: index }.into());
         }
         let is_read_only = match (kind, operation) {

@@ -147,6 +147,23 @@ impl Approved<GovernanceRequest> {
     }
 }
 
+/// Whether the transaction carries an upgrade or a governance request with enough approvals, under its key.
+pub(crate) fn is_approved_request(body: &TransactionBody, membership: &Membership) -> bool {
+    let [put @ Operation::Put { value, .. }] = body.operations.as_slice() else {
+        return false;
+    };
+    let upgrade =
+        Approved::<Upgrade>::decode(value).map(|found| (found.to_put(), found.request.hash(), found.approvals));
+    let request = || {
+        Approved::<GovernanceRequest>::decode(value)
+            .map(|found| (found.to_put(), found.request.hash(), found.approvals))
+    };
+    let is_approved = |(expected, hash, approvals): (Operation, Hash, Vec<(String, Signature)>)| {
+        expected == *put && check_approvals(membership, &hash, &approvals).is_ok()
+    };
+    upgrade.is_ok_and(is_approved) || request().is_ok_and(is_approved)
+}
+
 impl Governance {
     /// Decides whether a transaction in the block with `header` is a valid upgrade that raises the level, and to which
     /// one. Returns `None` if it is not a single put under an upgrade's key, or if its sender or its own expiry makes

@@ -25,11 +25,13 @@
 //! avoid trusting one node, request a proof with [`RequestBody::Prove`] or [`RequestBody::ProveState`] and verify it
 //! with `quipu_ledger`.
 
+mod assets;
 mod connection;
 mod contacts;
 mod dial;
 mod known_network;
 mod paging;
+mod policies;
 mod remote_node;
 mod retry;
 mod router;
@@ -49,6 +51,7 @@ use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::time::{Instant, timeout_at};
 
+pub use self::assets::{Assets, Found};
 use self::dial::Dialler;
 pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};

@@ -12,6 +12,10 @@
 //! | Sign and submit | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
 //! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
+//! | Pay | [`ledger::asset::Instruction::to_put`], [`ledger::asset::guards`] |
+//! | Read assets, balances and statements | [`Client::assets`] |
+//! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
+//! | Learn why a policy refused a transaction | [`Client::detail`] |
 //! | Record a file by its hash | [`file_hash()`] |
 //! | Collect signatures for a membership change | [`change_request`] |
 //!
@@ -85,6 +89,7 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions, SeedNode,
+    Assets, Client, ClientError, ClientSettings, Endpoint, Found, KnownNetwork, Listing, ReadError, ReadOptions,
+    SeedNode,
 };
 pub use self::file_hash::file_hash;

@@ -20,11 +20,13 @@ use quipu_ledger::state;
 use serde::{Deserialize, Serialize};
 
 mod error;
+mod extended_response;
 mod extension;
 pub mod metrics;
 mod sync;
 
 pub use self::error::{ChangeRejection, Rejection, Unavailable};
+pub use self::extended_response::{ChainGovernance, ExtendedResponseBody, NodeLevels, StatementPage};
 #[doc(hidden)]
 pub use self::extension::AnyRequestBody;
 pub use self::extension::{CLIENT_ALPN_2, ExtendedRequestBody};

@@ -3,6 +3,7 @@
 //! Invariant: a linearizable read is served from a state that the leader confirmed after the request arrived. This
 //! service never writes to the store.
 
+mod extended;
 mod proofs;
 mod scans;
 

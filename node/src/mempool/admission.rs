@@ -105,6 +105,7 @@ impl Admitter {
             membership: &self.members.now(),
             now: self.status.time().max(self.status.executed_time()),
         };
+        let is_upgraded = self.store.required_level().is_some();
         let read = |queued: QueuedTransaction| accept_or_respond(rules.read(queued.bytes), queued.bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();
         let ids: Vec<_> = read.iter().map(|(transaction, _)| ReplayKey::of(transaction)).collect();
@@ -112,7 +113,7 @@ impl Admitter {
         // store error.
         let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
         let check = |((transaction, submitter), executed)| {
-            accept_or_respond(self.check(&rules, transaction, executed), submitter)
+            accept_or_respond(self.check(&rules, transaction, executed, is_upgraded), submitter)
         };
         read.into_iter().zip(executed).filter_map(check).unzip()
     }
@@ -124,8 +125,9 @@ impl Admitter {
         rules: &AdmissionRules<'_>,
         transaction: SignedTransaction,
         executed: bool,
+        is_upgraded: bool,
     ) -> Result<SignedTransaction, Box<ResponseBody>> {
-        let checked = rules.check(transaction, |id| {
+        let checked = rules.check_at_level(transaction, is_upgraded, |id| {
             let found = if executed {
                 find_transaction_status(&self.store, id)
             } else {
@@ -190,13 +192,23 @@ impl AdmissionRules<'_> {
     }
 
     /// Checks the id, expiry and permissions of a transaction returned by [`Self::read`]. `find` looks up the status of
-    /// a transaction that was already executed.
+    /// a transaction that was already executed. The chain must not have been upgraded.
     ///
     /// # Errors
     /// Returns the response to send to the client: a rejection, the recorded result, or the error from `find`.
     pub fn check(
         &self,
         transaction: SignedTransaction,
+        find: impl FnOnce(TransactionId) -> Result<Option<TransactionStatus>, Unavailable>,
+    ) -> Result<SignedTransaction, Box<ResponseBody>> {
+        self.check_at_level(transaction, false, find)
+    }
+
+    /// Like [`Self::check`]. `is_upgraded` says whether the node's log has an upgrade.
+    fn check_at_level(
+        &self,
+        transaction: SignedTransaction,
+        is_upgraded: bool,
         find: impl FnOnce(TransactionId) -> Result<Option<TransactionStatus>, Unavailable>,
     ) -> Result<SignedTransaction, Box<ResponseBody>> {
         match find(transaction.id()) {
@@ -218,7 +230,7 @@ impl AdmissionRules<'_> {
                 latest,
             }));
         }
-        execute::check_rights(body, self.membership)
+        execute::check_admissible(body, self.membership, is_upgraded)
             .map_err(|reason| reject(permission_rejection(&transaction, reason)))?;
         Ok(transaction)
     }

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt};
 use quipu_client::protocol::{
-    AnyRequestBody, CloseCode, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RETRY_AFTER_MS, Rejection,
-    RequestBody, Response, ResponseBody, Unavailable,
+    AnyRequestBody, CloseCode, ExtendedRequestBody, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
+    RETRY_AFTER_MS, Rejection, RequestBody, Response, ResponseBody, Unavailable,
 };
 use quipu_client::transport::close::close;
 use quipu_client::transport::frame::{FrameBatch, FrameReader};
@@ -238,6 +238,9 @@ impl ClientConnection {
 fn max_response_bytes(body: &AnyRequestBody) -> u32 {
     let bytes = match body {
         AnyRequestBody::Base(body) => max_base_response_bytes(body),
+        AnyRequestBody::Extended(ExtendedRequestBody::Levels | ExtendedRequestBody::Detail { .. }) => {
+            SMALL_RESPONSE_BYTES
+        }
         AnyRequestBody::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)

@@ -14,6 +14,7 @@
 #[path = "../it/change_request.rs"]
 mod change_request;
 mod chaos;
+mod governed;
 mod history;
 mod processes;
 mod waiting;
@@ -24,5 +25,6 @@ mod http;
 mod liar;
 mod network_faults;
 mod operations;
+mod policies;
 mod service;
 mod snapshot;

@@ -7,6 +7,7 @@
 mod computed;
 mod history_scan;
 mod state_scan;
+mod statement;
 
 use quipu_crypto::id::{Height, TransactionId};
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};

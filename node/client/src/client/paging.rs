@@ -45,7 +45,7 @@ impl<C> Default for ReadOptions<C> {
 
 impl<C> ReadOptions<C> {
     /// How many items to request when `received` have arrived.
-    fn page_size(&self, received: usize) -> u32 {
+    pub(super) fn page_size(&self, received: usize) -> u32 {
         let remaining = u32::try_from(self.limit.saturating_sub(received)).unwrap_or(u32::MAX);
         remaining.clamp(1, MAX_PAGE_ENTRIES)
     }
@@ -93,7 +93,7 @@ pub enum ReadError {
         executed: Height,
     },
     /// The response has the wrong type or height, or its cursor does not advance.
-    #[error("the node sent a page that does not match the request; try another node")]
+    #[error("the node sent a response that does not match the request; try another node")]
     Mismatch,
 }
 

@@ -7,7 +7,10 @@
 //! request that it cannot decode. For the same reason, a variant that is added after a release needs another ALPN.
 
 use quipu_crypto::id::Height;
+use quipu_ledger::asset::Account;
 use quipu_ledger::codec::{self, DecodeError};
+use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::policy::Name;
 use quipu_ledger::range::KeyRange;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -32,6 +35,34 @@ pub enum ExtendedRequestBody {
         /// Reads the state as it was after this block, instead of the latest state.
         at: Option<Height>,
         /// The maximum number of entries.
+        limit: u32,
+        /// The consistency level.
+        consistency: Consistency,
+    },
+    /// Reads the chain's protocol level and its policies.
+    Governance {
+        /// The consistency level.
+        consistency: Consistency,
+    },
+    /// Reads the protocol levels of the responding node.
+    Levels,
+    /// Reads the precise cause with which a policy refused a transaction.
+    Detail {
+        /// The height and position of the transaction.
+        version: Version,
+    },
+    /// Reads one page of an account's postings, oldest first.
+    Statement {
+        /// A namespace with the assets policy.
+        namespace: Namespace,
+        /// The account whose postings to list.
+        account: Account,
+        /// The account's asset.
+        asset: Name,
+        /// Returns only the postings of later transactions. Pass the `next` of the previous page.
+        after: Option<Version>,
+        /// The page ends with the transaction that brings it to this many postings. The node clamps the number to
+        /// between 1 and [`MAX_PAGE_ENTRIES`](super::MAX_PAGE_ENTRIES).
         limit: u32,
         /// The consistency level.
         consistency: Consistency,
@@ -76,7 +107,6 @@ impl AnyRequestBody {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quipu_ledger::operation::Namespace;
 
     use super::*;
 

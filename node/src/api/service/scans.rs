@@ -1,7 +1,7 @@
 //! Scans of the state. Those at an earlier height are answered from the key history, or from the state journal if this
 //! node lacks that part of the history.
 
-use quipu_client::protocol::{Entry, ExtendedRequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{Entry, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::prover::HistoricalPage;
 use quipu_ledger::range::KeyRange;
@@ -12,27 +12,6 @@ use serde_bytes::ByteBuf;
 use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
 
 impl ClientService {
-    /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
-    pub(crate) async fn handle_extended_request(&self, request: ExtendedRequestBody) -> ResponseBody {
-        if let Some(unavailable) = self.not_a_member_error() {
-            return ResponseBody::Unavailable(unavailable);
-        }
-        let ExtendedRequestBody::ScanRange {
-            range,
-            after,
-            at,
-            limit,
-            consistency,
-        } = request
-        else {
-            return ResponseBody::Unavailable(Unavailable::Invalid(
-                "this node does not support the request".to_owned(),
-            ));
-        };
-        self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
-            .await
-    }
-
     pub(super) fn scan(
         &self,
         range: &KeyRange,

@@ -1,0 +1,131 @@
+//! Instructions that a receipt can explain without the state.
+//!
+//! An instruction holds its amount in the asset's smallest unit, and the same bytes could be put into an ordinary
+//! namespace, where they pay nothing. Clients therefore add two `require` operations, the *guards*: that the namespace
+//! has the assets policy, and that the asset has the definition that the client has read. If the transaction is applied,
+//! its receipt then proves what was paid. A node that reports the wrong decimal places also cannot make a client pay a
+//! multiple of what it meant to.
+
+use std::fmt;
+
+use super::{AssetAction, AssetDefinition, Instruction, InstructionId, Payment, RecordKey, decode};
+use crate::codec;
+use crate::governance::{policy_key, system_namespace};
+use crate::operation::{Condition, Namespace, Operation};
+use crate::policy::{Name, Policy};
+
+/// The two guards of the instructions on one asset. They go after the instructions, so that a refusal names its precise
+/// cause, and a transaction needs them only once. `None` if `namespace` is too long to have a policy.
+#[must_use]
+pub fn guards(namespace: &Namespace, asset: &Name, definition: &AssetDefinition) -> Option<[Operation; 2]> {
+    let definition = Operation::Require {
+        namespace: Policy::Assets.companion(namespace)?,
+        key: codec::encode(&RecordKey::Asset(asset.clone())),
+        condition: Condition::Value(codec::encode(definition)),
+    };
+    Some([policy_guard(namespace), definition])
+}
+
+fn policy_guard(namespace: &Namespace) -> Operation {
+    Operation::Require {
+        namespace: system_namespace(),
+        key: policy_key(namespace).key().to_vec(),
+        condition: Condition::Value(codec::encode(&Policy::Assets)),
+    }
+}
+
+/// A put of a transaction that decodes as an instruction. `Display` says in words what it asks for, such as
+/// `payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer mint)`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FoundInstruction {
+    /// The index of the put in its transaction.
+    pub operation: u32,
+    /// The namespace of the put.
+    pub namespace: Namespace,
+    /// The key of the put.
+    pub id: InstructionId,
+    /// The value of the put.
+    pub instruction: Instruction,
+    /// The asset's definition, if the transaction has both guards. They are proven only if it was applied. Without them,
+    /// the transaction alone does not show that the put is more than ordinary data.
+    pub definition: Option<AssetDefinition>,
+}
+
+/// The puts among `operations` that decode as instructions, in order.
+#[must_use]
+pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
+    let find = |(operation, index): (&Operation, u32)| {
+        let Operation::Put { namespace, key, value } = operation else {
+            return None;
+        };
+        let (id, instruction): (InstructionId, Instruction) = (decode(key).ok()?, decode(value).ok()?);
+        Some(FoundInstruction {
+            operation: index,
+            namespace: namespace.clone(),
+            definition: guarded_definition(operations, namespace, &instruction.asset),
+            id,
+            instruction,
+        })
+    };
+    operations.iter().zip(0..).filter_map(find).collect()
+}
+
+fn guarded_definition(operations: &[Operation], namespace: &Namespace, asset: &Name) -> Option<AssetDefinition> {
+    let balances = Policy::Assets.companion(namespace)?;
+    let record = codec::encode(&RecordKey::Asset(asset.clone()));
+    let definition = operations.iter().find_map(|operation| match operation {
+        Operation::Require {
+            namespace,
+            key,
+            condition: Condition::Value(value),
+        } if *namespace == balances && *key == record => decode(value).ok(),
+        _ => None,
+    });
+    definition.filter(|_| operations.contains(&policy_guard(namespace)))
+}
+
+impl FoundInstruction {
+    fn payment_text(&self, Payment { from, to, amount }: &Payment) -> String {
+        let (asset, units) = (&self.instruction.asset, amount.units());
+        match &self.definition {
+            Some(definition) => format!("{} {asset} from {from} to {to}", definition.decimals.format(units)),
+            None => format!("{units} of the smallest unit of {asset} from {from} to {to}"),
+        }
+    }
+}
+
+impl fmt::Display for FoundInstruction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let asset = &self.instruction.asset;
+        let issuer = self.definition.as_ref().map(|definition| &definition.issuer);
+        match &self.instruction.action {
+            AssetAction::Define(AssetDefinition { decimals, cap, .. }) => {
+                write!(f, "definition of {asset} with {} decimal places", decimals.places())?;
+                if let Some(cap) = cap {
+                    write!(f, " and a cap of {}", decimals.format(cap.units()))?;
+                }
+            }
+            AssetAction::Open(account) => write!(f, "opening of the account {account} in {asset}")?,
+            AssetAction::Transfer(payment) if Some(&payment.from) == issuer => {
+                write!(f, "issue of {}", self.payment_text(payment))?;
+            }
+            AssetAction::Transfer(payment) => write!(f, "payment of {}", self.payment_text(payment))?,
+            AssetAction::Hold { payment, .. } => write!(f, "hold of {}, not yet paid", self.payment_text(payment))?,
+            AssetAction::Post { hold, payment } => {
+                write!(f, "payment of {} out of the hold {hold}", self.payment_text(payment))?;
+            }
+            AssetAction::Void { hold, from, to } => {
+                write!(
+                    f,
+                    "release of the hold {hold} in {asset} from {from} to {to}, without payment"
+                )?;
+            }
+        }
+        write!(f, " (id {}, namespace {}", self.id.id, self.namespace)?;
+        match issuer {
+            Some(issuer) => write!(f, ", issuer {issuer})"),
+            None => f.write_str("; the transaction does not show that this namespace enforces assets)"),
+        }
+    }
+}

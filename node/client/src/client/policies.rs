@@ -1,0 +1,156 @@
+//! Reads of protocol levels, policies, owners, and the precise causes of refusals.
+
+use std::time::Duration;
+
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::governance::{policy_key, system_namespace};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Owner, Policy};
+use quipu_ledger::result::{Outcome, Reason};
+
+use super::RoutedRequest;
+use crate::protocol::{
+    AnyRequestBody, ChainGovernance, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, NodeLevels,
+    RequestBody, ResponseBody, TransactionStatus,
+};
+use crate::{Client, ClientError, ReadError};
+
+impl Client {
+    /// Reads the chain's protocol level and its policies. The read is linearizable.
+    ///
+    /// # Errors
+    /// [`ReadError`]. It is [`ClientError::Protocol`] if only nodes of a release without levels can be reached.
+    pub async fn governance(&self, timeout: Duration) -> Result<ChainGovernance, ReadError> {
+        let consistency = Consistency::Linearizable;
+        let request = ExtendedRequestBody::Governance { consistency };
+        match self.read_extended(request, None, timeout).await? {
+            ExtendedResponseBody::Governance(governance) => Ok(governance),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads the levels of the node in `slot`. `None` if it runs a release without levels, which implements level 0.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn node_levels(&self, slot: Slot, timeout: Duration) -> Result<Option<NodeLevels>, ReadError> {
+        match self
+            .read_extended(ExtendedRequestBody::Levels, Some(slot), timeout)
+            .await
+        {
+            Ok(ExtendedResponseBody::Levels(levels)) => Ok(Some(levels)),
+            Ok(_) => Err(ReadError::Mismatch),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the policy of a namespace. A policy never changes once it is set. This works with nodes of every release.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn policy(&self, namespace: &Namespace, timeout: Duration) -> Result<Option<Policy>, ReadError> {
+        let key = policy_key(namespace);
+        if self
+            .read_entry(&system_namespace(), key.key(), None, timeout)
+            .await?
+            .0
+            .is_none()
+        {
+            return Ok(None);
+        }
+        // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
+        match self.governance(timeout).await {
+            Ok(governance) => Ok(governance.policy(namespace)),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the owner of a key in a namespace with [`Policy::Owned`], now or after the block `at`.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn owner(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+        at: Option<Height>,
+        timeout: Duration,
+    ) -> Result<Option<Owner>, ReadError> {
+        let Some(owners) = Policy::Owned.companion(namespace) else {
+            return Ok(None);
+        };
+        let (entry, _) = self.read_entry(&owners, key, at, timeout).await?;
+        let owner = entry.map(|entry| Owner::decode(&entry.value).map_err(|_| ReadError::Mismatch));
+        owner.transpose()
+    }
+
+    /// Reads the precise cause if a policy refused the transaction. Receipts do not cover it, so it is as a node reports
+    /// it. `None` for any other outcome, and for a cause that this version does not know.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn detail(&self, status: &TransactionStatus, timeout: Duration) -> Result<Option<Detail>, ReadError> {
+        let Outcome::Failed(Reason::NotPermitted { .. } | Reason::RequirementFailed { .. }) = status.outcome else {
+            return Ok(None);
+        };
+        let version = status.version;
+        match self
+            .read_extended(ExtendedRequestBody::Detail { version }, None, timeout)
+            .await
+        {
+            Ok(ExtendedResponseBody::Detail(code)) => Ok(code.as_deref().and_then(Detail::from_code)),
+            Ok(_) => Err(ReadError::Mismatch),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends a request of `quipu-client/2`, to the node in `only` if that is given.
+    ///
+    /// # Errors
+    /// Like [`Self::call`]. Nodes that speak only `quipu-client/1` count as [`ClientError::Protocol`].
+    pub async fn call_extended(
+        &self,
+        body: ExtendedRequestBody,
+        only: Option<Slot>,
+        timeout: Duration,
+    ) -> Result<ResponseBody, ClientError> {
+        self.run_request(RoutedRequest::new(&AnyRequestBody::Extended(body), only), timeout)
+            .await
+    }
+
+    pub(super) async fn read_extended(
+        &self,
+        body: ExtendedRequestBody,
+        only: Option<Slot>,
+        timeout: Duration,
+    ) -> Result<ExtendedResponseBody, ReadError> {
+        match self.call_extended(body, only, timeout).await? {
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            response => ExtendedResponseBody::from_response(&response).ok_or(ReadError::Mismatch),
+        }
+    }
+
+    /// A linearizable read of one key. Also returns the height of the state that was read.
+    pub(super) async fn read_entry(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+        at: Option<Height>,
+        timeout: Duration,
+    ) -> Result<(Option<Entry>, Height), ReadError> {
+        let request = RequestBody::Get {
+            namespace: namespace.clone(),
+            key: key.to_vec(),
+            at,
+            consistency: Consistency::Linearizable,
+        };
+        match self.call(request, timeout).await? {
+            ResponseBody::Value { entry, height } => Ok((entry, height)),
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+}

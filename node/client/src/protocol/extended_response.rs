@@ -1,0 +1,116 @@
+//! The responses to [`ExtendedRequestBody`](super::ExtendedRequestBody) that no variant of [`ResponseBody`] can express.
+//!
+//! [`ResponseBody`] cannot gain variants, because applications match on it. These responses therefore travel encoded,
+//! as the opaque bytes of [`ResponseBody::Proof`]. Failures are still [`ResponseBody::Unavailable`].
+
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::asset::Posting;
+use quipu_ledger::codec;
+use quipu_ledger::governance::{Governance, Level};
+use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::policy::Policy;
+use serde::{Deserialize, Serialize};
+
+use super::{MAX_RESPONSE_BYTES, ResponseBody};
+
+/// The response to the extended request of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ExtendedResponseBody {
+    /// The level and the policies.
+    Governance(ChainGovernance),
+    /// The levels of the responding node.
+    Levels(NodeLevels),
+    /// The code of the detail, if a policy refused the transaction. It is text, because later levels add codes.
+    Detail(Option<String>),
+    /// One page of postings, or `None` if the account is not open.
+    Statement(Option<StatementPage>),
+}
+
+/// The protocol level and the policies of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChainGovernance {
+    /// This is in force after the block at this height.
+    pub height: Height,
+    /// The chain's level.
+    pub level: Level,
+    /// False if a membership has listed the system namespace, which keeps the chain at level 0 for ever.
+    pub is_upgradable: bool,
+    /// The sequence number that the next governance request must have.
+    pub next_sequence: u64,
+    /// The namespaces that have a policy, sorted by name.
+    pub policies: Vec<(Namespace, Policy)>,
+}
+
+/// The protocol levels of one node, as it reports them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeLevels {
+    /// The highest level that the node's program implements.
+    pub highest: Level,
+    /// The chain's level after the last block that the node has executed.
+    pub chain: Level,
+    /// The highest level of each peer that the node is connected to, sorted by slot.
+    pub peers: Vec<(Slot, Level)>,
+}
+
+/// One page of an account's statement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatementPage {
+    /// The postings, oldest first.
+    pub postings: Vec<Posting>,
+    /// The `after` for the next page, or `None` on the last page.
+    pub next: Option<Version>,
+    /// The height of the last executed block.
+    pub height: Height,
+}
+
+impl ExtendedResponseBody {
+    /// The response that carries this one.
+    #[must_use]
+    pub fn to_response(&self) -> ResponseBody {
+        let receipt = codec::encode(self).into();
+        ResponseBody::Proof { receipt }
+    }
+
+    /// The inverse of [`Self::to_response`]. `None` for any other response.
+    #[must_use]
+    pub fn from_response(response: &ResponseBody) -> Option<Self> {
+        match response {
+            ResponseBody::Proof { receipt } => codec::decode(receipt, MAX_RESPONSE_BYTES).ok(),
+            _ => None,
+        }
+    }
+}
+
+impl ChainGovernance {
+    /// Describes `governance`, which is that after the block at `height`.
+    #[must_use]
+    pub fn new(governance: &Governance, next_sequence: u64, height: Height) -> Self {
+        let policies = governance.policies();
+        Self {
+            height,
+            level: governance.level(),
+            is_upgradable: governance.is_upgradable(),
+            next_sequence,
+            policies: policies.map(|(name, policy)| (name.clone(), policy)).collect(),
+        }
+    }
+
+    /// The policy of `namespace`, if it has one.
+    #[must_use]
+    pub fn policy(&self, namespace: &Namespace) -> Option<Policy> {
+        let found = self.policies.iter().find(|(name, _)| name == namespace);
+        found.map(|(_, policy)| *policy)
+    }
+}
+
+impl NodeLevels {
+    /// The levels of a node that runs this version.
+    #[must_use]
+    pub const fn new(chain: Level, peers: Vec<(Slot, Level)>) -> Self {
+        let highest = Level::HIGHEST;
+        Self { highest, chain, peers }
+    }
+}

@@ -1,0 +1,87 @@
+//! Handlers for the requests of `quipu-client/2`.
+
+use quipu_client::protocol::{
+    ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody, StatementPage,
+    Unavailable,
+};
+use quipu_ledger::operation::Version;
+use quipu_ledger::store::StoreError;
+
+use super::{ClientService, clamp_page_size};
+
+impl ClientService {
+    /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
+    pub(crate) async fn handle_extended_request(&self, request: ExtendedRequestBody) -> ResponseBody {
+        if request != ExtendedRequestBody::Levels
+            && let Some(unavailable) = self.not_a_member_error()
+        {
+            return ResponseBody::Unavailable(unavailable);
+        }
+        match request {
+            ExtendedRequestBody::ScanRange {
+                range,
+                after,
+                at,
+                limit,
+                consistency,
+            } => {
+                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
+                    .await
+            }
+            ExtendedRequestBody::Governance { consistency } => self.serve_read(consistency, || self.governance()).await,
+            ExtendedRequestBody::Levels => self.serve_from_store(|| self.levels()),
+            ExtendedRequestBody::Detail { version } => {
+                // The client may have the outcome from a node that is ahead of this one.
+                let is_executed = version.height <= *self.status.watch_executed().borrow();
+                let consistency = if is_executed {
+                    Consistency::Local
+                } else {
+                    Consistency::Linearizable
+                };
+                self.serve_read(consistency, || self.detail(version)).await
+            }
+            ExtendedRequestBody::Statement {
+                namespace,
+                account,
+                asset,
+                after,
+                limit,
+                consistency,
+            } => {
+                let read = || {
+                    let view = self.store.view()?;
+                    let page = view.statement(&namespace, &account, &asset, after, clamp_page_size(limit))?;
+                    let page = page.map(|page| StatementPage {
+                        postings: page.items,
+                        next: page.next,
+                        height: view.height(),
+                    });
+                    Ok(ExtendedResponseBody::Statement(page).to_response())
+                };
+                self.serve_read(consistency, read).await
+            }
+            _ => ResponseBody::Unavailable(Unavailable::Invalid(
+                "this node does not support the request".to_owned(),
+            )),
+        }
+    }
+
+    fn governance(&self) -> Result<ResponseBody, StoreError> {
+        let view = self.store.view()?;
+        let governance = view.governance()?;
+        // Every applied request has set one policy.
+        let next_sequence = u64::try_from(governance.policies().count()).unwrap_or(u64::MAX);
+        let governance = ChainGovernance::new(&governance, next_sequence, view.height());
+        Ok(ExtendedResponseBody::Governance(governance).to_response())
+    }
+
+    fn levels(&self) -> Result<ResponseBody, StoreError> {
+        let chain = self.store.view()?.governance()?.level();
+        Ok(ExtendedResponseBody::Levels(NodeLevels::new(chain, Vec::new())).to_response())
+    }
+
+    fn detail(&self, version: Version) -> Result<ResponseBody, StoreError> {
+        let detail = self.store.view()?.detail(version)?;
+        Ok(ExtendedResponseBody::Detail(detail.map(|detail| detail.code().to_owned())).to_response())
+    }
+}

@@ -1,0 +1,198 @@
+//! Fixture: upgrades a running network, gives namespaces their policies, and builds asset instructions.
+#![allow(dead_code, reason = "each test takes what it needs")]
+
+use std::time::{Duration, Instant};
+
+use quipu_client::Client;
+use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::NetworkId;
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::signature::Signature;
+use quipu_genesis::development;
+use quipu_ledger::asset::{self, Account, Amount, AssetAction, AssetDefinition, Instruction, InstructionId, Payment};
+use quipu_ledger::block::{Block, Items};
+use quipu_ledger::codec;
+use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
+use quipu_ledger::membership::{Grant, Membership, MembershipRecord, NamespaceRights};
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::result::Outcome;
+use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
+use quipu_node::clock;
+
+use crate::change_request;
+use crate::processes::{Processes, body};
+
+pub(crate) const WAIT: Duration = Duration::from_secs(60);
+
+/// The member `client` of a test network, who also holds the administrator's key.
+#[derive(Clone)]
+pub(crate) struct Governor {
+    pub(crate) client: Client,
+    pub(crate) key: SecretKey,
+    pub(crate) network: NetworkId,
+}
+
+impl Governor {
+    pub(crate) fn new(processes: &Processes, client: Client) -> Self {
+        Self {
+            client,
+            key: processes.client_key.clone(),
+            network: processes.genesis.network_id(),
+        }
+    }
+
+    pub(crate) fn sign(&self, operations: Vec<Operation>) -> SignedTransaction {
+        let body = TransactionBody {
+            operations,
+            ..body(&self.key, self.network, "unused", "")
+        };
+        SignedTransaction::sign(body, &self.key).unwrap()
+    }
+
+    /// Submits a transaction, which must be executed.
+    pub(crate) async fn send(&self, operations: Vec<Operation>) -> TransactionStatus {
+        match self.client.submit(&self.sign(operations), WAIT).await {
+            Ok(ResponseBody::Executed(status)) => status,
+            other => panic!("not executed: {other:?}"),
+        }
+    }
+
+    /// Submits a transaction, which must be applied.
+    pub(crate) async fn apply(&self, operations: Vec<Operation>) -> TransactionStatus {
+        let status = self.send(operations).await;
+        let detail = self.client.detail(&status, WAIT).await;
+        assert_eq!(status.outcome, Outcome::Applied, "{detail:?}");
+        status
+    }
+
+    /// An approved upgrade to `level`.
+    pub(crate) fn upgrade(&self, level: Level) -> Operation {
+        let request = Upgrade {
+            network: self.network,
+            level,
+            expires_at: clock::wall().plus(600_000),
+        };
+        let approvals = approvals(&request.hash());
+        Approved { request, approvals }.to_put()
+    }
+
+    /// Adds a namespace in which everyone may write, after the upgrade if the chain needs one.
+    pub(crate) async fn add_namespace(&self, space: &str, policy: Policy) {
+        let governance = self.client.governance(WAIT).await.unwrap();
+        if governance.level < Level::POLICIES {
+            self.apply(vec![self.upgrade(Level::POLICIES)]).await;
+        }
+        let request = GovernanceRequest {
+            network: self.network,
+            sequence: governance.next_sequence,
+            expires_at: clock::wall().plus(600_000),
+            action: GovernanceAction::SetPolicy(namespace(space), policy),
+        };
+        let approvals = approvals(&request.hash());
+        self.apply(vec![Approved { request, approvals }.to_put()]).await;
+        self.change_membership(|membership| {
+            let (name, writers) = (namespace(space), vec![Grant::Everyone]);
+            membership.namespaces.push(NamespaceRights { name, writers });
+            membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
+        })
+        .await;
+    }
+
+    /// Changes the membership, and waits until the change is complete.
+    pub(crate) async fn change_membership(&self, change: impl FnOnce(&mut Membership)) {
+        let mut wanted = self.membership_block().await.membership().unwrap().clone();
+        change(&mut wanted);
+        let begin = Instant::now();
+        loop {
+            let block = self.membership_block().await;
+            if *block.membership().unwrap() == wanted && !is_joint(&block) {
+                return;
+            }
+            let mut response = None;
+            if !is_joint(&block) {
+                let request = codec::encode(&change_request::request(&block, wanted.clone(), clock::wall()));
+                response = Some(self.client.call(RequestBody::Change { request }, WAIT).await);
+            }
+            assert!(begin.elapsed() < WAIT, "the membership does not change: {response:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn membership_block(&self) -> Block {
+        match self.client.call(RequestBody::Membership, WAIT).await {
+            Ok(ResponseBody::Block { block: Some(bytes), .. }) => Block::decode(&bytes).unwrap(),
+            other => panic!("no membership: {other:?}"),
+        }
+    }
+
+    /// Adds the namespace `cash` with the asset `EUR`, and issues `units` to an account for each label.
+    pub(crate) async fn open_bank(&self, labels: &[&str], units: u128) {
+        self.add_namespace("cash", Policy::Assets).await;
+        self.apply(instruct("define", AssetAction::Define(euro()))).await;
+        for label in labels {
+            let open = instruct(&format!("open {label}"), AssetAction::Open(account(label)));
+            let issue = AssetAction::Transfer(payment("mint", label, units));
+            self.apply([open, instruct(&format!("issue {label}"), issue)].concat())
+                .await;
+        }
+    }
+}
+
+fn approvals(request: &Hash) -> Vec<(String, Signature)> {
+    let administrator = SecretKey::from_seed([201; 32]);
+    vec![(development::ORGANISATION.to_owned(), administrator.sign(request))]
+}
+
+fn is_joint(block: &Block) -> bool {
+    matches!(&block.body().items, Items::Membership(record) if matches!(**record, MembershipRecord::Joint { .. }))
+}
+
+pub(crate) fn namespace(text: &str) -> Namespace {
+    Namespace::new(text).unwrap()
+}
+
+pub(crate) fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+/// The account `client/LABEL`.
+pub(crate) fn account(label: &str) -> Account {
+    Account {
+        owner: Owner::Member(name("client")),
+        label: Some(name(label)),
+    }
+}
+
+/// `EUR`, with two decimal places and the issuer `client/mint`.
+pub(crate) fn euro() -> AssetDefinition {
+    AssetDefinition {
+        issuer: account("mint"),
+        decimals: 2.try_into().unwrap(),
+        cap: None,
+    }
+}
+
+pub(crate) fn payment(from: &str, to: &str, units: u128) -> Payment {
+    Payment {
+        from: account(from),
+        to: account(to),
+        amount: Amount::new(units).unwrap(),
+    }
+}
+
+pub(crate) fn instruction_id(id: &str) -> InstructionId {
+    InstructionId {
+        owner: Owner::Member(name("client")),
+        id: name(id),
+    }
+}
+
+/// An instruction on `EUR` in `cash`, with its guards.
+pub(crate) fn instruct(id: &str, action: AssetAction) -> Vec<Operation> {
+    let (cash, asset) = (namespace("cash"), name("EUR"));
+    let guards = asset::guards(&cash, &asset, &euro()).unwrap();
+    let put = Instruction { asset, action }.to_put(&cash, &instruction_id(id));
+    [put].into_iter().chain(guards).collect()
+}
