@@ -14,11 +14,11 @@ use quipu_client::Client;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;
-use quipu_testkit::{by_tier, first_seed, number};
+use quipu_testkit::{by_tier, number};
 
-use crate::chaos::Lab;
 use crate::chaos::load::{Habits, Load};
 use crate::chaos::nemesis::Nemesis;
+use crate::chaos::{Lab, seed};
 use crate::history;
 use crate::processes::copies;
 
@@ -31,13 +31,6 @@ const LOAD: Habits = Habits {
 /// What a thread ended with.
 type Panic = Box<dyn std::any::Any + Send>;
 
-fn seed() -> u64 {
-    let drawn = u64::from_le_bytes(quipu_crypto::random::bytes().unwrap());
-    let seed = number("QUIPU_CHAOS_SEED", by_tier(first_seed(), drawn));
-    println!("QUIPU_CHAOS_SEED={seed}");
-    seed
-}
-
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
     let seconds = number("QUIPU_CHAOS_SECONDS", by_tier(15, 90));
@@ -49,7 +42,7 @@ fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
     let load = Load::start(&lab, &mut random, &LOAD);
-    let mut nemesis = Nemesis::new(&mut lab, &load, looker.clone(), random);
+    let mut nemesis = Nemesis::new(&mut lab, &load.shared.acknowledged, looker.clone(), random);
     let raged = catch_unwind(AssertUnwindSafe(|| nemesis.rage(Duration::from_secs(seconds))));
     nemesis.report(Duration::from_secs(if raged.is_ok() { seconds } else { 0 }));
     end(&mut lab, load, &looker, raged);

@@ -22,6 +22,7 @@ use loopback::Loopback;
 use netns::Spaces;
 use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings};
+use quipu_testkit::{by_tier, first_seed, number};
 use rustix::process::Signal;
 use switch::{Ground, Switch};
 use tokio::runtime::Runtime;
@@ -30,6 +31,14 @@ use crate::processes::{Processes, program};
 
 /// The number of client sites that can be partitioned.
 pub(crate) const CLIENT_SITES: usize = 2;
+
+/// The seed of the fault schedule and of the load.
+pub(crate) fn seed() -> u64 {
+    let drawn = u64::from_le_bytes(quipu_crypto::random::bytes().unwrap());
+    let seed = number("QUIPU_CHAOS_SEED", by_tier(first_seed(), drawn));
+    println!("QUIPU_CHAOS_SEED={seed}");
+    seed
+}
 
 /// The cluster under test. Dropped in this order: clients, nodes, switch, namespaces.
 pub(crate) struct Lab {

@@ -4,7 +4,7 @@
 //! require the majority to make progress. Every few rounds, everything is healed and progress is required.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
@@ -12,7 +12,6 @@ use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_node::limits::ENGINE_SETTINGS;
 
-use super::load::Load;
 use super::switch::Link;
 use super::{CLIENT_SITES, Lab};
 
@@ -73,7 +72,8 @@ const CUT: Link = Link {
 /// Injects random faults into a [`Lab`].
 pub(crate) struct Nemesis<'a> {
     pub(crate) lab: &'a mut Lab,
-    pub(crate) load: &'a Load,
+    /// The number of acknowledged transactions, which shows progress.
+    acknowledged: &'a AtomicU64,
     pub(crate) looker: Client,
     pub(crate) random: SimRng,
     done: BTreeMap<Fault, u64>,
@@ -83,10 +83,10 @@ pub(crate) struct Nemesis<'a> {
 }
 
 impl<'a> Nemesis<'a> {
-    pub(crate) fn new(lab: &'a mut Lab, load: &'a Load, looker: Client, random: SimRng) -> Self {
+    pub(crate) fn new(lab: &'a mut Lab, acknowledged: &'a AtomicU64, looker: Client, random: SimRng) -> Self {
         Self {
             lab,
-            load,
+            acknowledged,
             looker,
             random,
             done: BTreeMap::new(),
@@ -121,6 +121,22 @@ impl<'a> Nemesis<'a> {
         }
         self.lab.heal();
         self.demand_progress("in the end");
+    }
+
+    /// Injects the three faults that even the shortest run must have, and requires progress after each.
+    pub(crate) fn kill_partition_and_reconfigure(&mut self) {
+        for fault in [Fault::KillAll, Fault::Deposed] {
+            self.act(fault);
+            self.lab.heal();
+            self.demand_progress("after a fault was healed");
+        }
+        let (begin, before) = (Instant::now(), self.changed);
+        while self.changed == before {
+            assert!(begin.elapsed() < PROGRESS_WITHIN, "the members do not change");
+            self.act(Fault::Members);
+            self.hold(50, 100);
+        }
+        self.demand_progress("after a membership change");
     }
 
     fn act(&mut self, fault: Fault) {
@@ -291,7 +307,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn demand_progress(&mut self, when: &str) {
-        let acknowledged = || self.load.shared.acknowledged.load(Ordering::Relaxed);
+        let acknowledged = || self.acknowledged.load(Ordering::Relaxed);
         let (begin, before) = (Instant::now(), acknowledged());
         while acknowledged() < before + PROGRESS {
             if begin.elapsed() > PROGRESS_WITHIN {

@@ -1,0 +1,304 @@
+//! The bank test: payments on real nodes under the faults of the chaos test, after one node has joined from a snapshot.
+//! Every linearizable scan of the balances sums to zero, and every acknowledged payment is there exactly once.
+//!
+//! It takes the same variables as `network_faults`, apart from the number of nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use quipu_client::protocol::{ResponseBody, TransactionStatus};
+use quipu_client::{Assets, ClientSettings, ReadOptions};
+use quipu_consensus::input::Entropy;
+use quipu_consensus::simulator::random::SimRng;
+use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
+use quipu_ledger::result::Outcome;
+use quipu_node::{clock, config};
+use quipu_testkit::{by_tier, number};
+
+use crate::chaos::nemesis::Nemesis;
+use crate::chaos::{self, CLIENT_SITES, Lab};
+use crate::governed::{Governor, WAIT, account, instruct, name, namespace, payment};
+use crate::processes::copies;
+
+const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+/// The funds of each account. They are small, so that some payments are overdrafts.
+const FUNDS: u128 = 100;
+const PAYERS_A_SITE: usize = 4;
+/// The timeout of a request. It is shorter than many faults, so that payers must send payments again.
+const PATIENCE: Duration = Duration::from_millis(1_500);
+/// The node that joins from a snapshot, and the lag in blocks from which it does.
+const LATE_NODE: usize = 2;
+const SNAPSHOT_BLOCKS: u64 = 30;
+
+/// What the payers and the auditors share.
+#[derive(Default)]
+struct Shared {
+    stop: AtomicBool,
+    /// The number of transactions whose outcome a payer has learned.
+    acknowledged: AtomicU64,
+    /// The greatest height of those transactions.
+    height: AtomicU64,
+}
+
+/// What a payer knows about one instruction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fate {
+    Applied,
+    Refused,
+    Unknown,
+}
+
+type Sent = BTreeMap<String, (AssetAction, Fate)>;
+
+#[test]
+fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
+    let (seconds, seed) = (number("QUIPU_CHAOS_SECONDS", by_tier(3, 45)), chaos::seed());
+    let mut random = SimRng::new(seed);
+    let mut lab = Lab::start(3, seed);
+    let looker = lab.looker();
+    lab.wait_for_leader(&looker);
+    let governor = Governor::new(&lab.processes, lab.client(CLIENT_SITES, ClientSettings::default()));
+    let founder = governor.clone();
+    lab.aside(async move { founder.open_bank(&ACCOUNTS, FUNDS).await });
+
+    let (shared, mut payers, mut auditors) = (Arc::new(Shared::default()), Vec::new(), Vec::new());
+    for site in 0..CLIENT_SITES {
+        let governor = Governor::new(&lab.processes, lab.client(site, ClientSettings::default()));
+        for _ in 0..PAYERS_A_SITE {
+            let payer = Payer {
+                name: payers.len(),
+                governor: governor.clone(),
+                random: random.split(),
+                shared: Arc::clone(&shared),
+                sent: Sent::new(),
+            };
+            payers.push(lab.site(site).spawn(payer.work()));
+        }
+        let (client, runtime) = (governor.client, lab.site(site));
+        let assets = runtime.spawn(async move { client.assets(&namespace("cash"), PATIENCE * 4).await });
+        let assets = runtime.block_on(assets).unwrap().unwrap().unwrap();
+        auditors.push(runtime.spawn(audit(assets, Arc::clone(&shared))));
+    }
+    join_from_a_snapshot(&mut lab, &shared);
+    let mut nemesis = Nemesis::new(&mut lab, &shared.acknowledged, looker.clone(), random);
+    nemesis.kill_partition_and_reconfigure();
+    nemesis.rage(Duration::from_secs(seconds));
+    nemesis.report(Duration::ZERO);
+
+    shared.stop.store(true, Ordering::Relaxed);
+    let sent: Sent = payers
+        .into_iter()
+        .flat_map(|payer| lab.site(0).block_on(payer).unwrap())
+        .collect();
+    let scans: u64 = auditors
+        .into_iter()
+        .map(|auditor| lab.site(0).block_on(auditor).unwrap())
+        .sum();
+    let count = |wanted| sent.values().filter(|(_, fate)| *fate == wanted).count();
+    let [applied, refused, unknown] = [Fate::Applied, Fate::Refused, Fate::Unknown].map(count);
+    println!("{scans} scans; {applied} instructions applied, {refused} refused, {unknown} with an unknown outcome");
+    assert!(scans > 10 && applied > 50, "the load made progress");
+    lab.aside(reconcile(governor, sent));
+    lab.finish(&looker);
+    copies::verify(&lab.processes);
+}
+
+/// Kills a node, and restarts it so far behind that it downloads a snapshot while payments continue.
+fn join_from_a_snapshot(lab: &mut Lab, shared: &Shared) {
+    let wait_until = |lab: &Lab, what: &str, condition: &dyn Fn() -> bool| {
+        let begin = Instant::now();
+        while !condition() {
+            assert!(begin.elapsed() < WAIT, "{what}:\n{}", lab.processes.tail(LATE_NODE));
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    lab.kill(LATE_NODE);
+    let far = shared.height.load(Ordering::Relaxed).max(50) + 4 * SNAPSHOT_BLOCKS;
+    wait_until(lab, "no progress", &|| shared.height.load(Ordering::Relaxed) > far);
+    let path = lab.processes.dir(LATE_NODE).join(config::CONFIG_FILE);
+    let usual = std::fs::read_to_string(&path).unwrap();
+    let mut eager: config::ConfigFile = toml::from_str(&usual).unwrap();
+    eager.history.snapshot_blocks = SNAPSHOT_BLOCKS;
+    std::fs::write(&path, eager.to_toml()).unwrap();
+    // The lag monitor requests state sync in the same way, but replication would catch the node up before its first check.
+    std::fs::create_dir(lab.processes.dir(LATE_NODE).join("arrival")).unwrap();
+    lab.launch(LATE_NODE);
+    let has_joined = || lab.processes.logged(LATE_NODE).contains("state sync complete");
+    wait_until(lab, "no state sync", &has_joined);
+    lab.kill(LATE_NODE);
+    std::fs::write(&path, usual).unwrap();
+    lab.launch(LATE_NODE);
+}
+
+struct Payer {
+    name: usize,
+    governor: Governor,
+    random: SimRng,
+    shared: Arc<Shared>,
+    sent: Sent,
+}
+
+impl Payer {
+    async fn work(mut self) -> Sent {
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let from = self.random.below(ACCOUNTS.len() as u64) as usize;
+            let to = (from + self.random.between(1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
+            let (from, to, units) = (ACCOUNTS[from], ACCOUNTS[to], self.random.between(2, 60).into());
+            if self.random.chance(750) {
+                self.instruct(AssetAction::Transfer(payment(from, to, units))).await;
+            } else {
+                self.hold_and_settle(from, to, units).await;
+            }
+            tokio::time::sleep(Duration::from_millis(self.random.below(40))).await;
+        }
+        self.sent
+    }
+
+    async fn hold_and_settle(&mut self, from: &str, to: &str, units: u128) {
+        let hold = AssetAction::Hold {
+            payment: payment(from, to, units),
+            deadline: clock::wall().plus(86_400_000),
+        };
+        let hold = name(&self.instruct(hold).await);
+        let (payment, from, to) = (payment(from, to, units / 2), account(from), account(to));
+        let settlement = match self.random.chance(700) {
+            true => AssetAction::Post { hold, payment },
+            false => AssetAction::Void { hold, from, to },
+        };
+        self.instruct(settlement).await;
+    }
+
+    /// Sends an instruction under a new id, which it returns. It signs the instruction anew after every unknown outcome,
+    /// and sometimes after a known one, so only the id prevents a second payment.
+    async fn instruct(&mut self, action: AssetAction) -> String {
+        let id = format!("{}-{}", self.name, self.sent.len());
+        let (mut applied, mut is_uncertain) = (0, false);
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            match self.submit(&id, &action).await {
+                Some(status) => {
+                    applied += u32::from(status.outcome == Outcome::Applied);
+                    if self.random.chance(850) {
+                        break;
+                    }
+                }
+                None => is_uncertain = true,
+            }
+        }
+        let fate = match (applied, is_uncertain) {
+            (0, false) => Fate::Refused,
+            (0, true) => Fate::Unknown,
+            (1, _) => Fate::Applied,
+            _ => panic!("{id} was applied {applied} times"),
+        };
+        self.sent.insert(id.clone(), (action, fate));
+        id
+    }
+
+    async fn submit(&self, id: &str, action: &AssetAction) -> Option<TransactionStatus> {
+        let transaction = self.governor.sign(instruct(id, action.clone()));
+        let Ok(ResponseBody::Executed(status)) = self.governor.client.submit(&transaction, PATIENCE).await else {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            return None;
+        };
+        self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+        self.shared
+            .height
+            .fetch_max(status.version.height.get(), Ordering::SeqCst);
+        Some(status)
+    }
+}
+
+/// Scans the balances until the end, and returns how many scans were answered.
+async fn audit(assets: Assets, shared: Arc<Shared>) -> u64 {
+    let mut scans = 0;
+    while !shared.stop.load(Ordering::Relaxed) {
+        let acknowledged = shared.height.load(Ordering::SeqCst);
+        if let Ok(listing) = assets.accounts(&ReadOptions::default()).await {
+            let total = listing
+                .items
+                .iter()
+                .map(|(_, _, balance)| balance.available + balance.held);
+            assert_eq!(
+                (listing.items.len(), total.sum()),
+                (ACCOUNTS.len() + 1, 0_i128),
+                "{listing:?}"
+            );
+            let mut customers = listing.items.iter().filter(|(holder, ..)| *holder != account("mint"));
+            assert!(
+                customers.all(|(.., balance)| balance.available.min(balance.held) >= 0),
+                "{listing:?}"
+            );
+            assert!(listing.height.get() >= acknowledged, "a stale scan: {listing:?}");
+            scans += 1;
+        }
+        tokio::time::sleep(Duration::from_millis(30)).await;
+    }
+    scans
+}
+
+/// Compares what the payers know with the stored instructions, the balances and the statements, all at one height.
+async fn reconcile(governor: Governor, sent: Sent) {
+    let (client, cash) = (governor.client, namespace("cash"));
+    let stored = client.scan(&cash, b"", &ReadOptions::default(), WAIT).await.unwrap();
+    let read = |key, value| {
+        let (id, instruction): (InstructionId, Instruction) =
+            (asset::decode(key).unwrap(), asset::decode(value).unwrap());
+        (id.id.as_str().to_owned(), instruction.action)
+    };
+    let actions: BTreeMap<_, _> = stored
+        .items
+        .iter()
+        .map(|entry| read(&entry.key, &entry.value))
+        .collect();
+    for (id, (action, fate)) in &sent {
+        match (fate, actions.get(id)) {
+            (Fate::Applied | Fate::Unknown, Some(found)) => assert_eq!(found, action),
+            (Fate::Refused | Fate::Unknown, None) => {}
+            (fate, found) => panic!("{id} was {fate:?}, but the ledger has {found:?}"),
+        }
+    }
+    let payments = actions.iter().filter_map(|(id, action)| match action {
+        AssetAction::Transfer(payment) | AssetAction::Post { payment, .. } => Some((id.as_str(), payment)),
+        _ => None,
+    });
+    let payments: Vec<(&str, &Payment)> = payments.collect();
+    let assets = client.assets(&cash, WAIT).await.unwrap().unwrap();
+    for holder in ACCOUNTS.map(account) {
+        let expected = payments
+            .iter()
+            .filter_map(|(id, payment)| Some((*id, effect(payment, &holder)?)));
+        let expected: BTreeSet<(&str, i128)> = expected.collect();
+        let mut options = ReadOptions::default();
+        options.at = Some(stored.height);
+        let statement = assets
+            .statement(&holder, &name("EUR"), &options)
+            .await
+            .unwrap()
+            .unwrap();
+        let paid = statement
+            .items
+            .iter()
+            .filter(|line| matches!(line.kind, PostingKind::Transfer | PostingKind::Post));
+        let mut paid: Vec<(&str, i128)> = paid.map(|line| (line.id.id.as_str(), line.amount)).collect();
+        paid.sort_unstable();
+        assert_eq!(paid, Vec::from_iter(expected), "the statement of {holder}");
+        let balance = assets
+            .balance(&holder, &name("EUR"), options.at)
+            .await
+            .unwrap()
+            .unwrap()
+            .value;
+        let total: i128 = paid.iter().map(|(_, amount)| amount).sum();
+        assert_eq!(balance.available + balance.held, total, "the balance of {holder}");
+    }
+}
+
+/// By how much a payment changes the total of `holder`, if it involves that account.
+fn effect(payment: &Payment, holder: &Account) -> Option<i128> {
+    let units = payment.amount.units();
+    (payment.from == *holder)
+        .then_some(-units)
+        .or((payment.to == *holder).then_some(units))
+}
