@@ -12,6 +12,7 @@
 //! The rules and encodings of a level never change, because chains have been executed by them.
 
 mod request;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::request::is_approved_request;
 pub use self::request::{Approved, GovernanceAction, GovernanceRequest, Upgrade};
+pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
 use crate::membership::Membership;
 use crate::operation::Namespace;
 use crate::policy::Policy;

@@ -120,6 +120,12 @@ pub struct Parameters {
 }
 
 impl Parameters {
+    /// The latest `expires_at` with which a transaction can succeed in a block with this time.
+    #[must_use]
+    pub const fn end_of_lifetime(&self, time: TimeMs) -> TimeMs {
+        TimeMs(time.0.saturating_add(self.max_lifetime_ms))
+    }
+
     /// The latest `expires_at` allowed for a transaction in a block with this time.
     ///
     /// A transaction that expires beyond `max_lifetime_ms` merely fails, but its id stays in the replay-protection set

@@ -5,7 +5,7 @@ use super::plan::{BlockRules, RuledOperation, UpgradeOutcome};
 use super::rule::{Rule, RuleContext};
 use super::{Effects, KeyChange, KeyWrite, Parallelism, StateView, collect_effects, run};
 use crate::block::Block;
-use crate::governance::{Governance, Level};
+use crate::governance::{Governance, Level, UpgradeVerdict};
 use crate::membership::Membership;
 use crate::operation::{Namespace, Version};
 use crate::policy::Detail;
@@ -165,7 +165,9 @@ fn plan_rules<'g, V: GovernedView>(
         ..BlockRules::default()
     };
     let mut level = governance.level();
-    for (transaction, body) in block.transactions().iter().map(SignedTransaction::body).enumerate() {
+    let bodies = block.transactions().iter().map(SignedTransaction::body);
+    let verdicts = governance.judge_upgrades(bodies.clone(), header, membership);
+    for (transaction, (body, verdict)) in bodies.zip(verdicts).enumerate() {
         let mut add = |operation, rule| {
             rules.operations.push(RuledOperation {
                 transaction,
@@ -173,19 +175,22 @@ fn plan_rules<'g, V: GovernedView>(
                 rule,
             });
         };
-        match governance.check_upgrade(body, header, membership) {
-            Some(Ok(requested)) if requested > Level::HIGHEST => return Err(ExecuteError::UpgradeNeeded(requested)),
-            Some(Ok(requested)) if requested > level => {
+        match verdict {
+            Some(UpgradeVerdict::Raises(requested)) if requested > Level::HIGHEST => {
+                return Err(ExecuteError::UpgradeNeeded(requested));
+            }
+            Some(UpgradeVerdict::Raises(requested)) => {
                 level = requested;
                 rules.upgrades.push((transaction, UpgradeOutcome::Applied));
             }
-            // An earlier transaction of this block has already made this upgrade.
-            Some(Ok(_)) => {
+            Some(UpgradeVerdict::Superseded(_)) => {
                 let upgrade = UpgradeOutcome::Refused(Detail::AlreadyUpgraded);
                 rules.upgrades.push((transaction, upgrade));
             }
             // At level 0 it is an ordinary put, because released programs must get the same result.
-            Some(Err(detail)) if governance.level() > Level::INITIAL => add(0, Rule::refuse(detail)),
+            Some(UpgradeVerdict::Invalid(detail)) if governance.level() > Level::INITIAL => {
+                add(0, Rule::refuse(detail));
+            }
             _ => {
                 let is_alone = body.operations.len() == 1;
                 for (index, operation) in (0..).zip(&body.operations) {

@@ -299,7 +299,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         buffer: &mut WriteBuffer<'b>,
     ) -> Result<(), Failure> {
         let body = planned.transaction.body();
-        let furthest = self.time.plus(self.membership.parameters.max_lifetime_ms);
+        let furthest = self.membership.parameters.end_of_lifetime(self.time);
         if body.expires_at > furthest {
             return Err(Reason::ExpiryTooFar.into());
         }

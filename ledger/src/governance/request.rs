@@ -6,7 +6,7 @@ use quipu_crypto::signature::Signature;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Governance, LEVEL_PREFIX, Level, SYSTEM_NAMESPACE, level_key, system_namespace};
+use super::{Governance, Level, level_key, system_namespace};
 use crate::block::Header;
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_MEMBERS, MAX_TRANSACTION_BYTES};
@@ -165,33 +165,6 @@ pub(crate) fn is_approved_request(body: &TransactionBody, membership: &Membershi
 }
 
 impl Governance {
-    /// Decides whether a transaction in the block with `header` is a valid upgrade that raises the level, and to which
-    /// one. Returns `None` if it is not a single put under an upgrade's key, or if its sender or its own expiry makes
-    /// it fail anyway.
-    ///
-    /// The result depends on the block and the membership blocks alone, and not on the state. A node can therefore act
-    /// on an upgrade when it appends the block, and execution will agree. The price is one exception to replay
-    /// protection: an upgrade whose transaction has failed before, for example because its expiry was too far ahead, is
-    /// applied if a leader includes it again when it is valid.
-    #[must_use]
-    pub fn check_upgrade(
-        &self,
-        body: &TransactionBody,
-        header: &Header,
-        membership: &Membership,
-    ) -> Option<Result<Level, Detail>> {
-        let [Operation::Put { namespace, key, value }] = body.operations.as_slice() else {
-            return None;
-        };
-        if namespace.as_str() != SYSTEM_NAMESPACE || !key.starts_with(LEVEL_PREFIX.as_bytes()) {
-            return None;
-        }
-        let furthest = header.time.plus(membership.parameters.max_lifetime_ms);
-        let is_current = header.time < body.expires_at && body.expires_at <= furthest;
-        membership.member(&body.sender).filter(|_| is_current)?;
-        Some(self.check_upgrade_put(key, value, header, membership))
-    }
-
     /// The checks of [`Self::check_upgrade`] that need only the put, and not its transaction.
     pub(crate) fn check_upgrade_put(
         &self,

@@ -12,7 +12,7 @@ use quipu_crypto::id::Height;
 use quipu_crypto::lthash::LtHash;
 use quipu_crypto::merkle::Frontier;
 
-use super::backfill::header;
+use super::backfill::{expect_block, header};
 use super::chunk::Chunk;
 use super::download::{SnapshotDownload, block};
 use super::{InvalidSyncData, StateSyncError, file_error};
@@ -23,7 +23,7 @@ use crate::journal::{Journal, JournalEntry};
 use crate::result::{Outcome, Reason};
 use crate::store::schema::RequiredLevel;
 use crate::store::{ExecutionPool, Executor, Store, StoreError, StoreOptions};
-use crate::sync::{SignedManifest, SnapshotManifest};
+use crate::sync::{BackfillBlock, SignedManifest, SnapshotManifest};
 
 /// The result of restoring a store from a snapshot.
 pub enum RestoreOutcome {
@@ -41,10 +41,28 @@ impl SnapshotDownload {
     /// If a store or file operation fails, or [`StateSyncError::is_upgrade_needed`]. An invalid snapshot is reported as
     /// [`RestoreOutcome::Deceived`].
     pub fn assemble(
+        self,
+        current: &Store,
+        options: &StoreOptions,
+        pool: ExecutionPool,
+    ) -> Result<RestoreOutcome, StateSyncError> {
+        self.assemble_with(current, options, pool, &mut |_| Vec::new())
+    }
+
+    /// Like [`Self::assemble`]. If the snapshot claims an upgrade that this program does not implement, only that
+    /// upgrade's block can tell a false state from a true one. If the download lacks the block, `fetch_block` is called
+    /// with its height, and returns the copies that peers offer. They need not be genuine.
+    ///
+    /// Without a genuine copy, the outcome is [`InvalidSyncData::Block`], for which the sender is not to blame.
+    ///
+    /// # Errors
+    /// Like [`Self::assemble`].
+    pub fn assemble_with(
         mut self,
         current: &Store,
         options: &StoreOptions,
         pool: ExecutionPool,
+        fetch_block: &mut dyn FnMut(Height) -> Vec<BackfillBlock>,
     ) -> Result<RestoreOutcome, StateSyncError> {
         let Some(signed) = self.manifest().cloned().map(Box::new) else {
             return Ok(RestoreOutcome::Whole(self));
@@ -81,7 +99,7 @@ impl SnapshotDownload {
             // At a level that this program does not implement, a true state can fail too. The upgrade's block decides.
             let misbehaviour = match unimplemented {
                 None => Ok(misbehaviour),
-                Some(upgrade) => match self.store().confirms(upgrade)? {
+                Some(upgrade) => match self.confirms(upgrade, fetch_block)? {
                     Some(true) => Err(StoreError::upgrade_needed(upgrade)),
                     Some(false) => Ok(misbehaviour),
                     // The snapshot is unusable, but it is no evidence of a false state.
@@ -101,6 +119,22 @@ impl SnapshotDownload {
         drop(executor);
         self.store().flush()?;
         Ok(RestoreOutcome::Whole(self))
+    }
+
+    /// Whether the block that `upgrade` names has that upgrade. `None` if the block cannot be had.
+    fn confirms(
+        &self,
+        upgrade: RequiredLevel,
+        fetch_block: &mut dyn FnMut(Height) -> Vec<BackfillBlock>,
+    ) -> Result<Option<bool>, StoreError> {
+        let (store, height) = (self.store(), upgrade.height);
+        let found = if store.has_body(height)? {
+            Some(block(store, height)?)
+        } else {
+            let mut copies = fetch_block(height).into_iter();
+            copies.find_map(|copy| expect_block(store, height, &copy.block).ok())
+        };
+        found.map(|block| store.confirms(&block, upgrade)).transpose()
     }
 
     /// The governance and the upgrades in the loaded state, or `None` if its system records are invalid.

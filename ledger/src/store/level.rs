@@ -13,10 +13,10 @@ use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, UPGRADED_FORMAT
 use super::{BlockCorruption, LogChange, ReadView, RecordCorruption, Store, StoreError, corrupt_record, read_meta};
 use crate::block::{Block, Header};
 use crate::codec;
-use crate::governance::{Governance, LEVEL_PREFIX, Level, POLICY_PREFIX, SYSTEM_NAMESPACE, system_namespace};
+use crate::governance::{Governance, LEVEL_PREFIX, Level, POLICY_PREFIX, may_be_upgrade, system_namespace};
 use crate::limits::MAX_BLOCK_BYTES;
 use crate::membership::Membership;
-use crate::operation::{Namespace, Operation};
+use crate::operation::Namespace;
 use crate::policy::Policy;
 use crate::state::{StateEntry, StateKey};
 use crate::transaction::SignedTransaction;
@@ -26,28 +26,14 @@ const MAX_UPGRADES: usize = 256;
 
 /// Whether a transaction of the block has the shape of an upgrade. This is cheap, and checks no approval.
 pub(crate) fn may_upgrade(block: &Block) -> bool {
-    block.transactions().iter().any(|transaction| {
-        matches!(
-            transaction.body().operations.as_slice(),
-            [Operation::Put { namespace, key, .. }]
-                if namespace.as_str() == SYSTEM_NAMESPACE && key.starts_with(LEVEL_PREFIX.as_bytes())
-        )
-    })
+    let mut bodies = block.transactions().iter().map(SignedTransaction::body);
+    bodies.any(may_be_upgrade)
 }
 
 /// The upgrades that executing `block` applies, in order.
 pub(crate) fn upgrades_in(block: &Block, membership: &Membership, governance: &Governance) -> Vec<RequiredLevel> {
-    let header = block.header();
-    let mut upgrades: Vec<RequiredLevel> = Vec::new();
-    for body in block.transactions().iter().map(SignedTransaction::body) {
-        if let Some(Ok(level)) = governance.check_upgrade(body, header, membership)
-            && upgrades.last().is_none_or(|last| last.level < level)
-        {
-            let height = header.height;
-            upgrades.push(RequiredLevel { level, height });
-        }
-    }
-    upgrades
+    let (height, levels) = (block.header().height, governance.levels_raised_by(block, membership));
+    levels.map(|level| RequiredLevel { level, height }).collect()
 }
 
 /// Fails with "upgrade needed" if this program does not implement the level.
@@ -87,6 +73,33 @@ impl Store {
     #[must_use]
     pub fn required_level(&self) -> Option<RequiredLevel> {
         self.0.upgrades.lock().last().copied()
+    }
+
+    /// The chain's level after the block at `height`.
+    #[must_use]
+    pub fn level_at(&self, height: Height) -> Level {
+        let upgrades = self.0.upgrades.lock();
+        let last = upgrades.iter().rfind(|upgrade| upgrade.height <= height);
+        last.map_or(Level::INITIAL, |upgrade| upgrade.level)
+    }
+
+    /// The governance after the block at `height`, which need not be executed. It has no policies.
+    ///
+    /// # Errors
+    /// If a membership block cannot be read.
+    pub fn governance_in_log(&self, height: Height) -> Result<Governance, StoreError> {
+        match self.level_at(height) {
+            Level::INITIAL => self.initial_governance(height),
+            level => Ok(Governance::upgraded(level)),
+        }
+    }
+
+    /// The version of the store's format. It rises with the first upgrade in the log, and never falls.
+    ///
+    /// # Errors
+    /// If the record cannot be read.
+    pub fn format_version(&self) -> Result<u32, StoreError> {
+        Ok(self.0.database.format()?.unwrap_or(FORMAT_VERSION))
     }
 
     /// The valid upgrades in the log, in order.
@@ -147,18 +160,10 @@ impl Store {
         PendingLog::of(self).initial_governance(height)
     }
 
-    /// Whether the block that `upgrade` names has that upgrade, whose level must be above [`Level::HIGHEST`]. `None` if
-    /// the store lacks the block's body.
-    pub(crate) fn confirms(&self, upgrade: RequiredLevel) -> Result<Option<bool>, StoreError> {
-        if !self.has_body(upgrade.height)? {
-            return Ok(None);
-        }
-        let block = self
-            .block(upgrade.height)?
-            .ok_or_else(|| missing_header(upgrade.height))?;
+    /// Whether `block`, which must be of this chain, has `upgrade`, whose level must be above [`Level::HIGHEST`].
+    pub(crate) fn confirms(&self, block: &Block, upgrade: RequiredLevel) -> Result<bool, StoreError> {
         let membership = PendingLog::of(self).membership(block.header().membership)?;
-        let upgrades = upgrades_in(&block, &membership, &Governance::upgraded(Level::HIGHEST));
-        Ok(Some(upgrades.contains(&upgrade)))
+        Ok(upgrades_in(block, &membership, &Governance::upgraded(Level::HIGHEST)).contains(&upgrade))
     }
 
     /// Whether the log has ever held a valid upgrade.

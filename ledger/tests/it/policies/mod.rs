@@ -1,5 +1,6 @@
 //! Protocol levels, namespace policies and assets: the rules alone, and in a store and its copies.
 
+mod admission;
 mod assets;
 mod chain;
 mod governance;

@@ -371,6 +371,26 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
             let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(2, approvers), at));
             assert_eq!(blame(&chain, &copy), Some(expected));
         }
+
+        // A genuine copy of the old block disproves the claim, and another block does not.
+        let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(2, 2), old));
+        let peer = Store::open_with(copy.path(), &small()).unwrap();
+        for (offered, expected) in [
+            (vec![height], InvalidSyncData::Block { height: old }),
+            (vec![height, old], InvalidSyncData::State(height)),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
+            let fetch_block = &mut |wanted| {
+                assert_eq!(wanted, old);
+                let copies = offered
+                    .iter()
+                    .map(|at| chain.store.backfill_blocks(*at, *at, 1).unwrap());
+                copies.flatten().collect()
+            };
+            let outcome = download.assemble_with(&own, &small(), ExecutionPool::none(), fetch_block);
+            assert!(matches!(outcome, Ok(RestoreOutcome::Deceived(_, _, data)) if data == expected));
+        }
     });
 }
 
