@@ -162,6 +162,9 @@ impl EventLoop {
             if now.0.saturating_sub(last_tick.0) >= TICK_MS {
                 last_tick = now;
                 self.sample_links();
+                for (from, session, frame) in self.handles.peers.take_extended_frames() {
+                    self.replica.on_extended_frame(from, session, frame, &mut actions);
+                }
                 self.step_replica(Event::Tick, &mut actions);
                 self.handles.roll.tick();
                 if std::mem::take(&mut self.must_restart) {
@@ -177,6 +180,8 @@ impl EventLoop {
                 entropy: &mut entropy,
             };
             self.replica.advance(&mut context, &mut actions);
+            // A block with an upgrade must not be sent before the older peers are disconnected.
+            self.handles.peers.require_level(self.replica.required_level());
             actions.drain(..).for_each(|action| self.perform(action));
             self.replica.sign(&mut actions);
             actions.into_iter().for_each(|action| self.perform(action));
@@ -221,6 +226,11 @@ impl EventLoop {
             LoopEvent::Replica(event) => {
                 if let Event::Engine { message, .. } = &event {
                     self.timestamps.heard(message, self.iteration_start);
+                }
+                if let Event::PeerUp { peer, session } = event
+                    && let Some(level) = self.handles.peers.level(peer, session)
+                {
+                    self.replica.set_peer_level(peer, session, level);
                 }
                 if let Event::Persisted { seq } = &event {
                     self.timestamps.persisted(*seq, self.iteration_start);

@@ -67,6 +67,11 @@ pub const CERTIFY_INTERVAL_MS: u64 = 20;
 pub const CERTIFY_AGAIN_MS: u64 = 3_000;
 /// How long a learner must stay caught up before it can be promoted to voter, in milliseconds.
 pub const PROMOTION_MS: u64 = 2_000;
+/// How long the leader keeps an upgrade while a node is not connected, in milliseconds. A node that has just started
+/// connects within this time, and a client's request does not time out yet.
+pub(crate) const UPGRADE_WAIT_MS: u64 = 600;
+/// The maximum number of upgrades that the leader keeps meanwhile.
+pub(crate) const MAX_HELD_UPGRADES: usize = 16;
 /// A block with fewer bytes of transactions than this is built only when all earlier blocks are committed.
 pub const SMALL_BLOCK_BYTES: usize = 32 * 1024;
 /// A leader with this many committed but unexecuted blocks delays the next block, so that it grows larger.

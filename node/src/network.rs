@@ -2,7 +2,8 @@
 //!
 //! Every connection proves its key in the TLS handshake, and is closed if that key leaves the [`ConnectionDirectory`].
 //! A connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each peer,
-//! every `Up` event is followed by its `Down` before the next `Up`. Every queue is bounded.
+//! every `Up` event is followed by its `Down` before the next `Up`. Every queue is bounded. A peer below the protocol
+//! level of the log has no session.
 //!
 //! This module only transports messages. The replica interprets peer frames, and a [`RequestHandler`] serves
 //! client requests.
@@ -13,6 +14,7 @@ mod bulk;
 mod client_connection;
 mod context;
 pub(crate) mod dial;
+mod fence;
 mod peers;
 mod send_queue;
 mod session;
@@ -36,6 +38,7 @@ use quipu_client::transport::tls::TlsIdentity;
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{NetworkId, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_ledger::governance::Level;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -159,13 +162,17 @@ pub trait RequestHandler: Send + Sync + 'static {
     /// Handles any request other than a submission. The future is dropped if the client disconnects.
     fn call(&self, caller: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>>;
 
-    /// Handles a request of `quipu-client/2`. By default the response is *busy*, so the client tries another node.
+    /// Handles a request of `quipu-client/2`. By default, a request for sync data is passed to [`Self::call`], and the
+    /// response to any other is *busy*, so the client tries another node.
     fn call_extended(
         &self,
-        _caller: PublicKey,
-        _call: ExtendedRequestBody,
+        caller: PublicKey,
+        call: ExtendedRequestBody,
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(std::future::ready(ResponseBody::Unavailable(Unavailable::Busy)))
+        match call {
+            ExtendedRequestBody::Supply { request, .. } => self.call(caller, RequestBody::Supply(request)),
+            _ => Box::pin(std::future::ready(ResponseBody::Unavailable(Unavailable::Busy))),
+        }
     }
 }
 
@@ -217,6 +224,19 @@ impl Network {
         peer_events: mpsc::Sender<PeerEvent>,
         handler: Arc<dyn RequestHandler>,
     ) -> Result<Self, NetworkError> {
+        let peers = Peers::new(Level::INITIAL);
+        Self::start_with(peers, settings, key, directory, peer_events, handler)
+    }
+
+    /// Like [`Self::start`], with an empty table of sessions whose fence is in place before the first connection.
+    pub(crate) fn start_with(
+        peers: Peers,
+        settings: NetworkSettings,
+        key: &SecretKey,
+        directory: watch::Receiver<Arc<ConnectionDirectory>>,
+        peer_events: mpsc::Sender<PeerEvent>,
+        handler: Arc<dyn RequestHandler>,
+    ) -> Result<Self, NetworkError> {
         let identity = TlsIdentity::new(key).map_err(|error| NetworkError::Key(error.to_string()))?;
         let endpoint = listen(&settings, key, &identity)?;
         let listen_error = |source| NetworkError::Listen {
@@ -226,7 +246,6 @@ impl Network {
         let address = endpoint.local_addr().map_err(listen_error)?;
         let (closing, closed) = watch::channel(None);
         let (alive, tasks_exited) = mpsc::channel(1);
-        let peers = Peers::new();
         let clients = Arc::<ClientConnections>::default();
         let outgoing = Arc::<OutgoingSockets>::default();
         let drain_timeout = settings.drain_timeout;

@@ -2,4 +2,5 @@
 
 pub mod block;
 pub mod peer;
+pub mod peer_extension;
 pub mod responder;

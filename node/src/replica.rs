@@ -18,6 +18,7 @@ mod execution;
 mod execution_quorum;
 mod follower;
 mod forwarding;
+mod levels;
 mod pending;
 mod proposer;
 mod read_index;
@@ -25,6 +26,7 @@ mod reconfiguration;
 mod result_mismatch;
 mod time;
 mod tips;
+mod upgrades;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter;
@@ -37,6 +39,7 @@ use quipu_consensus::output::{Output, RoleChange};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::rules::ChainTip;
 
 use self::certificates::CertificateCollector;
@@ -44,11 +47,13 @@ use self::clock_skew::ClockTracker;
 pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
 use self::execution_quorum::ExecutionQuorum;
 use self::follower::DeferredAppends;
+use self::levels::LogGovernance;
 use self::pending::PendingTransactions;
 use self::proposer::ProposerState;
 use self::read_index::LinearizableReads;
 use self::result_mismatch::MismatchedBranch;
 use self::tips::ChainTips;
+use self::upgrades::HeldUpgrades;
 #[doc(hidden)]
 pub use crate::compat::in_replica::*;
 use crate::config::Timing;
@@ -102,10 +107,13 @@ pub struct Replica {
     engine_inputs: VecDeque<Input<ChainBlock>>,
     /// The current session with each connected peer.
     sessions: BTreeMap<Slot, SessionId>,
+    /// The highest level that each peer implements, and the latest session on which it reported that.
+    peer_levels: BTreeMap<Slot, (SessionId, Level)>,
     role: Role,
     leader: Option<Slot>,
     /// The appended chain. It follows the log writes that the engine requests.
     chain: ChainTips,
+    governance: LogGovernance,
     /// The last committed block. Only the engine advances it.
     committed: BlockId,
     /// The last height dispatched for execution. Invariant: `executed <= dispatched <= min(committed, durable)`.
@@ -124,6 +132,7 @@ pub struct Replica {
     /// Recently rejected blocks whose execution commitment differs from the local one, if any.
     mismatched: Option<MismatchedBranch>,
     mempool: Mempool,
+    held_upgrades: HeldUpgrades,
     proposer: ProposerState,
     certificates: CertificateCollector,
     /// The heights of the membership blocks in force at the commit point and at the tip, as last published.
@@ -154,6 +163,7 @@ impl Replica {
         let status = engine.status();
         let execution_quorum = ExecutionQuorum::new(executed);
         let network = base.network();
+        let governance = Governance::genesis(base.membership());
         let mut chain = ChainTips::new(base);
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
         above
@@ -170,7 +180,9 @@ impl Replica {
             engine,
             engine_inputs: VecDeque::new(),
             sessions: BTreeMap::new(),
+            peer_levels: BTreeMap::new(),
             chain,
+            governance: LogGovernance::new(governance.clone()),
             unsynced: 0,
             execution_quorum,
             executed_time,
@@ -181,6 +193,7 @@ impl Replica {
             deferred: DeferredAppends::default(),
             mismatched: None,
             mempool: Mempool::new(MEMPOOL_CAPACITY),
+            held_upgrades: HeldUpgrades::new(),
             proposer: ProposerState::new(last_transactions),
             certificates: CertificateCollector::new(certificate),
             published_membership: None,
@@ -190,6 +203,7 @@ impl Replica {
             reads: LinearizableReads::default(),
             stopping: false,
         }
+        .with_governance(governance)
     }
 
     /// Scales the replica's own timeouts to the election timeout that its engine was given.
@@ -346,6 +360,7 @@ impl Replica {
         self.clocks.observe(context.now, context.wall, self.executed_time);
         self.count_own_signature(context, out);
         self.finish_change(context, out);
+        self.review_held_upgrades(context.now, out);
         self.propose_due_blocks(context, out);
         self.publish_membership(out);
         self.dispatch_execution(out);
@@ -480,6 +495,7 @@ impl Replica {
         }
         if previous_role == Role::Leader && self.role != Role::Leader {
             self.mempool.clear();
+            self.held_upgrades.clear();
             self.proposer.stop();
         }
         self.waiting.resend_all();

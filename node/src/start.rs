@@ -278,6 +278,7 @@ async fn start_and_serve(
         message,
     };
     let from_store = |error: StoreError| store_error(error.to_string());
+    health.set_opened_format(store.format_version().map_err(from_store)?);
     let starts = store.starts().map_err(from_store)?;
     let mut watermark = LoadedWatermark::read(prepared, starts)?;
     repair_genesis_block(prepared, &store).map_err(from_store)?;

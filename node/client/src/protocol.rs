@@ -179,6 +179,7 @@ pub enum RequestBody {
         id: [u8; 16],
     },
     /// Requests data for state sync or backfill. Only nodes of the network may send this, except for headers.
+    /// After an upgrade of the chain, anything but headers needs [`ExtendedRequestBody::Supply`].
     Supply(SyncRequest),
     /// Requests a receipt, which proves offline that a transaction is in the chain and what its outcome was. The
     /// response is [`ResponseBody::Proof`], [`ResponseBody::NotCertified`] or [`ResponseBody::NotFound`].
@@ -296,7 +297,8 @@ pub enum ResponseBody {
         /// The height of the block in which the change began.
         begun: Height,
     },
-    /// Response to `Change`: the leader rejected the change, and nothing was changed.
+    /// Response to `Change`: the leader rejected the change, and nothing was changed. Response to `Submit` of an
+    /// upgrade: the leader has not put it into a block, because of the nodes that [`ChangeRejection::Invalid`] names.
     Refused(ChangeRejection),
     /// Response to `Transfer`: the leader is attempting the transfer, which can still fail.
     Transferring,

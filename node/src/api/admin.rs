@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `GET /livez` | 200, or 503 with the failing check if the node should be restarted |
 //! | `GET /readyz` | 200, or 503 with the failing check if clients should use another node |
-//! | `GET /version` | The program's version and store format |
+//! | `GET /version` | The program's version, the store's format and the protocol levels |
 //! | `GET /metrics` | The metrics in [`metrics::CATALOGUE`], as OpenMetrics text |
 //! | `GET`, `PUT /log` | The log filter. Changing it requires a token or a local connection |
 //!
@@ -25,7 +25,8 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use quipu_ledger::store::schema::FORMAT_VERSION;
+use quipu_crypto::id::Height;
+use quipu_ledger::governance::Level;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -177,11 +178,15 @@ fn json_response(status: StatusCode, body: &Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
-async fn version() -> Response {
+async fn version(State(state): State<AdminState>) -> Response {
+    let running = state.health.running();
     let version = json!({
         "program": "quipu-node",
         "version": env!("CARGO_PKG_VERSION"),
-        "store_format": FORMAT_VERSION,
+        "store_format": state.health.store_format(),
+        "chain_level": running.map(|node| node.chain_level().0),
+        "required_level": running.map(|node| node.store.level_at(Height::MAX).0),
+        "highest_level": Level::HIGHEST.0,
     });
     json_response(StatusCode::OK, &version)
 }

@@ -6,6 +6,7 @@
 mod extended;
 mod proofs;
 mod scans;
+mod sync;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -17,13 +18,13 @@ use crossbeam_channel::Sender;
 use quipu_client::protocol::metrics::ProcessUsage;
 use quipu_client::protocol::{
     ChangeRejection, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
-    NODE_METRICS_VERSION, NodeMetrics, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable, VersionEntry,
+    NODE_METRICS_VERSION, NodeMetrics, RequestBody, ResponseBody, Unavailable, VersionEntry,
 };
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::limits::BLOCK_BATCH_BYTES;
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::prover::ReceiptOptions;
@@ -87,17 +88,20 @@ impl RequestHandler for ClientService {
                 Box::pin(std::future::ready(response))
             }
             RequestBody::Backup { id } => Box::pin(self.backups.answer(caller, id)),
-            RequestBody::Supply(sync_request) => Box::pin(self.on_sync_request(caller, sync_request)),
+            RequestBody::Supply(sync_request) => Box::pin(self.on_sync_request(caller, Level::INITIAL, sync_request)),
             request => Box::pin(self.handle_request(request)),
         }
     }
 
     fn call_extended(
         &self,
-        _: PublicKey,
+        caller: PublicKey,
         request: ExtendedRequestBody,
     ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(self.handle_extended_request(request))
+        match request {
+            ExtendedRequestBody::Supply { level, request } => Box::pin(self.on_sync_request(caller, level, request)),
+            request => Box::pin(self.handle_extended_request(request)),
+        }
     }
 }
 
@@ -198,28 +202,6 @@ impl ClientService {
             RequestBody::Change { request } => self.on_change_request(request).await,
             RequestBody::Status => ResponseBody::Status(Box::new(self.status.get())),
             RequestBody::Measures => ResponseBody::Measures(Box::new(self.node_metrics())),
-        }
-    }
-
-    /// Serves state-sync data. That is expensive, so only nodes may request it. Any client may request headers, with
-    /// which it can check what the network has committed.
-    async fn on_sync_request(&self, caller: PublicKey, request: SyncRequest) -> ResponseBody {
-        let membership = self.members.now();
-        let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
-        if !matches!(request, SyncRequest::Headers { .. }) && !nodes.any(|node| node.key == caller) {
-            return ResponseBody::Unavailable(Unavailable::NotANode);
-        }
-        match request {
-            SyncRequest::Image => self.images.answer(None).await,
-            SyncRequest::Chunk { hash } => self.images.answer(Some(hash)).await,
-            SyncRequest::Headers { first } => self.serve_from_store(|| {
-                let headers = self.store.header_run(first)?;
-                Ok(ResponseBody::Supply(SyncResponse::Headers(headers.map(Box::new))))
-            }),
-            SyncRequest::Blocks { first, last } => self.serve_from_store(|| {
-                let blocks = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
-                Ok(ResponseBody::Supply(SyncResponse::Blocks(blocks)))
-            }),
         }
     }
 

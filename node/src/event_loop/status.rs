@@ -38,6 +38,7 @@ impl EventLoop {
                 tracing::info!(ahead_ms, "the clock agrees with the peers' clocks again");
             }
         }
+        self.handles.status.set_peer_levels(self.handles.peers.levels());
         let executed = self.replica.executed();
         let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
         let certified = self.replica.certified();

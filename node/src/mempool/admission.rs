@@ -223,7 +223,7 @@ impl AdmissionRules<'_> {
                 now,
             }));
         }
-        let latest = TimeMs(now.get().saturating_add(self.membership.parameters.max_lifetime_ms));
+        let latest = self.membership.parameters.end_of_lifetime(now);
         if body.expires_at > latest {
             return Err(reject(Rejection::ExpiryTooFar {
                 expires_at: body.expires_at,

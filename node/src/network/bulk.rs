@@ -40,7 +40,7 @@ pub(crate) async fn maintain(
     address: PeerAddress,
 ) -> CloseWith {
     loop {
-        if let Ok(connection) = connect(&context, &address, BULK_ALPN).await {
+        if let Ok(connection) = connect(&context, &address, &[BULK_ALPN]).await {
             match timeout(
                 context.settings.handshake_timeout,
                 handshake_outgoing(&context, &session, &connection),
@@ -79,6 +79,7 @@ async fn handshake_outgoing(
 
 /// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
 pub(crate) async fn handshake_incoming(context: &NetworkContext, slot: Slot, connection: &quinn::Connection) {
+    // A fenced peer has no session, so no tag would match.
     let attach = async {
         let (reader, tag) = receive_tag(context, slot, connection).await?;
         let session = context.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;

@@ -23,6 +23,7 @@ use super::PeerAddress;
 use super::context::NetworkContext;
 use super::session::{self, RemotePeer};
 use crate::protocol::peer::PEER_ALPN;
+use crate::protocol::peer_extension::PEER_ALPN_2;
 
 /// Minimum timeout of a dial. QUIC retransmits the first packet after 60 ms, 180 ms and 420 ms.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -83,7 +84,7 @@ async fn maintain_session(context: Arc<NetworkContext>, slot: Slot) {
             _ = context.closed() => return,
         };
         let dialled = tokio::select! {
-            dialled = connect(&context, &peer, PEER_ALPN) => dialled,
+            dialled = connect(&context, &peer, &[PEER_ALPN_2, PEER_ALPN]) => dialled,
             _ = context.closed() => return,
         };
         let address = peer.address.clone();
@@ -168,12 +169,12 @@ async fn wait_for_address(context: &NetworkContext, slot: Slot, attempt: usize) 
 pub(crate) async fn connect(
     context: &NetworkContext,
     peer: &PeerAddress,
-    alpn: &[u8],
+    alpns: &[&[u8]],
 ) -> Result<quinn::Connection, DialError> {
     let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
     let limit = DIAL_TIMEOUT.max(context.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
-        let result = timeout(limit, handshake(context, address, peer.key, alpn)).await;
+        let result = timeout(limit, handshake(context, address, peer.key, alpns)).await;
         result.unwrap_or(Err(DialError::NoResponse))
     };
     first_to_connect(addresses, dial).await.map_err(|errors| {
@@ -190,10 +191,13 @@ async fn handshake(
     context: &NetworkContext,
     address: SocketAddr,
     key: PublicKey,
-    alpn: &[u8],
+    alpns: &[&[u8]],
 ) -> Result<quinn::Connection, DialError> {
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
-    let (crypto, unexpected_key) = context.identity.client(key, alpn).map_err(|error| refused(&error))?;
+    let (crypto, unexpected_key) = context
+        .identity
+        .client_offering(key, alpns)
+        .map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(quic::dial_config(context.timeouts())));
     let local_address = context.endpoint.local_addr().map_err(|error| refused(&error))?;

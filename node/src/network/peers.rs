@@ -1,7 +1,7 @@
 //! The table of peer sessions, with each session's connection and send queues.
 //!
 //! Each slot has at most one session, and session ids only increase. A new connection replaces the peer's previous one,
-//! because a peer dials only when it has no connection.
+//! because a peer dials only when it has no connection. No session is below the level of the [`Fence`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,12 +13,16 @@ use parking_lot::Mutex;
 use quipu_consensus::input::SessionId;
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
+use quipu_ledger::governance::Level;
 use tokio::sync::{mpsc, watch};
 
 use super::backlog::{Backlog, ByteTotals, transmitted};
 use super::bulk::BulkConnection;
+use super::fence::Fence;
 use super::send_queue::SendQueue;
 use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
+use crate::protocol::peer_extension::ExtendedPeerFrame;
+use crate::queue::drop_oldest::DropOldestQueue;
 
 /// Capacity of a session's control queue, in bytes.
 const CONTROL_QUEUE: usize = 16 * 1024 * 1024;
@@ -26,6 +30,8 @@ const CONTROL_QUEUE: usize = 16 * 1024 * 1024;
 const LOG_QUEUE: usize = 32 * 1024 * 1024;
 /// Capacity of a session's bulk queue, in bytes.
 const BULK_QUEUE: usize = 16 * 1024 * 1024;
+/// The number of extended frames that may wait for the event loop.
+const EXTENDED_FRAME_QUEUE: usize = 256;
 
 const _: () = assert!(CONTROL_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
 const _: () = assert!(BULK_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
@@ -39,6 +45,8 @@ pub(crate) struct PeerSession {
     pub(crate) slot: Slot,
     pub(crate) id: SessionId,
     pub(crate) tag: SessionTag,
+    /// The highest protocol level that the peer implements.
+    pub(crate) level: Level,
     pub(crate) connection: quinn::Connection,
     pub(crate) control: SendQueue,
     pub(crate) log: SendQueue,
@@ -115,17 +123,68 @@ pub struct Peers(Arc<Mutex<Sessions>>);
 struct Sessions {
     current: HashMap<Slot, Arc<PeerSession>>,
     last: SessionId,
+    fence: Fence,
+    /// Received frames that [`super::PeerEvent`] cannot carry, each with its sender and session.
+    extended_frames: DropOldestQueue<(Slot, SessionId, ExtendedPeerFrame)>,
 }
 
 impl Peers {
     /// Creates an empty table. Session ids start at the Unix time in microseconds, so that they differ between runs in
-    /// the logs.
-    pub(crate) fn new() -> Self {
+    /// the logs. Peers below the level `required` are refused.
+    pub(crate) fn new(required: Level) -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(Arc::new(Mutex::new(Sessions {
             current: HashMap::new(),
             last: SessionId(u64::try_from(since.as_micros()).unwrap_or_default()),
+            fence: Fence::new(required),
+            extended_frames: DropOldestQueue::new(EXTENDED_FRAME_QUEUE),
         })))
+    }
+
+    /// Raises or lowers the level that peers must implement. Once this returns, the sessions below it are closed, and
+    /// no frame can be queued on them.
+    pub(crate) fn require_level(&self, required: Level) {
+        let Sessions { current, fence, .. } = &mut *self.0.lock();
+        if fence.required() == required {
+            return;
+        }
+        *fence = Fence::new(required);
+        current.retain(|slot, session| {
+            if let Some(bulk) = &session.backlog.lock().1 {
+                fence.admit(*slot, session.level, bulk);
+            }
+            fence.admit(*slot, session.level, &session.connection)
+        });
+    }
+
+    /// Whether a peer that implements `level` may connect. If not, closes `connection` with the reason.
+    pub(super) fn admit(&self, slot: Slot, level: Level, connection: &quinn::Connection) -> bool {
+        self.0.lock().fence.admit(slot, level, connection)
+    }
+
+    /// The level that the peer has reported on this session, unless the session has ended.
+    pub(crate) fn level(&self, slot: Slot, session: SessionId) -> Option<Level> {
+        let sessions = self.0.lock();
+        let current = sessions.current.get(&slot)?;
+        (current.id == session).then_some(current.level)
+    }
+
+    /// The level of every connected peer, ordered by slot.
+    pub(crate) fn levels(&self) -> Vec<(Slot, Level)> {
+        let sessions = self.0.lock();
+        let levels = sessions.current.values().map(|session| (session.slot, session.level));
+        let mut levels: Vec<_> = levels.collect();
+        levels.sort_unstable();
+        levels
+    }
+
+    pub(super) fn push_extended_frame(&self, session: &PeerSession, frame: ExtendedPeerFrame) {
+        self.0.lock().extended_frames.push((session.slot, session.id, frame));
+    }
+
+    /// Removes and returns the extended frames that have arrived. They are not ordered with other frames.
+    pub(crate) fn take_extended_frames(&self) -> Vec<(Slot, SessionId, ExtendedPeerFrame)> {
+        self.0.lock().extended_frames.take().into_iter().collect()
     }
 
     /// Queues an encoded frame ([`crate::protocol::peer::encode_frame`]) on a session. Never blocks.
@@ -154,20 +213,25 @@ impl Peers {
     }
 
     /// Registers a connection as the peer's session. Also returns the session that it replaces, which the caller must
-    /// close and wait for.
+    /// close and wait for. Returns `None` and closes the connection if `level` is too low.
     pub(crate) fn register(
         &self,
         slot: Slot,
+        level: Level,
         tag: SessionTag,
         connection: quinn::Connection,
         bulk_connections: mpsc::Sender<BulkConnection>,
-    ) -> (SessionGuard, Option<Arc<PeerSession>>) {
+    ) -> Option<(SessionGuard, Option<Arc<PeerSession>>)> {
         let mut sessions = self.0.lock();
+        if !sessions.fence.admit(slot, level, &connection) {
+            return None;
+        }
         sessions.last = SessionId(sessions.last.0.saturating_add(1));
         let session = Arc::new(PeerSession {
             slot,
             id: sessions.last,
             tag,
+            level,
             connection,
             control: SendQueue::new(CONTROL_QUEUE),
             log: SendQueue::new(LOG_QUEUE),
@@ -182,7 +246,7 @@ impl Peers {
             peers: self.clone(),
             session,
         };
-        (guard, replaced)
+        Some((guard, replaced))
     }
 
     /// The session to which a bulk connection belongs.

@@ -4,6 +4,8 @@
 //! once the peer's first preamble has been read, because the TLS handshake alone does not show that the peer has
 //! authorised this node. Frames of a stream are reported in order, and never after the session's `Down`. A full event
 //! queue applies backpressure to the streams.
+//!
+//! On `quipu-peer/2`, the session is up only once the peer's level has been read too.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,8 +15,11 @@ use quinn::{RecvStream, SendStream};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::close::close;
 use quipu_client::transport::frame::{FrameBatch, FrameError, FrameReader, framed};
+use quipu_client::transport::tls::negotiated_protocol;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::codec::DecodeError;
+use quipu_ledger::governance::Level;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,6 +30,7 @@ use super::peers::{PeerSession, SessionGuard, SessionTag};
 use super::send_queue::SendQueue;
 use super::{PeerAddress, PeerEvent};
 use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble, decode_frame};
+use crate::protocol::peer_extension::{ExtendedPeerFrame, PEER_ALPN_2};
 
 /// Maximum size of a preamble, in bytes.
 pub(crate) const MAX_PREAMBLE_BYTES: usize = 64;
@@ -49,6 +55,8 @@ struct SessionStreams {
     control: SendStream,
     log: SendStream,
     first: FrameReader<RecvStream>,
+    /// The highest protocol level that the peer implements.
+    level: Level,
 }
 
 /// Runs a session on an authenticated connection until it ends. Returns whether the session came up.
@@ -77,7 +85,12 @@ pub(crate) async fn run(context: &Arc<NetworkContext>, peer: RemotePeer, connect
         return false;
     }
     let (bulk_sender, bulk_connections) = mpsc::channel(1);
-    let (guard, replaced) = context.peers.register(peer.slot, tag, connection.clone(), bulk_sender);
+    let registered = context
+        .peers
+        .register(peer.slot, streams.level, tag, connection.clone(), bulk_sender);
+    let Some((guard, replaced)) = registered else {
+        return false;
+    };
     if let Some(replaced) = replaced {
         close(&replaced.connection, CloseCode::Replaced);
         replaced.ended().await;
@@ -107,7 +120,8 @@ async fn report_and_drive(
             return;
         }
     }
-    tracing::info!(peer = %slot, session = id.0, from = %session.connection.remote_address(), "peer is up");
+    tracing::info!(peer = %slot, session = id.0, from = %session.connection.remote_address(),
+        protocol_level = session.level.0, "peer is up");
     let close_with = drive(context, peer, session, streams, bulk_connections).await;
     if let Some(code) = close_with {
         close(&session.connection, code);
@@ -127,20 +141,40 @@ async fn report_and_drive(
     }
 }
 
-/// Opens this side's streams and reads the other side's first preamble.
+/// Opens this side's streams and reads the other side's first preamble and its level.
 async fn open(
     context: &NetworkContext,
     slot: Slot,
     connection: &quinn::Connection,
 ) -> Result<SessionStreams, CloseWith> {
+    let reports_level = negotiated_protocol(connection).as_deref() == Some(PEER_ALPN_2);
+    // Refuse before the preamble, so that a released node does not take the session for established.
+    if !reports_level && !context.peers.admit(slot, Level::INITIAL, connection) {
+        return Err(None);
+    }
     let preamble = framed(&preamble(context, slot));
-    let control = open_stream(connection, &preamble).await.ok_or(None)?;
+    let mut greeting = preamble.to_vec();
+    if reports_level {
+        greeting.extend_from_slice(&framed(&Level::HIGHEST));
+    }
+    let control = open_stream(connection, &greeting.into()).await.ok_or(None)?;
     // This fails only if the stream is closed, which the next write detects.
     let _ = control.set_priority(1);
     let log = open_stream(connection, &preamble).await.ok_or(None)?;
     let first = connection.accept_uni().await.map_err(|_| None)?;
-    let first = accept(context, slot, first).await?;
-    Ok(SessionStreams { control, log, first })
+    let mut first = accept(context, slot, first).await?;
+    let level = if reports_level {
+        let level = first.next_value().await.map_err(|error| close_code_for(&error))?;
+        level.ok_or(Some(CloseCode::Protocol))?
+    } else {
+        Level::INITIAL
+    };
+    Ok(SessionStreams {
+        control,
+        log,
+        first,
+        level,
+    })
 }
 
 /// The preamble that this node sends at the start of every stream to the peer `to`.
@@ -197,7 +231,9 @@ async fn drive(
     mut bulk_connections: mpsc::Receiver<BulkConnection>,
 ) -> CloseWith {
     let mut main_tasks = JoinSet::new();
-    let SessionStreams { control, log, first } = streams;
+    let SessionStreams {
+        control, log, first, ..
+    } = streams;
     let writer_session = Arc::clone(session);
     main_tasks.spawn(async move { write(control, &writer_session.control).await });
     let writer_session = Arc::clone(session);
@@ -296,12 +332,21 @@ async fn read(
             Ok(None) => return Some(CloseCode::Protocol),
             Err(error) => return close_code_for(&error),
         };
+        let malformed = |error: DecodeError| {
+            tracing::warn!(peer = %session.slot, %error, "peer sent a malformed frame");
+            Some(CloseCode::Protocol)
+        };
+        match ExtendedPeerFrame::decode(&bytes).filter(|_| session.level > Level::INITIAL) {
+            Some(Ok(frame)) => {
+                context.peers.push_extended_frame(&session, frame);
+                continue;
+            }
+            Some(Err(error)) => return malformed(error),
+            None => {}
+        }
         let frame = match decode_frame(&bytes) {
             Ok(frame) => frame,
-            Err(error) => {
-                tracing::warn!(peer = %session.slot, %error, "peer sent a malformed frame");
-                return Some(CloseCode::Protocol);
-            }
+            Err(error) => return malformed(error),
         };
         let event = PeerEvent::Frame {
             from: session.slot,

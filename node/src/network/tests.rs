@@ -3,6 +3,7 @@
 mod accept;
 mod client;
 mod decoders;
+mod levels;
 mod peers;
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //! after a timeout or a change of leader. Its clients get their response when this node executes a block that contains
 //! it.
 //!
-//! Invariant: no client waits forever. Unless it is rejected as busy, it gets either the transaction's result, or an
+//! Invariant: no client waits forever. Unless it is rejected as busy or refused as an upgrade, it gets either the transaction's result, or an
 //! expiry error once an executed block's time has reached the expiry. On an idle network, the leader is asked to
 //! propose such a block.
 
@@ -89,6 +89,7 @@ impl Replica {
         let Some((leader, session)) = self.leader_session() else {
             return;
         };
+        self.withhold_from_old_leader(now, leader, out);
         let mut batch = Vec::new();
         let mut size = 0_usize;
         let mut send = |batch: &mut Vec<_>, size: &mut usize| {

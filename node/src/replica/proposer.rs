@@ -225,11 +225,12 @@ impl Replica {
             let time = self.block_time(context);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
             let (proposer, expiries) = (&self.proposer, time.next()..=latest);
-            let taken = self
+            let mut taken = self
                 .mempool
                 .take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| {
                     proposer.in_chain(id)
                 });
+            self.hold_blocked_upgrades(context.now, time, &mut taken);
             if taken.is_empty() && !self.is_empty_block_due(context) {
                 return;
             }

@@ -81,12 +81,14 @@ impl Replica {
                     self.proposer.on_truncate(*from);
                     self.certificates.on_truncate();
                     self.chain.truncate(*from);
+                    self.governance.on_truncate(*from);
                 }
                 LogOperation::Append(blocks) => {
                     for block in blocks {
                         if let Some(tip) = block.tip() {
                             self.chain.push(Arc::clone(tip));
                         }
+                        self.governance.on_append(block);
                         certificate = block.block().body().certificate.as_ref().or(certificate);
                         if !block.block().transactions().is_empty() {
                             self.proposer.record_transactions_at(block.block().header().height);

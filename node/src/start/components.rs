@@ -11,7 +11,9 @@ use quipu_client::protocol::{ClockStatus, CloseCode, DiskStatus, NodeStatus};
 use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::governance::Governance;
 use quipu_ledger::membership::Node;
+use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{Executor, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -83,6 +85,7 @@ impl Components {
         };
         let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
             .with_contacts(&prepared.config.contacts);
+        let governance = committed_governance(&store, &startup.base);
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
@@ -106,6 +109,7 @@ impl Components {
             slot: node.slot,
             key: keys.in_use(),
             directory: publisher.directory(),
+            peers: fenced_peers(&shared.store),
         };
         let service = shared.client_service(prepared, keys.in_use(), &ingress, &events);
         let network = listener.start(prepared, peer_events, Arc::clone(&service))?;
@@ -142,7 +146,10 @@ impl Components {
             (network.peers(), publisher),
         );
         let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing);
-        let loop_exit = spawn_loop(EventLoop::new(replica, clock, loop_handles), inbox);
+        let loop_exit = spawn_loop(
+            EventLoop::new(replica.with_governance(governance), clock, loop_handles),
+            inbox,
+        );
         Ok(Self {
             network,
             http,
@@ -190,6 +197,18 @@ impl Components {
     }
 }
 
+/// The governance after the committed block `base`. A corrupt old membership block must not prevent the start, because
+/// only a running node repairs it. The chain is then at level 0, and is assumed to be upgradable.
+fn committed_governance(store: &Store, base: &ChainTip) -> Governance {
+    let stored = store.governance_in_log(base.id().height);
+    stored.unwrap_or_else(|_| Governance::genesis(base.membership()))
+}
+
+/// An empty table of sessions, which refuses the peers that could not follow the log in `store`.
+pub(super) fn fenced_peers(store: &Store) -> Peers {
+    Peers::new(store.level_at(Height::MAX))
+}
+
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(event_loop: EventLoop, inbox: Inbox) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (sender, receiver) = oneshot::channel();
@@ -202,6 +221,7 @@ struct ListenerIdentity<'a> {
     slot: Slot,
     key: &'a SecretKey,
     directory: watch::Receiver<Arc<ConnectionDirectory>>,
+    peers: Peers,
 }
 
 impl ListenerIdentity<'_> {
@@ -216,7 +236,7 @@ impl ListenerIdentity<'_> {
             max_clients: prepared.config.max_clients,
             ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
         };
-        Network::start(settings, self.key, self.directory, peer_events, service)
+        Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service)
     }
 }
 

@@ -57,8 +57,8 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Runs state sync if it is needed. Returns the store to start with: `store`, or the one built from a snapshot.
 ///
 /// # Errors
-/// If the certified chain conflicts with a block that this node has committed, or the node's own store, socket or sync
-/// thread fails.
+/// If the certified chain conflicts with a block that this node has committed or needs a later version of the program,
+/// or if the node's own store, socket or sync thread fails.
 pub(super) async fn run(
     prepared: &PreparedNode,
     node_identity: &NodeIdentity,
@@ -77,7 +77,7 @@ pub(super) async fn run(
     let stored = identity::membership_at(&store, store.tip().height).map_err(|error| store_error(error.to_string()))?;
     let latest = node_identity.peer_membership.as_ref().unwrap_or(&stored);
     let status = Arc::new(syncing_service::joining_status(prepared, node_identity, &store));
-    let listener = syncing_service::serve_status(prepared, node_identity, &stored, Arc::clone(&status))?;
+    let listener = syncing_service::serve_status(prepared, node_identity, &stored, &store, Arc::clone(&status))?;
     let stop = StopOnDrop(Arc::default());
     let job = StateSyncJob {
         dir: dir.clone(),
@@ -121,6 +121,7 @@ pub(super) async fn run(
             let message = error.to_string();
             return Err(StartError::Store { data, message });
         }
+        Err(error) if error.is_upgrade_needed() => return Err(StartError::Halted(error.to_string())),
         // The node's own store is intact. Delete the failed download, which may have filled the disk.
         Err(error) => {
             tracing::error!(%error, "state sync failed; catching up by replication instead");
@@ -309,8 +310,13 @@ impl StateSyncJob {
             }
             if needed == NextFetch::Nothing {
                 let workers = ExecutionPool::new(self.threads)?;
-                download = match download.assemble(local_store, &self.store_options, workers)? {
+                let fetch_block = &mut |height| peers.copies_of_block(height);
+                download = match download.assemble_with(local_store, &self.store_options, workers, fetch_block)? {
                     RestoreOutcome::Whole(download) => return Ok(Some(download)),
+                    RestoreOutcome::Deceived(download, signed, InvalidSyncData::Block { height }) => {
+                        peers.skip_for_unverifiable_upgrade(signed.signer, height);
+                        download
+                    }
                     RestoreOutcome::Deceived(download, signed, invalid) => {
                         peers.ban_for_invalid_data(&invalid, signed.signer);
                         if matches!(invalid, InvalidSyncData::State(_)) {

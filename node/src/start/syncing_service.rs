@@ -5,22 +5,32 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus, RequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{
+    ClockStatus, DiskStatus, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, NodeStatus, RequestBody,
+    ResponseBody, Unavailable,
+};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::governance::Level;
 use quipu_ledger::store::Store;
 use tokio::sync::mpsc;
 
 use super::PreparedNode;
+use super::components::fenced_peers;
 use super::identity::NodeIdentity;
 use crate::limits::PEER_QUEUE;
 use crate::membership::{LocalNodeKeys, MembershipAt, MembershipPublisher};
-use crate::network::{Network, NetworkError, NetworkSettings, RequestHandler};
+use crate::network::{Network, NetworkError, NetworkSettings, Peers, RequestHandler};
 use crate::protocol::responder::Responder;
 use crate::telemetry::status::SharedStatus;
 
-/// Responds to status requests, and to all others with "no leader".
-struct StatusOnlyHandler(Arc<SharedStatus>);
+/// Responds to requests for the status and the levels, and to all others with "no leader".
+struct StatusOnlyHandler {
+    status: Arc<SharedStatus>,
+    /// The level of the state that the node had before the sync.
+    level: Level,
+    peers: Peers,
+}
 
 impl RequestHandler for StatusOnlyHandler {
     fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
@@ -29,7 +39,21 @@ impl RequestHandler for StatusOnlyHandler {
 
     fn call(&self, _: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
         let response = match call {
-            RequestBody::Status => ResponseBody::Status(Box::new(self.0.get())),
+            RequestBody::Status => ResponseBody::Status(Box::new(self.status.get())),
+            _ => ResponseBody::Unavailable(Unavailable::NoLeader),
+        };
+        Box::pin(ready(response))
+    }
+
+    fn call_extended(
+        &self,
+        _: PublicKey,
+        call: ExtendedRequestBody,
+    ) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        let response = match call {
+            ExtendedRequestBody::Levels => {
+                ExtendedResponseBody::Levels(NodeLevels::new(self.level, self.peers.levels())).to_response()
+            }
             _ => ResponseBody::Unavailable(Unavailable::NoLeader),
         };
         Box::pin(ready(response))
@@ -66,6 +90,7 @@ pub(super) fn serve_status(
     prepared: &PreparedNode,
     identity: &NodeIdentity,
     local_membership: &MembershipAt,
+    store: &Store,
     status: Arc<SharedStatus>,
 ) -> Result<Network, NetworkError> {
     let NodeIdentity {
@@ -83,6 +108,11 @@ pub(super) fn serve_status(
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
     let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while discarded.recv().await.is_some() {} });
-    let handler = Arc::new(StatusOnlyHandler(status));
-    Network::start(settings, keys.in_use(), publisher.directory(), events, handler)
+    let peers = fenced_peers(store);
+    let handler = Arc::new(StatusOnlyHandler {
+        level: store.level_at(status.get().executed.height),
+        status,
+        peers: peers.clone(),
+    });
+    Network::start_with(peers, settings, keys.in_use(), publisher.directory(), events, handler)
 }

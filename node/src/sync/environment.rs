@@ -5,10 +5,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::governance::Level;
 use quipu_ledger::snapshot::SnapshotDownload;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
@@ -105,7 +106,7 @@ async fn call_with_progress_timeout(
     request: RequestBody,
     period: Duration,
 ) -> Option<Result<ResponseBody, ClientError>> {
-    let mut response = std::pin::pin!(client.call_node(node, request, period.saturating_mul(MAX_PERIODS)));
+    let mut response = std::pin::pin!(call(&client, node, request, period.saturating_mul(MAX_PERIODS)));
     loop {
         let before = client.received_bytes(node);
         if let Ok(response) = tokio::time::timeout(period, &mut response).await {
@@ -115,4 +116,24 @@ async fn call_with_progress_timeout(
             return None;
         }
     }
+}
+
+/// Sends a request. One for sync data states this program's level, unless the peer is too old to understand that.
+async fn call(
+    client: &Client,
+    node: Slot,
+    request: RequestBody,
+    timeout: Duration,
+) -> Result<ResponseBody, ClientError> {
+    if let RequestBody::Supply(request) = request.clone() {
+        let level = Level::HIGHEST;
+        match client
+            .call_extended(ExtendedRequestBody::Supply { level, request }, Some(node), timeout)
+            .await
+        {
+            Err(ClientError::Protocol { .. }) => {}
+            response => return response,
+        }
+    }
+    client.call_node(node, request, timeout).await
 }

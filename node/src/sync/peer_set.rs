@@ -46,8 +46,10 @@ pub struct SyncPeers<O = NetworkEnvironment> {
     not_ready_since: Option<Instant>,
     /// The time spent waiting for the current peer, and the bytes received from it, in this throughput window.
     throughput: (Duration, usize),
-    /// The keys of the banned peers.
+    /// The keys of the banned peers, and of those that are skipped without blame.
     banned: BTreeSet<PublicKey>,
+    /// The peers whose refusal has been logged.
+    refused_by: BTreeSet<Slot>,
 }
 
 impl SyncPeers {
@@ -84,6 +86,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             not_ready_since: None,
             throughput: (Duration::ZERO, 0),
             banned: BTreeSet::new(),
+            refused_by: BTreeSet::new(),
         }
     }
 
@@ -181,6 +184,18 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 self.record_response(now.saturating_duration_since(start), data.length());
                 Some(data)
             }
+            // This is only the peer's word, so the node goes on trying.
+            Some(ResponseBody::Unavailable(Unavailable::Invalid(reason))) => {
+                if self.refused_by.insert(peer.slot) {
+                    tracing::warn!(
+                        peer = peer.name,
+                        ?reason,
+                        "peer refuses to supply data; trying the next peer"
+                    );
+                }
+                self.next_peer();
+                None
+            }
             other => {
                 tracing::debug!(peer = peer.name, ?other, "sync request failed; trying the next peer");
                 self.next_peer();
@@ -212,6 +227,19 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 None
             }
         }
+    }
+
+    /// Asks every peer for the block at `height`, and returns what they send, unverified.
+    pub(crate) fn copies_of_block(&self, height: Height) -> Vec<BackfillBlock> {
+        let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
+        let (first, last) = (height, height);
+        let request = RequestBody::Supply(SyncRequest::Blocks { first, last });
+        let responses = self.environment.ask(&slots, &request, SYNC_REQUEST_TIMEOUT);
+        let copy = |response| match response? {
+            ResponseBody::Supply(SyncResponse::Blocks(blocks)) => blocks.into_iter().next(),
+            _ => None,
+        };
+        responses.into_iter().filter_map(copy).collect()
     }
 
     /// The key of the current peer, which receives the next request. `None` if all peers are banned.
@@ -258,6 +286,15 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             reason,
             "peer's snapshot is unusable; banned, trying the next peer"
         );
+        self.banned.insert(signer);
+    }
+
+    /// Stops asking `signer` in this sync, because its snapshot claims an upgrade in the block at `height` that this
+    /// program can neither execute nor disprove. The peer may well be honest.
+    pub(crate) fn skip_for_unverifiable_upgrade(&mut self, signer: PublicKey, height: Height) {
+        let node = self.name(&signer);
+        tracing::warn!(node, %height, "peer's snapshot is of a later protocol level, and no peer has the block that \
+            would prove it; this program may need an upgrade; trying the next peer");
         self.banned.insert(signer);
     }
 

@@ -10,6 +10,7 @@ use quipu_client::protocol::NodeStatus;
 use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_ledger::block::Block;
+use quipu_ledger::governance::Level;
 use quipu_ledger::result::{Outcome, TransactionResult};
 use tokio::sync::watch;
 
@@ -36,6 +37,8 @@ pub struct SharedStatus {
     applied: AtomicU64,
     failed: AtomicU64,
     leader_changes: AtomicU64,
+    /// The highest protocol level of each connected peer, ordered by slot.
+    peer_levels: Mutex<Vec<(Slot, Level)>>,
 }
 
 impl SharedStatus {
@@ -56,7 +59,17 @@ impl SharedStatus {
             applied: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
+            peer_levels: Mutex::default(),
         }
+    }
+
+    pub(crate) fn set_peer_levels(&self, levels: Vec<(Slot, Level)>) {
+        *self.peer_levels.lock() = levels;
+    }
+
+    /// The highest protocol level of each connected peer, ordered by slot.
+    pub(crate) fn peer_levels(&self) -> Vec<(Slot, Level)> {
+        self.peer_levels.lock().clone()
     }
 
     /// Records that the event loop is alive. Called at every tick.

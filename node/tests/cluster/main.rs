@@ -22,6 +22,7 @@ mod waiting;
 // Tests.
 mod disk;
 mod http;
+mod levels;
 mod liar;
 mod network_faults;
 mod operations;

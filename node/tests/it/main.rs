@@ -23,3 +23,4 @@ mod equivocation;
 mod released_paths;
 mod replica_cluster;
 mod simulation;
+mod upgrades;

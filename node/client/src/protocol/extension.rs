@@ -9,13 +9,14 @@
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::Account;
 use quipu_ledger::codec::{self, DecodeError};
+use quipu_ledger::governance::Level;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Name;
 use quipu_ledger::range::KeyRange;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody};
+use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody, SyncRequest};
 
 /// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
@@ -66,6 +67,14 @@ pub enum ExtendedRequestBody {
         limit: u32,
         /// The consistency level.
         consistency: Consistency,
+    },
+    /// Like [`RequestBody::Supply`] and with the same responses, but states the caller's level. A node supplies
+    /// snapshots and blocks only to callers that implement the level of its log.
+    Supply {
+        /// The highest protocol level that the caller implements.
+        level: Level,
+        /// The data that the caller wants.
+        request: SyncRequest,
     },
 }
 

@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use quipu_client::protocol::NodeStatus;
+use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::Store;
+use quipu_ledger::store::schema::FORMAT_VERSION;
 use tokio::sync::{Mutex, oneshot};
 
 use crate::inbox::LoopEvent;
@@ -55,6 +57,14 @@ pub struct NodeHandles {
     pub events: Sender<LoopEvent>,
 }
 
+impl NodeHandles {
+    /// The chain's protocol level after the last executed block.
+    pub(super) fn chain_level(&self) -> Level {
+        let executed = *self.status.watch_executed().borrow();
+        self.store.level_at(executed)
+    }
+}
+
 /// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
@@ -80,6 +90,8 @@ pub struct Health(Arc<HealthInner>);
 struct HealthInner {
     /// Unset while the node is starting.
     running: OnceLock<NodeHandles>,
+    /// The format that the store had when it was opened.
+    opened_format: OnceLock<u32>,
     /// The time and result of the last lag check.
     last_lag_check: Mutex<Option<(Instant, Result<(), FailedCheck>)>>,
 }
@@ -88,6 +100,19 @@ impl Health {
     /// Marks startup as complete. Later calls have no effect.
     pub fn set_running(&self, handles: NodeHandles) {
         let _first = self.0.running.set(handles);
+    }
+
+    /// Records the store's format for the time until the node is active, which may be hours during state sync.
+    pub(crate) fn set_opened_format(&self, format: u32) {
+        let _first = self.0.opened_format.set(format);
+    }
+
+    /// The version of the store's format. Until the store is open, it is that of a new store.
+    pub(super) fn store_format(&self) -> u32 {
+        let current = self.running().and_then(|running| running.store.format_version().ok());
+        current
+            .or(self.0.opened_format.get().copied())
+            .unwrap_or(FORMAT_VERSION)
     }
 
     /// The node's handles, or `None` while it is starting.

@@ -76,8 +76,8 @@ impl ClientService {
     }
 
     fn levels(&self) -> Result<ResponseBody, StoreError> {
-        let chain = self.store.view()?.governance()?.level();
-        Ok(ExtendedResponseBody::Levels(NodeLevels::new(chain, Vec::new())).to_response())
+        let chain = self.store.level_at(self.store.view()?.height());
+        Ok(ExtendedResponseBody::Levels(NodeLevels::new(chain, self.status.peer_levels())).to_response())
     }
 
     fn detail(&self, version: Version) -> Result<ResponseBody, StoreError> {

@@ -53,7 +53,7 @@ fn get(address: SocketAddr, path: &str) -> Told {
 }
 
 /// Asks again until the answer has this status and holds this text.
-fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
+pub(crate) fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
     let begun = Instant::now();
     loop {
         let told = exchange(address, question(path).as_bytes());
@@ -72,7 +72,7 @@ fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
 }
 
 /// A network whose nodes tell operators of themselves, and where.
-fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
+pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
     let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
     let next = std::cell::Cell::new(0);
     let tune = |config: &mut ConfigFile| {

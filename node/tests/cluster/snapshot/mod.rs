@@ -98,7 +98,7 @@ async fn grow(network: &Processes, client: &Client) {
 }
 
 /// Has the network take a node in, as one that listens; gives its slot.
-async fn add(client: &Client, file: &NodeFile) -> Slot {
+pub(crate) async fn add(client: &Client, file: &NodeFile) -> Slot {
     let begin = Instant::now();
     loop {
         let Ok(ResponseBody::Block { block: Some(bytes), .. }) = client.call(RequestBody::Membership, WAIT).await
@@ -136,7 +136,7 @@ async fn add(client: &Client, file: &NodeFile) -> Slot {
 }
 
 /// A client of one node.
-fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Client {
+pub(crate) fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Client {
     let endpoint = Endpoint {
         slot,
         name: file.name.clone(),
@@ -168,7 +168,13 @@ async fn call_with_leader(client: &Client, slot: Slot, call: &RequestBody) -> Re
     }
 }
 
-async fn until(network: &Processes, client: &Client, slot: Slot, what: &str, wanted: impl Fn(&NodeStatus) -> bool) {
+pub(crate) async fn until(
+    network: &Processes,
+    client: &Client,
+    slot: Slot,
+    what: &str,
+    wanted: impl Fn(&NodeStatus) -> bool,
+) {
     let begin = Instant::now();
     loop {
         let found = status(client, slot).await;

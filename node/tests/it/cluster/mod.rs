@@ -2,11 +2,12 @@
 
 mod change;
 mod look;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_client::protocol::{ChangeRejection, Rejection, TransactionStatus};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::{Append, Message};
 use quipu_consensus::output::LogOperation;
@@ -17,6 +18,7 @@ use quipu_genesis::Genesis;
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header, Items};
 use quipu_ledger::codec;
 use quipu_ledger::evidence::VerifiedEvidence;
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
@@ -32,6 +34,7 @@ use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
 use quipu_node::membership::keyring::Keyring;
 use quipu_node::protocol::block::ChainBlock;
 use quipu_node::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, TransactionBytes};
+use quipu_node::protocol::peer_extension::ExtendedPeerFrame;
 use quipu_node::replica::{Action, Event, ExecutedBlock, Origin, Replica, StepContext, Ticket};
 use quipu_node::start::load;
 use quipu_node::storage::corruption::CorruptionReporter;
@@ -118,6 +121,12 @@ pub(crate) struct Cluster {
     pub(crate) clocks_ahead: BTreeMap<usize, i64>,
     /// How every node treats forwarded transactions.
     pub(crate) doors: Doors,
+    /// The level that a node reports from its next start on, if it is not that of this program.
+    pub(crate) levels: BTreeMap<usize, Level>,
+    /// The reasons for which upgrades were refused.
+    pub(crate) refusals: HashMap<Ticket, String>,
+    /// The tickets of the submitted upgrades, which may be refused or rejected.
+    upgrades: BTreeSet<Ticket>,
     entropy: Seeded,
 }
 
@@ -162,6 +171,9 @@ impl Cluster {
             distrusted: Vec::new(),
             clocks_ahead: BTreeMap::new(),
             doors: Doors::Open,
+            levels: BTreeMap::new(),
+            refusals: HashMap::new(),
+            upgrades: BTreeSet::new(),
             entropy: Seeded(7),
         };
         (0..count).for_each(|node| cluster.restart(node));
@@ -211,7 +223,8 @@ impl Cluster {
             Arc::clone(&restart.base),
             restart.blocks.into_iter(),
         );
-        let replica = Replica::new(restart.beginning);
+        let governance = store.governance_in_log(restart.base.id().height).unwrap();
+        let replica = Replica::new(restart.beginning).with_governance(governance);
         self.members[node].running = Some(Running {
             replica,
             inspector,
@@ -228,6 +241,8 @@ impl Cluster {
                 self.session += 1;
                 let session = SessionId(self.session);
                 self.sessions.insert((node.min(other), node.max(other)), session);
+                self.report_level(node, other, session);
+                self.report_level(other, node, session);
                 self.handle(
                     node,
                     Event::PeerUp {
@@ -353,6 +368,18 @@ impl Cluster {
 
     /// A client of `node` sets a key.
     pub(crate) fn put(&mut self, node: usize, key: &str, value: &str) -> Ticket {
+        let put = Operation::Put {
+            namespace: Namespace::new("default").unwrap(),
+            key: key.into(),
+            value: value.into(),
+        };
+        let ticket = self.submit(node, put);
+        self.deliver();
+        ticket
+    }
+
+    /// A client of `node` submits a transaction, and nothing is delivered yet.
+    fn submit(&mut self, node: usize, operation: Operation) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let mut nonce = [0; 16];
@@ -363,11 +390,7 @@ impl Cluster {
             sender: self.client.public(),
             nonce,
             expires_at: TimeMs(BEGIN_MS + self.now + 60_000),
-            operations: vec![Operation::Put {
-                namespace: Namespace::new("default").unwrap(),
-                key: key.into(),
-                value: value.into(),
-            }],
+            operations: vec![operation],
             memo: Vec::new(),
         };
         let transaction = SignedTransaction::sign(body, &self.client).unwrap().verify().unwrap();
@@ -381,7 +404,6 @@ impl Cluster {
                 transaction,
             },
         );
-        self.deliver();
         ticket
     }
 
@@ -529,13 +551,18 @@ impl Cluster {
                 member.receipts.insert(ticket, receipt);
             }
             Action::Reject { ticket, rejection } => {
-                assert_ne!(self.doors, Doors::Open, "{ticket:?}: {rejection}");
+                let is_expected = self.doors != Doors::Open || self.upgrades.contains(&ticket);
+                assert!(is_expected, "{ticket:?}: {rejection}");
                 member.rejections.insert(ticket, rejection);
             }
             Action::ReadNow { ticket, confirmed } => {
                 member.reads.insert(ticket, confirmed);
             }
             Action::Members { .. } => {}
+            Action::Changed {
+                ticket,
+                outcome: Err(ChangeRejection::Invalid(reason)),
+            } if self.upgrades.contains(&ticket) => assert_eq!(self.refusals.insert(ticket, reason), None),
             Action::Changed { outcome, .. } => assert!(outcome.is_ok(), "the change does not begin: {outcome:?}"),
             Action::Certify(certificate) => {
                 running
@@ -557,6 +584,11 @@ impl Cluster {
     /// Sends a frame. For a signature, asserts that the block and the signing record are stored, and that the node has
     /// never signed a different block of that term and height (P8, H-5).
     fn send(&mut self, node: usize, to: Slot, session: SessionId, frame: bytes::Bytes) {
+        if ExtendedPeerFrame::decode(&frame).is_some() {
+            let to = self.index(to);
+            assert_ne!(self.levels.get(&to), Some(&Level::INITIAL), "it cannot decode this");
+            return self.wires.push_back((node, to, session, frame));
+        }
         let sent = codec::decode(&frame, MAX_PEER_FRAME_BYTES).unwrap();
         self.questions += usize::from(matches!(sent, PeerFrame::ReadIndex { .. }));
         if let PeerFrame::Signed { block, .. } = sent {
@@ -640,6 +672,16 @@ impl Cluster {
         let Some(running) = self.members[to].running.as_mut() else {
             return true;
         };
+        if let Some(frame) = ExtendedPeerFrame::decode(&bytes) {
+            let mut actions = Vec::new();
+            running
+                .replica
+                .on_extended_frame(from, session, frame.unwrap(), &mut actions);
+            for action in actions {
+                self.perform(to, action, &mut VecDeque::new());
+            }
+            return true;
+        }
         let frame = codec::decode::<PeerFrame>(&bytes, MAX_PEER_FRAME_BYTES).unwrap();
         let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, from, session, frame);
         self.hear_of_lies(to);

@@ -3,6 +3,7 @@
 
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::StageLatencySample;
+use quipu_ledger::governance::Level;
 use quipu_ledger::store::StoreStats;
 
 use super::sample::{NodeScrape, Scrape};
@@ -29,6 +30,16 @@ pub const CATALOGUE: &[Metric] = &[
         },
     )
     .labelled(&["node", "slot", "network"]),
+    gauge(
+        "quipu_chain_level",
+        "Protocol level of the chain, after the last block that the node has executed.",
+        |scrape| node(scrape, |node| MetricValue::Integer(node.chain_level.0.into())),
+    ),
+    gauge(
+        "quipu_highest_level",
+        "Highest protocol level that the node's program implements.",
+        |_| vec![unlabelled(MetricValue::Integer(Level::HIGHEST.0.into()))],
+    ),
     gauge(
         "quipu_ready",
         "1 if the node is ready, as reported by /readyz; otherwise 0, and the label names the failing check.",

@@ -7,6 +7,7 @@ use procfs::process::Process;
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::{ProcessUsage, StageLatencySample};
 use quipu_crypto::id::Slot;
+use quipu_ledger::governance::Level;
 use quipu_ledger::store::StoreStats;
 
 use crate::api::admin::health::{FailedCheck, Health};
@@ -28,6 +29,7 @@ pub(super) struct Scrape {
 #[derive(Debug)]
 pub(super) struct NodeScrape {
     pub(super) status: NodeStatus,
+    pub(super) chain_level: Level,
     /// The time of the last executed block, in milliseconds since 1970.
     pub(super) executed_time: u64,
     /// How far that time is ahead of the local clock, in milliseconds.
@@ -59,6 +61,7 @@ impl Scrape {
                 let members = running.members.now();
                 let others = members.nodes.iter().filter(|node| node.slot != status.slot);
                 NodeScrape {
+                    chain_level: running.chain_level(),
                     executed_time: running.status.executed_time().get(),
                     chain_ahead_ms: running.status.chain_ahead_ms(),
                     results: running.status.results(),
