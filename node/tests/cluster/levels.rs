@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{
-    ChangeRejection, ExtendedRequestBody, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable,
+    ChangeRejection, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable,
 };
 use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
 use quipu_client::{Client, ClientSettings, Endpoint, ReadOptions};
@@ -14,7 +14,8 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_ledger::asset::AssetAction;
-use quipu_ledger::governance::Level;
+use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_node::config::{ConfigFile, KEY_FILE};
 use quipu_node::protocol::peer::PEER_ALPN;
@@ -82,6 +83,18 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     }
     wait_for(admin[0], "/version", 200, r#""required_level":0,"store_format":3"#);
 
+    let junk = vec![Operation::Put {
+        namespace: system_namespace(),
+        key: "level/1".into(),
+        value: "junk".into(),
+    }];
+    let rejection = Rejection::NotPermitted {
+        operation: 0,
+        namespace: system_namespace(),
+    };
+    let response = client.submit(&governor.sign(junk.clone()), WAIT).await;
+    assert_eq!(response, Ok(ResponseBody::Rejected(rejection)));
+
     let endpoints = Vec::from_iter(network.genesis.membership().nodes.iter().map(Endpoint::from));
     let peer = Client::new(endpoints.clone(), &node_key(&network, 0), ClientSettings::default()).unwrap();
     let supply = async |request| {
@@ -120,6 +133,8 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     tokio::join!(writes, upgrade);
     network.converged(client).await;
     assert!((0..3).all(|node| !network.logged(node).contains("refusing a peer")));
+    let refused = governor.send(junk).await;
+    assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::Malformed)));
     let version = r#""chain_level":1,"highest_level":1,"program":"quipu-node","required_level":1,"store_format":4"#;
     wait_for(admin[2], "/version", 200, version);
     wait_for(admin[2], "/metrics", 200, "\nquipu_chain_level 1\n");
@@ -145,6 +160,18 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     wait_for_peers(client, slots[2], &slots[..2]).await;
     assert_fences(&endpoints[2], &node_key(&network, 0)).await;
     wait_for(admin[2], "/version", 200, version);
+
+    // With this directory the node begins a state sync, and stays in it while it waits for a peer.
+    network.stop_all();
+    std::fs::create_dir(network.dir(2).join("arrival")).unwrap();
+    network.launch(2);
+    network
+        .status_of(client, 2, "joining", |status| status.role == "joining")
+        .await;
+    let levels = client.node_levels(slots[2], WAIT).await.unwrap().unwrap();
+    assert_eq!((levels.chain, levels.highest), (Level::POLICIES, Level::HIGHEST));
+    assert_fences(&endpoints[2], &node_key(&network, 0)).await;
+    wait_for(admin[2], "/version", 200, r#""store_format":4"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]
