@@ -56,7 +56,8 @@ impl Governance {
         Some(self.check_upgrade_put(key, value, header, membership))
     }
 
-    /// One verdict for each transaction of the block with `header`, in order. It is `None` if [`Self::check_upgrade`] is.
+    /// One verdict for each transaction of the block with `header`, in order. It is `None` if
+    /// [`Self::check_upgrade`] is.
     pub fn judge_upgrades<'b, B>(
         &self,
         bodies: B,

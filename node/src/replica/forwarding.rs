@@ -2,9 +2,9 @@
 //! after a timeout or a change of leader. Its clients get their response when this node executes a block that contains
 //! it.
 //!
-//! Invariant: no client waits forever. Unless it is rejected as busy or refused as an upgrade, it gets either the transaction's result, or an
-//! expiry error once an executed block's time has reached the expiry. On an idle network, the leader is asked to
-//! propose such a block.
+//! Invariant: no client waits forever. Unless it is rejected as busy or refused as an upgrade, it gets either the
+//! transaction's result, or an expiry error once an executed block's time has reached the expiry. On an idle network,
+//! the leader is asked to propose such a block.
 
 use quipu_client::protocol::{RETRY_AFTER_MS, Rejection, TransactionStatus};
 use quipu_consensus::engine::Role;

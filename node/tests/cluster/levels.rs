@@ -142,13 +142,15 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
 
     for request in [SyncRequest::Image, SyncRequest::Chunk { hash: Hash::ZERO }, blocks] {
         let response = supply(request.clone()).await;
-        assert!(
-            matches!(&response, ResponseBody::Unavailable(Unavailable::Invalid(reason)) if reason.starts_with("upgrade needed")),
-            "{response:?}"
+        let reason =
+            "upgrade needed: the chain is at protocol level 1, and the requesting node implements only level 0";
+        assert_eq!(
+            response,
+            ResponseBody::Unavailable(Unavailable::Invalid(reason.to_owned()))
         );
         let level = Level::POLICIES;
         let call = ExtendedRequestBody::Supply { level, request };
-        let response = peer.call_extended(call.clone(), Some(slots[1]), WAIT).await;
+        let response = peer.call_extended(call, Some(slots[1]), WAIT).await;
         assert!(matches!(response, Ok(ResponseBody::Supply(_))), "{response:?}");
     }
     let headers = supply(SyncRequest::Headers { first }).await;

@@ -28,8 +28,8 @@ impl ClientService {
         self.refusal_below_level(level).unwrap_or(response)
     }
 
-    /// The response to a caller that does not implement the level of the log. A released node reacts to it by asking the
-    /// next peer, and blames none.
+    /// The response to a caller that does not implement the level of the log. A released node reacts to it by asking
+    /// the next peer, and blames none.
     fn refusal_below_level(&self, level: Level) -> Option<ResponseBody> {
         let required = self.store.level_at(Height::MAX);
         (level < required).then(|| {

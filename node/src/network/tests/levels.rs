@@ -48,7 +48,8 @@ async fn assert_fenced(raw: &Raw, required: u32, level: u32) {
         panic!("{closed}");
     };
     let reason = format!(
-        "upgrade needed: the chain is at protocol level {required}, and the node in slot 1 implements only level {level}"
+        "upgrade needed: the chain is at protocol level {required}, and the node in slot 1 implements only \
+         level {level}"
     );
     assert_eq!((close.error_code, close.reason), (UPGRADE_NEEDED, reason.into()));
 }
