@@ -23,6 +23,7 @@ mod waiting;
 mod bank;
 mod disk;
 mod http;
+mod levels;
 mod liar;
 mod network_faults;
 mod operations;
