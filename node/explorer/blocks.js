@@ -2,6 +2,7 @@
 
 import { get, to } from "./api.js";
 import { data, el, facts, hash, number, plural, row, section, table, time, wholeHash, wholeTime } from "./dom.js";
+import { instructionList } from "./instructions.mjs";
 import { blockHash, fromHex } from "./proof.js";
 import { operationList, senderView } from "./provenance.js";
 
@@ -39,8 +40,9 @@ function holds({ kind, height, count, failed, certificate }) {
   ];
 }
 
-export function outcome({ status, reason }) {
+export function outcome({ status, reason, detail_message: detail }) {
   if (status === "applied") return el("span", { class: "good" }, "applied");
+  if (status === "failed" && detail) return el("span", { class: "bad", title: reason }, `refused: ${detail}`);
   if (status === "failed") return el("span", { class: "bad", title: reason }, `failed: ${REASONS[reason] ?? reason}`);
   return el("span", { class: "quiet" }, status ?? "not executed yet");
 }
@@ -53,11 +55,12 @@ const LISTED_OPERATIONS = 3;
 export function transactionCells(transaction) {
   const { id, keys, operations, failed_operation: failed } = transaction;
   const count = keys ? Number(operations) : operations.length;
+  const first = keys ?? operations.slice(0, LISTED_OPERATIONS);
   return [
     hash(id, to.transaction(id)),
     time(transaction.time),
     senderView(transaction),
-    operationList(keys ?? operations.slice(0, LISTED_OPERATIONS), count, failed),
+    transaction.instructions ? instructionList(transaction, first, count) : operationList(first, count, failed),
     [outcome(transaction), failed && count > 1 && el("span", { class: "quiet" }, ` (operation ${failed})`)],
   ];
 }

@@ -4,7 +4,9 @@
  */
 
 import { Refused, forget, get, network, url } from "./api.js";
-import { el, plain } from "./dom.js";
+import { el, plain, visible } from "./dom.js";
+import { showAccount } from "./account.mjs";
+import { showAsset, showAssets } from "./assets.mjs";
 import { showBlock, showBlocks } from "./blocks.js";
 import { showHome } from "./home.js";
 import { showKey, showKeys } from "./keys.js";
@@ -19,13 +21,23 @@ const PAGES = {
   transaction: showTransaction,
   keys: showKeys,
   key: showKey,
+  assets: showAssets,
+  asset: showAsset,
+  account: showAccount,
   members: showMembers,
   member: showMember,
   nodes: showNodes,
   search: showFound,
 };
 /** Which entry of the menu a page belongs to. */
-const MENU = { block: "blocks", transaction: "blocks", key: "keys", member: "members" };
+const MENU = {
+  block: "blocks",
+  transaction: "blocks",
+  key: "keys",
+  asset: "assets",
+  account: "assets",
+  member: "members",
+};
 
 const content = document.getElementById("content");
 const query = document.getElementById("query");
@@ -75,7 +87,7 @@ function failure(error) {
   const isMissing = error.status === 404;
   return [
     el("h1", {}, isMissing ? "Not found" : "This page cannot be shown"),
-    el("p", {}, error instanceof Refused ? error.message : `Internal error in the explorer: ${error.message}`),
+    el("p", {}, error instanceof Refused ? visible(error.message) : `Internal error in the explorer: ${error.message}`),
     error.hint && el("p", { class: "quiet" }, error.hint),
     !isMissing && again,
   ];

@@ -14,6 +14,7 @@ import { operationList, senderView, versionText } from "./provenance.js";
  *   time: string | null,
  *   operations: import("./provenance.js").Operation[] | null,
  *   operation_count: string | null,
+ *   meaning?: import("./provenance.js").Meaning,
  * }} Entry
  */
 
@@ -86,14 +87,14 @@ export async function historySections(path, { entries, next }, { after, from, un
  * @returns {unknown[]} The cells.
  */
 function historyRow(entry, previous, comparison) {
-  const { id, version, value, operations } = entry;
+  const { id, version, value, operations, meaning } = entry;
   const count = Number(entry.operation_count);
   const label = `Difference between version ${versionText(version)} and the one before it`;
   const button = el("button", { type: "button", class: "small", "aria-label": label }, "diff");
   button.addEventListener("click", () => previous && comparison.choose(previous, entry));
   return [
     el("a", { href: to.block(version.height) }, `${number(version.height)}.${version.position}`),
-    value === null ? el("span", { class: "quiet" }, "deleted") : data(value, { longest: 160 }),
+    value === null ? el("span", { class: "quiet" }, "deleted") : (meaning?.value ?? data(value, { longest: 160 })),
     entry.time === null ? el("span", { class: "quiet" }, "pruned") : time(entry.time),
     senderView(entry),
     [

@@ -3,8 +3,10 @@
 import { get, isDropped, network, to, value } from "./api.js";
 import { data, el, number, section, table, wholeTime } from "./dom.js";
 import { findVersion, historySections } from "./history.js";
+import { Interpreter } from "./meaning.mjs";
+import { ownerSection, policyNote } from "./policies.mjs";
 import { senderView, versionText } from "./provenance.js";
-import { valueView } from "./value.js";
+import { storedView, valueView } from "./value.js";
 
 const KEYS = [
   ["Key", "long"],
@@ -13,9 +15,9 @@ const KEYS = [
 ];
 
 export function entryRows(entries) {
-  return entries.map(({ namespace, key, value, version }) => [
-    el("a", { href: to.key(namespace, key) }, data(key, { longest: 80 })),
-    data(value, { longest: 160 }),
+  return entries.map(({ namespace, key, value, version, meaning }) => [
+    el("a", { href: to.key(namespace, key) }, meaning?.key ?? data(key, { longest: 80 })),
+    meaning?.value ?? data(value, { longest: 160 }),
     el("a", { href: to.block(version.height) }, number(version.height)),
   ]);
 }
@@ -28,6 +30,8 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
   namespace ??= namespaces[0]?.name ?? "default";
   const query = `limit=50&prefix=${prefix}${at && `&at=${at}`}${after && `&after=${after}`}`;
   const { entries, next, height, namespace_exists: exists } = await get(`/v1/state/${namespace}?${query}`, signal);
+  const interpreter = await Interpreter.load(signal);
+  await interpreter.explain(entries);
   const names = new Set([...namespaces.map(({ name }) => name), namespace]);
   const choice = el(
     "select",
@@ -57,6 +61,7 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     "Keys",
     el("h1", {}, "Keys"),
     form,
+    policyNote(interpreter, namespace),
     !exists && noNamespace(namespace, entries.length > 0),
     (exists || entries.length > 0) && keyTable(entries, after || next !== null ? "No keys on this page." : none),
     el(
@@ -90,7 +95,9 @@ function readable(prefix) {
 
 export async function showKey(place, signal, namespace, key, after = "", from = "", until = "") {
   const path = `${namespace}/${key}`;
-  const [now, page] = await Promise.all([
+  const interpreter = await Interpreter.load(signal);
+  const [owners, now, page] = await Promise.all([
+    ownerSection(interpreter, namespace, key, signal),
     value(namespace, key, signal),
     isDropped(key)
       ? { entries: [], next: null }
@@ -103,9 +110,14 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
       "Not found",
       el("h1", {}, exists ? "This key has never been written" : "Not found"),
       exists ? el("p", { class: "quiet" }, `Namespace ${namespace}.`) : noNamespace(namespace, false),
+      owners,
     );
     return;
   }
+  const current = { key: name, value: now?.value };
+  const operations = page.entries.flatMap((entry) => entry.operations ?? []);
+  await interpreter.explain([current, ...page.entries, ...operations], namespace);
+  const { meaning } = current;
   const unreachable = ["A browser cannot request this key's history; ", el("code", {}, "quipu history"), " can."];
   const [written, sections] = isDropped(key)
     ? [undefined, section("History", el("p", { class: "quiet" }, unreachable))]
@@ -114,12 +126,13 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
         historySections(path, page, { after, from, until }, signal),
       ]);
   place(
-    typeof name === "string" ? name : "Key",
+    meaning.key?.textContent ?? (typeof name === "string" ? name : "Key"),
     el("p", { class: "quiet over" }, "Key in ", el("a", { href: `#/keys/${namespace}` }, namespace)),
-    el("h1", { class: "key" }, data(name)),
+    meaning.key ? el("h1", {}, meaning.key) : el("h1", { class: "key" }, data(name)),
+    policyNote(interpreter, namespace),
     now
       ? [
-          el("div", { class: "current" }, valueView(now.value)),
+          el("div", { class: "current" }, meaning.value ? storedView(meaning.value, now.value) : valueView(now.value)),
           el(
             "p",
             { class: "quiet written" },
@@ -129,6 +142,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
           ),
         ]
       : el("p", { class: "empty" }, isDropped(key) ? "No current value." : "No current value: the key was deleted."),
+    owners,
     sections,
   );
 }

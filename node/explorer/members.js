@@ -1,10 +1,13 @@
 /** Who takes part: organisations with their members, single members with what they sent, and nodes. */
 
 import { firstKept, get, network, to, watch } from "./api.js";
+import { foundAccounts } from "./asset-tables.mjs";
+import { findByName, governance } from "./assets-api.mjs";
 import { TRANSACTIONS, transactionCells } from "./blocks.js";
 import { data, el, facts, hash, number, plural, row, section, table, wholeHash } from "./dom.js";
 
-export async function showMembers(place) {
+export async function showMembers(place, signal) {
+  const { level, policies } = await governance(signal);
   const { organisations, members, nodes, namespaces, membership } = await network();
   const rows = members.map(({ name, organisation, key, roles }) => [
     el("a", { href: to.member(key) }, data(name)),
@@ -21,7 +24,7 @@ export async function showMembers(place) {
       { class: "quiet" },
       "According to the membership in ",
       el("a", { href: to.block(membership) }, `block ${number(membership)}`),
-      ".",
+      `. The network is at protocol level ${level}.`,
     ),
     table([["Member"], ["Organisation"], ["Roles", "grow"], ["Key", "wide"]], rows, "This network has no members yet."),
     section(
@@ -34,9 +37,10 @@ export async function showMembers(place) {
     section(
       "Namespaces",
       table(
-        [["Namespace"], ["Who may write", "grow"]],
+        [["Namespace"], ["Policy"], ["Who may write", "grow"]],
         namespaces.map(({ name, writers }) => [
           el("a", { href: `#/keys/${name}` }, name),
+          policies.get(name) ?? el("span", { class: "quiet" }, "none"),
           writers.join(", ") || "nobody",
         ]),
       ),
@@ -64,6 +68,8 @@ export async function showMember(place, signal, key) {
   const [node, organisation] = [nodes.find(is), organisations.find(is)];
   const known = member ?? node ?? organisation;
   const role = member ? "Member" : node ? "Node" : organisation ? "Organisation" : "Unknown key";
+  const owner = (member ?? organisation) && `${member ? "member" : "organisation"}:${(member ?? organisation).name}`;
+  const owned = owner && (await findByName(owner, signal));
   const sent = table(SENT, [], undefined, "stacked");
   const note = el("p", { class: "quiet" });
   const begin = await firstKept(Math.max(0, Number(height) - BACK), Number(height), signal);
@@ -83,6 +89,7 @@ export async function showMember(place, signal, key) {
       ["Address", node?.address],
       ["Key", wholeHash(key)],
     ),
+    owned?.accounts.length > 0 && section("Accounts", foundAccounts(owned)),
     !node && !organisation && section("Transactions", note, sent),
   );
   if (node || organisation) return;
@@ -128,8 +135,9 @@ export async function showNodes(place, signal) {
   const [live, teller] = [el("div"), el("section")];
   const draw = async () => {
     const [{ nodes }, own] = await Promise.all([get("/v1/nodes", signal), get("/v1/status", signal)]);
+    const { level } = await governance(signal);
     live.replaceChildren(...accusation(own), table(NODES, nodeRows(nodes, known)));
-    teller.replaceChildren(el("h2", {}, "Reporting node: ", data(own.name)), ownFacts(own));
+    teller.replaceChildren(el("h2", {}, "Reporting node: ", data(own.name)), ownFacts(own, level));
   };
   await draw();
   const places = known.map(({ name, address, key, slot }) => [
@@ -149,12 +157,13 @@ function accusation({ accused }) {
   return [el("p", { class: "alarm", role: "alert" }, `There is evidence of misbehaviour by: ${lies}`)];
 }
 
-function ownFacts({ executed, certified, waiting, version, tip }) {
+function ownFacts({ executed, certified, waiting, version, tip }, level) {
   return facts(
     ["Executed", `up to block ${number(executed)}`],
     ["Certified", certified ? `up to block ${number(certified)}` : "nothing yet"],
     ["Waiting", plural(waiting ?? 0, "transaction")],
     ["Version", version],
+    ["Protocol level", level],
     ["Last block", hash(tip, to.block(tip))],
   );
 }

@@ -8,7 +8,8 @@ import { data, el, hash, number } from "./dom.js";
  * @typedef {string | {hex: string}} Bytes
  * @typedef {{height: string, position: string}} Version
  * @typedef {"absent" | "present" | {version?: Version, value?: Bytes | null}} Condition
- * @typedef {{kind: string, namespace: string, key: Bytes, condition?: Condition}} Operation
+ * @typedef {{key?: HTMLElement, value?: HTMLElement}} Meaning A binary key and its value in words, if known.
+ * @typedef {{kind: string, namespace: string, key: Bytes, condition?: Condition, meaning?: Meaning}} Operation
  * @typedef {{sender: string | null, member: string | null, organisation: string | null}} Sender
  */
 
@@ -52,15 +53,15 @@ export function conditionView(condition, longest = Infinity) {
  * @param {boolean} isFailed
  * @returns {HTMLElement}
  */
-export function operationSummary({ kind, namespace, key, condition }, isFailed = false) {
+export function operationSummary({ kind, namespace, key, condition, meaning }, isFailed = false) {
   return el(
     "span",
     { class: isFailed ? "operation failed" : "operation" },
     el("span", { class: "verb" }, kind),
     " ",
     namespace !== "default" && el("span", { class: "quiet" }, `${namespace} / `),
-    el("a", { href: to.key(namespace, key) }, data(key, { longest: MAX_LENGTH })),
-    condition && [" to ", conditionView(condition, MAX_LENGTH)],
+    el("a", { href: to.key(namespace, key) }, meaning?.key?.cloneNode(true) ?? data(key, { longest: MAX_LENGTH })),
+    condition && [" to ", meaning?.value ? "have a given value" : conditionView(condition, MAX_LENGTH)],
   );
 }
 

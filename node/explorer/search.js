@@ -1,9 +1,11 @@
 /** Finds what somebody has typed: a height, a hash, a transaction, a key of the ledger, a member, a node. */
 
 import { encoded, find, get, isDropped, network, to, value } from "./api.js";
+import { address, findByName } from "./assets-api.mjs";
 import { transactionTable } from "./blocks.js";
 import { data, el, hash, number, plural, section, table } from "./dom.js";
 import { keyTable } from "./keys.js";
+import { Interpreter } from "./meaning.mjs";
 
 const MOST = 20;
 
@@ -52,6 +54,7 @@ async function look(text, signal) {
     })),
   ];
   if (/^[0-9a-f]{64}$/.test(lower)) asked.push(byId(lower, signal), byHash(lower, signal));
+  asked.push(byAssetName(text, signal));
   asked.push(...heights(text).map((height) => byHeight(height, signal)));
   asked.push(...namespaces.map(({ name }) => byKey(name, text, signal)));
   return (await Promise.all(asked.map(orLacking))).flat();
@@ -72,6 +75,24 @@ async function orLacking(asked) {
     if (error.code !== "not_known_here") throw error;
     return [{ lacks: error.message }];
   }
+}
+
+/** All accounts of an owner count as exact, so that a search for a member with accounts lists them. */
+async function byAssetName(text, signal) {
+  const { assets, accounts, more } = await findByName(text, signal);
+  const found = [
+    ...assets.map(({ namespace, asset }) => ({
+      what: `asset in ${namespace}`,
+      name: data(asset),
+      href: address("asset", namespace, asset),
+    })),
+    ...accounts.map(({ namespace, asset, account }) => ({
+      what: `account in ${namespace}`,
+      name: [data(account), " in ", data(asset)],
+      href: address("account", namespace, asset, account),
+    })),
+  ];
+  return found.map((one) => ({ ...one, isExact: true, isIncomplete: more }));
 }
 
 async function byId(hex, signal) {
@@ -112,6 +133,7 @@ export async function showFound(place, signal, query = "") {
   const fetched = (await Promise.all(ids.map((id) => orLacking(get(`/v1/transactions/${id}`, signal))))).flat();
   const [found, transactions] = [looked, fetched].map((list) => list.filter(({ lacks }) => lacks === undefined));
   const lacking = [...looked, ...fetched].find(({ lacks }) => lacks !== undefined);
+  if (entries.length > 0) await (await Interpreter.load(signal)).explain(entries);
   const count = found.length + entries.length + transactions.length;
   place(
     `Search for ${text}`,
@@ -124,6 +146,8 @@ export async function showFound(place, signal, query = "") {
         [["What"], ["Name", "grow"]],
         found.map(({ what, name, href }) => [what, el("a", { href }, name)]),
       ),
+    found.some(({ isIncomplete }) => isIncomplete) &&
+      el("p", { class: "quiet" }, "There may be more accounts. Search for OWNER/LABEL, or open the asset's page."),
     entries.length > 0 && section("Keys with this prefix", keyTable(entries)),
     transactions.length > 0 && section("Transactions with this id prefix", transactionTable(transactions)),
     more && el("p", { class: "quiet" }, "More ids begin with these digits. Type further digits to narrow the search."),
@@ -138,6 +162,7 @@ const advice = () =>
       "a block by its height or hash",
       "a transaction by its id, or by at least its first 4 digits",
       "a key by its name or a prefix",
+      "an asset by its name, or an account by OWNER or OWNER/LABEL",
       "a member, node or organisation by name or key",
     ].map((way) => el("li", {}, `Find ${way}.`)),
   );

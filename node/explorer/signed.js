@@ -6,7 +6,7 @@
 import { toHex } from "./proof.js";
 
 /** Bytes that are read from the front. */
-class Source {
+export class Source {
   #at = 0;
   #data;
   constructor(data) {
@@ -24,9 +24,9 @@ class Source {
   }
 
   /** Whole numbers are strings in JSON. */
-  number() {
+  number(bits = 70n) {
     let value = 0n;
-    for (let shift = 0n; shift < 70n; shift += 7n) {
+    for (let shift = 0n; shift < bits; shift += 7n) {
       const [byte] = this.take(1);
       value |= BigInt(byte & 0x7f) << shift;
       if (byte < 0x80) return String(value);

@@ -3,16 +3,21 @@
 import { bytes, get, to, url } from "./api.js";
 import { outcome, verdict } from "./blocks.js";
 import { data, el, facts, number, plural, section, wholeHash, wholeTime } from "./dom.js";
+import { instructionDetails } from "./instructions.mjs";
+import { Interpreter } from "./meaning.mjs";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
 import { conditionView, operationSummary, senderView } from "./provenance.js";
 import { readHeader, readSigned, same } from "./signed.js";
-import { valueView } from "./value.js";
+import { storedView, valueView } from "./value.js";
 
 export async function showTransaction(place, signal, address) {
   const id = address.toLowerCase();
   const transaction = await get(`/v1/transactions/${id}`, signal);
-  const { height, position, sender, member, memo, operations, failed_operation: failed } = transaction;
-  const items = operations.map((one, index) => operation(one, String(index) === failed));
+  const { height, position, sender, member, memo, instructions, failed_operation: failed } = transaction;
+  // Copies, because the proof compares the originals with the signed bytes.
+  const operations = structuredClone(transaction.operations);
+  await (await Interpreter.load(signal)).explain(operations);
+  const items = operations.map((one, index) => operation(one, String(index) === failed, transaction.status));
   const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "Verifying in this browser…"));
   place(
     `Transaction ${id.slice(0, 8)}`,
@@ -25,11 +30,12 @@ export async function showTransaction(place, signal, address) {
       el("a", { href: to.block(height) }, `block ${number(height)}`),
       `, position ${number(position)}`,
     ),
+    instructions && instructionDetails(transaction),
     failed &&
       el(
         "p",
         { class: "alarm" },
-        `Nothing was written, because operation ${failed} failed: `,
+        `Nothing was ${instructions ? "paid or " : ""}written, because operation ${failed} failed: `,
         operationSummary(operations[failed]),
       ),
     section(
@@ -56,7 +62,8 @@ export async function showTransaction(place, signal, address) {
   proof.replaceChildren(...(await check(id, transaction, signal)));
 }
 
-function operation({ kind, namespace, key, value, condition }, isFailed) {
+function operation({ kind, namespace, key, value, condition, meaning }, isFailed, status) {
+  const caveat = status !== "applied" && el("span", { class: "bad" }, "not applied: ");
   return el(
     "li",
     { class: isFailed && "failed" },
@@ -65,11 +72,12 @@ function operation({ kind, namespace, key, value, condition }, isFailed) {
       { class: "what" },
       el("span", { class: `kind ${kind}` }, kind),
       el("span", { class: "quiet" }, `${namespace} / `),
-      el("a", { href: to.key(namespace, key) }, data(key)),
+      el("a", { href: to.key(namespace, key) }, meaning.key ?? data(key)),
       isFailed && el("strong", { class: "verdict bad" }, "failed"),
     ),
-    kind === "put" && valueView(value),
-    kind === "require" && el("p", { class: "condition" }, "must ", conditionView(condition)),
+    kind === "put" && (meaning.value ? storedView([caveat, meaning.value], value) : valueView(value)),
+    kind === "require" &&
+      el("p", { class: "condition" }, "must ", meaning.value ? ["be: ", meaning.value] : conditionView(condition)),
   );
 }
 
@@ -99,7 +107,7 @@ async function check(id, transaction, signal) {
   ];
   const isTrue = checks.every(([holds]) => holds !== false);
   const reported = ["the outcome", "the time", "the sender's name and organisation", "the block's signers"];
-  const open = [isOwn === null && "the signature", ...reported];
+  const open = [isOwn === null && "the signature", ...reported, transaction.instructions && "the wording of payments"];
   return [
     el("h2", {}, "Proof"),
     el(

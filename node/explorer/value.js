@@ -32,3 +32,14 @@ export function valueView(value) {
   pre.append(formatted);
   return el("div", { class: "value" }, toggle, pre);
 }
+
+/**
+ * A binary value in words, with its stored bytes on request.
+ * @param {unknown} words
+ * @param {import("./compare.mjs").Value} value
+ * @returns {HTMLElement}
+ */
+export function storedView(words, value) {
+  const stored = el("details", {}, el("summary", {}, "Stored bytes"), valueView(value));
+  return el("div", { class: "stored" }, el("p", {}, words), stored);
+}

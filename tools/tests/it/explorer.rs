@@ -19,7 +19,10 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     // The tests write with the client.
     web.compile_client(TYPESCRIPT);
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
-    let mut variables = vec![("QUIPU_CHROMIUM", chromium.as_path())];
+    let mut variables = vec![
+        ("QUIPU_CHROMIUM", chromium.as_path()),
+        ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu"))),
+    ];
     variables.extend(quipu_testkit::by_tier(
         None,
         Some(("QUIPU_SCREENSHOTS", screenshots.as_path())),

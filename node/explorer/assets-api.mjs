@@ -1,0 +1,111 @@
+/** Reads policies, assets and accounts from the node, and builds the addresses of their pages. */
+
+import { Refused, get } from "./api.js";
+
+/**
+ * The records of the HTTP API. Amounts are decimal strings of up to 38 digits, and must never become numbers.
+ * @typedef {{namespace: string, asset: string}} AssetName
+ * @typedef {AssetName & {decimals: string, issuer: string, cap: string | null, issued: string}} Asset
+ * @typedef {AssetName & {account: string, owner: string, available: string, held: string}} Account
+ * @typedef {{id: string, from: string, to: string, amount: string, deadline: string, version: {height: string}}} Hold
+ * @typedef {{level: string, policies: Map<string, string>}} Governance The policies are keyed by namespace.
+ */
+
+/** Rows on a page of a list. */
+const PAGE_ROWS = 50;
+/** Requests for one page. The node examines a limited number of records for each, so it may return few or none. */
+const MAX_REQUESTS = 10;
+
+/**
+ * A name as a segment of a route. Browsers remove `.` and `..` from paths, so the API takes them after a `=`.
+ * @param {string} name
+ * @returns {string}
+ */
+export const segment = (name) => (name === "." || name === ".." ? `=${name}` : encodeURIComponent(name));
+
+/** @type {(asset: AssetName) => string} */
+export const assetRoute = ({ namespace, asset }) => `/v1/assets/${segment(namespace)}/${segment(asset)}`;
+
+/** @type {(...parts: string[]) => string} */
+export const address = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
+
+/**
+ * Decodes the parts of a page's address. The user may have typed or truncated it.
+ * @param {string[]} parts
+ * @param {number} required How many parts the page needs.
+ * @returns {string[]}
+ */
+export function decodeAddress(parts, required) {
+  const malformed = new Refused(404, { detail: "This address is incomplete or malformed." });
+  if (parts.length < required || parts.slice(0, required).includes("")) throw malformed;
+  try {
+    return parts.map(decodeURIComponent);
+  } catch {
+    throw malformed;
+  }
+}
+
+/**
+ * Like `get`, but returns `fallback` if the node predates the route. A proxy may pass a request to such a node during a
+ * rolling upgrade, and the chain then has no policies yet.
+ * @template T
+ * @param {string} route
+ * @param {T} fallback
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<T>}
+ */
+async function getOr(route, fallback, signal) {
+  try {
+    return await get(route, signal);
+  } catch (error) {
+    if (error instanceof Refused && error.code === "no_route") return fallback;
+    throw error;
+  }
+}
+
+/**
+ * The chain's current level and policies, including those of namespaces that the membership no longer lists.
+ * @param {AbortSignal} signal
+ * @returns {Promise<Governance>}
+ */
+export async function governance(signal) {
+  /** @type {{level: string, policies: {namespace: string, policy: string}[]}} */
+  const initial = { level: "0", policies: [] };
+  const { level, policies } = await getOr("/v1/governance", initial, signal);
+  return { level, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
+}
+
+/**
+ * The assets and accounts with this name in all namespaces. An owner's name also finds its labelled accounts.
+ * @param {string} name
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<{assets: Asset[], accounts: Account[], more: boolean}>}
+ */
+export function findByName(name, signal) {
+  const route = `/v1/assets?${new URLSearchParams({ name, limit: String(PAGE_ROWS) })}`;
+  return getOr(route, { assets: [], accounts: [], more: false }, signal);
+}
+
+/**
+ * One page of a list.
+ * @template T
+ * @param {string} route
+ * @param {string} field The field of the response that holds the items.
+ * @param {Record<string, string>} query Its `after` is the cursor, which is empty for the first page.
+ * @param {AbortSignal} signal
+ * @returns {Promise<{items: T[], next: string | null}>}
+ */
+export async function readPage(route, field, { after, ...filter }, signal) {
+  /** @type {T[]} */
+  const items = [];
+  /** @type {string | null} */
+  let next = after;
+  for (let requests = 0; requests < MAX_REQUESTS && next !== null && items.length < PAGE_ROWS; requests += 1) {
+    const query = new URLSearchParams({ ...filter, limit: String(PAGE_ROWS - items.length) });
+    if (next) query.set("after", next);
+    const response = await get(`${route}?${query}`, signal);
+    items.push(...response[field]);
+    next = response.next;
+  }
+  return { items, next };
+}

@@ -1,0 +1,133 @@
+/** Amounts, links to assets and accounts, and asset instructions in words. */
+
+import { address } from "./assets-api.mjs";
+import { data, el, plural, wholeTime } from "./dom.js";
+import { operationSummary } from "./provenance.js";
+
+/**
+ * An instruction as the HTTP API gives it. The fields that its kind lacks are null, and are not read. `amount` is null
+ * if the asset is not defined.
+ * @typedef {import("./assets-api.mjs").AssetName} AssetName
+ * @typedef {AssetName & {
+ *   kind: string, account: string, from: string, to: string, amount: string | null, units: string, hold: string,
+ *   deadline: string, decimals: string | null, issuer: string | null, cap: string | null,
+ * }} Instruction
+ * @typedef {Instruction & {operation: string, id: string}} SentInstruction
+ * @typedef {import("./provenance.js").Operation} Operation
+ */
+
+/** Instructions in a row of a list: as many as the HTTP API gives for each transaction of a block. */
+const LISTED_INSTRUCTIONS = 3;
+
+/**
+ * A decimal string. Thousands are set apart by margins and not by characters, so a copied amount is valid input.
+ * @param {string} amount
+ * @returns {HTMLElement}
+ */
+export function amountView(amount) {
+  const groups = amount.split(/(?<=^[+-]?\d+)(?=(?:\d{3})+(?:\.|$))/);
+  return el(
+    "bdi",
+    { class: "amount", dir: "ltr" },
+    groups.map((group) => el("span", {}, group)),
+  );
+}
+
+/** @type {(asset: AssetName) => HTMLElement} */
+export const assetLink = ({ namespace, asset }) => el("a", { href: address("asset", namespace, asset) }, data(asset));
+
+/** @type {(asset: AssetName, account: string) => HTMLElement} */
+export const accountLink = ({ namespace, asset }, account) =>
+  el("a", { href: address("account", namespace, asset, account) }, data(account));
+
+/**
+ * What an instruction asks for, such as "payment of 12.50 EUR from alice to bob". It does not say whether it happened.
+ * @param {Instruction} instruction
+ * @returns {unknown[]}
+ */
+export function instructionWords(instruction) {
+  const { kind, account, from, to, amount, units, hold, deadline, decimals, issuer, cap } = instruction;
+  const asset = assetLink(instruction);
+  const parties = () => [" from ", accountLink(instruction, from), " to ", accountLink(instruction, to)];
+  const sum = () => (amount === null ? [amountView(units), " of the smallest unit of "] : [amountView(amount), " "]);
+  const payment = () => [...sum(), asset, ...parties()];
+  switch (kind) {
+    case "define": {
+      const limit = cap === null ? [] : [" and a cap of ", amountView(cap)];
+      const terms = [` with ${plural(decimals, "decimal place")}`, ...limit];
+      return ["definition of ", asset, ...terms, ", issuer ", accountLink(instruction, account)];
+    }
+    case "open":
+      return ["opening of the account ", accountLink(instruction, account), " in ", asset];
+    case "transfer":
+      return [from === issuer ? "issue of " : "payment of ", ...payment()];
+    case "hold":
+      return ["hold of ", ...payment(), " until ", wholeTime(deadline)];
+    case "post":
+      return ["payment of ", ...payment(), " out of the hold ", data(hold)];
+    case "void":
+      return ["release of the hold ", data(hold), " in ", asset, ...parties(), ", without payment"];
+    default:
+      return [`${kind} in `, asset];
+  }
+}
+
+/**
+ * An instruction on a line. Unless its transaction was applied, the line begins by saying so, even if another operation
+ * was at fault. The namespace is always named, because two namespaces can have assets of the same name.
+ * @param {SentInstruction} instruction
+ * @param {string | null} status The status of its transaction.
+ * @returns {HTMLElement}
+ */
+export function instructionView(instruction, status) {
+  const state = status === "failed" ? "refused" : status === "applied" ? null : "pending";
+  return el(
+    "span",
+    { class: state === "refused" ? "operation instruction failed" : "operation instruction" },
+    state && [el("span", { class: "verb" }, state), " "],
+    instructionWords(instruction),
+    el("span", { class: "quiet" }, ` (${instruction.namespace})`),
+  );
+}
+
+/**
+ * The instructions of a transaction for its own page, with their ids.
+ * @param {{instructions: SentInstruction[], status: string | null}} transaction
+ * @returns {HTMLElement}
+ */
+export function instructionDetails({ instructions, status }) {
+  const item = (/** @type {SentInstruction} */ instruction) =>
+    el("li", {}, instructionView(instruction, status), el("small", { class: "quiet" }, "Id ", data(instruction.id)));
+  return el("ul", { class: "instructions" }, instructions.map(item));
+}
+
+/**
+ * The first instructions of a transaction for a row of a list, and those of its first operations that are neither
+ * instructions nor their guards.
+ * @param {{
+ *   instructions: SentInstruction[], instruction_count?: string, status: string | null, failed_operation: string | null
+ * }} transaction
+ * @param {Operation[]} first The first operations.
+ * @param {number} count All operations of the transaction.
+ * @returns {HTMLElement}
+ */
+export function instructionList(transaction, first, count) {
+  const { instructions, status, failed_operation: failed } = transaction;
+  const listed = instructions.slice(0, LISTED_INSTRUCTIONS);
+  const lines = new Map(listed.map((one) => [Number(one.operation), instructionView(one, status)]));
+  const isGuard = (/** @type {Operation} */ { kind, namespace }) =>
+    kind === "require" && listed.some((one) => ["quipu.system", `${one.namespace}.balance`].includes(namespace));
+  const covered = new Set([...lines.keys(), ...first.keys()]).size;
+  for (const [index, operation] of first.entries()) {
+    if (lines.has(index) || isGuard(operation)) continue;
+    lines.set(index, operationSummary(operation, String(index) === failed));
+  }
+  const omitted = Number(transaction.instruction_count ?? instructions.length) - listed.length;
+  const rest = omitted > 0 ? plural(omitted, "more instruction") : plural(count - covered, "other operation");
+  return el(
+    "div",
+    { class: "operation-list" },
+    [...lines].sort(([a], [b]) => a - b).map(([, line]) => line),
+    count > covered && el("span", { class: "quiet" }, `and ${rest}`),
+  );
+}

@@ -1,0 +1,140 @@
+/** Puts the binary keys and values of assets namespaces and of companions into words. */
+
+import { find, network } from "./api.js";
+import { assetRoute, governance } from "./assets-api.mjs";
+import { data, el } from "./dom.js";
+import { accountLink, amountView, instructionWords } from "./instructions.mjs";
+import { decode, formatUnits, ownerText } from "./records.mjs";
+
+/**
+ * @import {Asset, AssetName} from "./assets-api.mjs"
+ * @import {Account, Bytes, Fields} from "./records.mjs"
+ * @import {Meaning} from "./provenance.js"
+ */
+
+/** The suffix of the companion namespace, for each policy that has one. */
+const COMPANIONS = new Map([
+  ["owned", ".owner"],
+  ["assets", ".balance"],
+]);
+
+/** @type {(...parts: unknown[]) => HTMLElement} */
+const words = (...parts) => el("span", { class: "meaning" }, parts);
+
+/** Interprets records by the current policies. One instance serves one page, and reads each asset's definition once. */
+export class Interpreter {
+  #policies;
+  #membership;
+  #signal;
+  /** @type {Map<string, Promise<Asset | null>>} */
+  #assets = new Map();
+
+  /**
+   * @param {Map<string, string>} policies
+   * @param {Parameters<typeof ownerText>[1]} membership
+   * @param {AbortSignal} signal
+   */
+  constructor(policies, membership, signal) {
+    this.#policies = policies;
+    this.#membership = membership;
+    this.#signal = signal;
+  }
+
+  /**
+   * @param {AbortSignal} signal
+   * @returns {Promise<Interpreter>}
+   */
+  static async load(signal) {
+    const [{ policies }, membership] = await Promise.all([governance(signal), network()]);
+    return new Interpreter(policies, membership, signal);
+  }
+
+  /**
+   * The policy that governs a namespace, either directly or because it is the companion of `base`.
+   * @param {string} namespace
+   * @returns {{policy: string, base: string, companion: string | null} | null}
+   */
+  ruleOf(namespace) {
+    for (const [base, policy] of this.#policies) {
+      const companion = COMPANIONS.has(policy) ? base + COMPANIONS.get(policy) : null;
+      if (namespace === base || namespace === companion) return { policy, base, companion };
+    }
+    return null;
+  }
+
+  /**
+   * Sets `meaning` on each entry or operation. The value of a `require` is that of its condition.
+   * @param {{
+   *   namespace?: string, key: Bytes, value?: Bytes | null, condition?: {value?: Bytes}, meaning?: Meaning
+   * }[]} items
+   * @param {string} namespace For items that do not name theirs.
+   * @returns {Promise<void>}
+   */
+  async explain(items, namespace = "") {
+    const explainOne = async (/** @type {typeof items[0]} */ item) => {
+      const value = item.value ?? item.condition?.value ?? null;
+      item.meaning = await this.#meaning(item.namespace ?? namespace, item.key, value);
+    };
+    await Promise.all(items.map(explainOne));
+  }
+
+  /** @type {(namespace: string, key: Bytes, value: Bytes | null) => Promise<Meaning>} */
+  async #meaning(namespace, key, value) {
+    if (namespace === "quipu.system" && typeof key === "string" && key.startsWith("policy/")) {
+      const policy = ["write-once", "owned", "assets"].find((_, tag) => value === String.fromCharCode(tag));
+      return policy ? { value: words(`policy ${policy}`) } : {};
+    }
+    const rule = this.ruleOf(namespace);
+    if (rule?.policy === "owned" && namespace === rule.companion) {
+      const owner = value === null ? undefined : decode("owner", value)?.owner;
+      return owner ? { value: words(data(ownerText(owner, this.#membership))) } : {};
+    }
+    if (rule?.policy !== "assets") return {};
+    const name = decode(namespace === rule.base ? "instructionId" : "recordKey", key);
+    if (name === null) return {};
+    const fields = value === null ? null : decode(name.kind ?? "instruction", value);
+    return {
+      key: this.#keyWords(name),
+      value: fields ? await this.#valueWords(rule.base, { ...name, ...fields }) : undefined,
+    };
+  }
+
+  /** @type {(account: Account | undefined) => string} */
+  #accountText(account) {
+    if (account === undefined) return "";
+    return ownerText(account.owner, this.#membership) + (account.label === null ? "" : `/${account.label}`);
+  }
+
+  /** @type {(name: Fields) => HTMLElement} */
+  #keyWords({ kind, asset, account, owner, id }) {
+    if (owner) return words(kind && "hold ", data(id), " of ", data(ownerText(owner, this.#membership)));
+    if (account) return words("account ", data(this.#accountText(account)), " in ", data(asset));
+    return words("asset ", data(asset));
+  }
+
+  /** @type {(namespace: string, fields: Fields) => Promise<HTMLElement | undefined>} */
+  async #valueWords(namespace, fields) {
+    const { kind = "", asset = "", units = "", hold = "", deadline = "", cap, available, held } = fields;
+    const name = { namespace, asset };
+    const definition = kind === "define" ? null : await this.#definition(name);
+    const decimals = fields.decimals ?? definition?.decimals ?? null;
+    const format = (/** @type {string | null | undefined} */ value) =>
+      value && decimals !== null ? formatUnits(value, decimals) : null;
+    const [account, from, to] = [fields.account, fields.from, fields.to].map((one) => this.#accountText(one));
+    if (kind === "balance") {
+      const [free, reserved] = [format(available), format(held)];
+      if (free === null || reserved === null) return undefined;
+      return words(accountLink(name, account), ": ", amountView(free), " available, ", amountView(reserved), " held");
+    }
+    const figures = { units, amount: format(units), cap: format(cap), decimals, issuer: definition?.issuer ?? null };
+    return words(instructionWords({ ...name, ...figures, kind, account, from, to, hold, deadline }));
+  }
+
+  /** @type {(name: AssetName) => Promise<Asset | null>} */
+  #definition(name) {
+    const route = assetRoute(name);
+    const definition = this.#assets.get(route) ?? find(route, this.#signal);
+    this.#assets.set(route, definition);
+    return definition;
+  }
+}
