@@ -6,11 +6,13 @@
 //! its receipt then proves what was paid. A node that reports the wrong decimal places also cannot make a client pay a
 //! multiple of what it meant to.
 
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{AssetAction, AssetDefinition, Instruction, InstructionId, Payment, RecordKey, decode};
 use crate::codec;
-use crate::governance::{policy_key, system_namespace};
+use crate::governance::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 use crate::operation::{Condition, Namespace, Operation};
 use crate::policy::{Name, Policy};
 
@@ -55,6 +57,7 @@ pub struct FoundInstruction {
 /// The puts among `operations` that decode as instructions, in order.
 #[must_use]
 pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
+    let guards = LazyCell::new(|| GuardIndex::new(operations));
     let find = |(operation, index): (&Operation, u32)| {
         let Operation::Put { namespace, key, value } = operation else {
             return None;
@@ -63,7 +66,7 @@ pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
         Some(FoundInstruction {
             operation: index,
             namespace: namespace.clone(),
-            definition: guarded_definition(operations, namespace, &instruction.asset),
+            definition: guards.definition(namespace, &instruction.asset),
             id,
             instruction,
         })
@@ -71,18 +74,44 @@ pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
     operations.iter().zip(0..).filter_map(find).collect()
 }
 
-fn guarded_definition(operations: &[Operation], namespace: &Namespace, asset: &Name) -> Option<AssetDefinition> {
-    let balances = Policy::Assets.companion(namespace)?;
-    let record = codec::encode(&RecordKey::Asset(asset.clone()));
-    let definition = operations.iter().find_map(|operation| match operation {
-        Operation::Require {
-            namespace,
-            key,
-            condition: Condition::Value(value),
-        } if *namespace == balances && *key == record => decode(value).ok(),
-        _ => None,
-    });
-    definition.filter(|_| operations.contains(&policy_guard(namespace)))
+/// The guards of one transaction, so that its instructions need not each search all its operations.
+#[derive(Default)]
+struct GuardIndex<'a> {
+    /// The keys in the system namespace that must hold the assets policy.
+    policies: BTreeSet<&'a [u8]>,
+    /// The first definition that each namespace and key must hold.
+    definitions: BTreeMap<(&'a str, &'a [u8]), AssetDefinition>,
+}
+
+impl<'a> GuardIndex<'a> {
+    fn new(operations: &'a [Operation]) -> Self {
+        let mut index = Self::default();
+        for operation in operations {
+            let Operation::Require {
+                namespace,
+                key,
+                condition: Condition::Value(value),
+            } = operation
+            else {
+                continue;
+            };
+            if namespace.as_str() == SYSTEM_NAMESPACE && matches!(decode(value), Ok(Policy::Assets)) {
+                index.policies.insert(key);
+            } else if let Ok(definition) = decode(value) {
+                index.definitions.entry((namespace.as_str(), key)).or_insert(definition);
+            }
+        }
+        index
+    }
+
+    fn definition(&self, namespace: &Namespace, asset: &Name) -> Option<AssetDefinition> {
+        if !self.policies.contains(policy_key(namespace).key()) {
+            return None;
+        }
+        let balances = Policy::Assets.companion(namespace)?;
+        let record = codec::encode(&RecordKey::Asset(asset.clone()));
+        self.definitions.get(&(balances.as_str(), record.as_slice())).cloned()
+    }
 }
 
 impl FoundInstruction {
