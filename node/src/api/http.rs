@@ -11,20 +11,26 @@
 //! - No route takes a lock that consensus waits for.
 //! - A large response counts against its client's memory quota until it has been sent.
 
+mod asset_records;
 pub(crate) mod auth;
 mod block_cache;
 pub(crate) mod body;
 mod certificate;
 pub(crate) mod credentials;
 mod cursor;
+mod event_filter;
+mod explanation;
 mod freshness;
 mod hash_index;
+mod instruction;
 mod json;
 pub(crate) mod listener;
 mod memberships;
+mod names;
 mod openapi;
 mod operation;
 mod params;
+mod policies;
 pub(crate) mod problem;
 pub(crate) mod rate_limit;
 pub mod routes;
@@ -56,6 +62,7 @@ use self::auth::AccessControl;
 use self::block_cache::BlockCache;
 use self::credentials::Credentials;
 use self::hash_index::BlockHashIndex;
+pub use self::instruction::instructions_json;
 pub use self::operation::{operations_json, outlines_json};
 use self::problem::{Problem, WRONG_METHOD};
 use self::rate_limit::ClientLimits;
@@ -333,6 +340,25 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
         .route("/v1/state/{namespace}/{*key}", get(routes::state::get))
         .route("/v1/history/{namespace}/{*key}", get(routes::history::history))
         .route("/v1/proof/{namespace}/{*key}", get(routes::state::proof))
+        .route("/v1/owners/{namespace}/{*key}", get(routes::owners::get))
+        .route("/v1/assets", get(routes::assets::find))
+        .route("/v1/assets/{namespace}", get(routes::assets::list))
+        .route("/v1/assets/{namespace}/{asset}", get(routes::assets::get))
+        .route("/v1/assets/{namespace}/{asset}/accounts", get(routes::accounts::list))
+        .route(
+            "/v1/assets/{namespace}/{asset}/accounts/{account}",
+            get(routes::accounts::get),
+        )
+        .route(
+            "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
+            get(routes::statement::get),
+        )
+        .route("/v1/assets/{namespace}/{asset}/holds", get(routes::accounts::holds))
+        .route(
+            "/v1/instructions/{namespace}/{owner}/{id}",
+            get(routes::instructions::get),
+        )
+        .route("/v1/governance", get(routes::governance::get))
         .route("/v1/network", get(routes::network::network))
         .route("/v1/nodes", get(routes::network::nodes))
         .route("/v1/status", get(routes::network::status))

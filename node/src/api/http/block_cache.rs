@@ -4,20 +4,24 @@
 //! Executed blocks never change, so entries need no invalidation. The cache holds at most [`CACHED_BLOCKS`] of them.
 //! Names of members and nodes come from the membership that was in force at the block.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
+use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::block::{self, Block};
 use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::explanation::{self, DetailView, Explanation};
+use super::instruction::{InstructionView, instruction_views};
 use super::json::{Digest, Number, Text};
 use super::memberships::MembershipCache;
 use super::operation::{self, KeyView, OperationView};
@@ -26,6 +30,8 @@ use crate::api::service::ClientService;
 
 /// Capacity of the cache. Most requests are for the newest few blocks.
 const CACHED_BLOCKS: usize = 16;
+/// Maximum number of instructions that a block lists for each transaction.
+const MAX_LISTED_INSTRUCTIONS: usize = 3;
 
 /// An LRU cache of decoded, executed blocks.
 pub(super) struct BlockCache {
@@ -43,6 +49,8 @@ pub(super) struct CachedBlock {
     pub(super) outcomes: Vec<Outcome>,
     /// The membership in force at this block.
     members: Arc<Membership>,
+    /// What policies made of its transactions, by position. Most transactions have no entry.
+    explanations: BTreeMap<u32, Explanation>,
     /// The Merkle tree over the block's items, built on first use.
     tree: OnceLock<merkle::Tree>,
     /// The event JSON of each transaction, serialised on first use.
@@ -93,7 +101,7 @@ pub(super) enum BlockKind {
 }
 
 /// Whether a transaction was applied or failed. A failed transaction changes no keys.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Status {
     /// All operations took effect.
@@ -120,6 +128,14 @@ pub(super) struct Item {
     failed_operation: Option<Number>,
     /// The kind, namespace and key of its first 3 operations.
     keys: Vec<KeyView>,
+    #[serde(flatten)]
+    detail: DetailView,
+    /// Its first 3 asset instructions; absent if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    instructions: Vec<InstructionView>,
+    /// The number of its asset instructions; absent if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    instruction_count: Option<Number>,
 }
 
 /// The names of a transaction's sender at the height of its block.
@@ -147,6 +163,11 @@ pub(super) struct TransactionResult {
     pub(super) certified: bool,
     /// The index, from 0, of the operation that failed; null if no single operation caused a failure.
     pub(super) failed_operation: Option<Number>,
+    #[serde(flatten)]
+    pub(super) detail: DetailView,
+    /// Its instructions in assets namespaces, even if it failed; absent if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) instructions: Vec<InstructionView>,
 }
 
 /// A transaction and its outcome.
@@ -198,9 +219,19 @@ impl BlockCache {
         if let Some(cached) = self.get_cached(height) {
             return Ok(Some(cached));
         }
-        let Some(cached) = self.read_uncached(height)?.map(Arc::new) else {
+        let Some(mut cached) = self.read_uncached(height)? else {
             return Ok(None);
         };
+        let executed = cached.block.transactions().iter().zip(&cached.outcomes).zip(0..);
+        let executed = executed.map(|((transaction, outcome), position)| {
+            (
+                Version { height, position },
+                transaction.body().operations.as_slice(),
+                *outcome,
+            )
+        });
+        cached.explanations = explanation::explain(&self.service, &executed.collect::<Vec<_>>())?;
+        let cached = Arc::new(cached);
         let mut recent = self.recent.lock();
         recent.truncate(CACHED_BLOCKS.saturating_sub(1));
         recent.push_front(Arc::clone(&cached));
@@ -208,6 +239,7 @@ impl BlockCache {
     }
 
     /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
+    /// The result has no details and no instructions.
     pub(super) fn read_uncached(&self, height: Height) -> Result<Option<CachedBlock>, Unavailable> {
         let Some((block, outcomes)) = self.service.executed_block(height)? else {
             return Ok(None);
@@ -247,6 +279,7 @@ impl CachedBlock {
             block,
             outcomes,
             members,
+            explanations: BTreeMap::new(),
             tree: OnceLock::new(),
             event_json,
         }
@@ -284,6 +317,8 @@ impl CachedBlock {
         let transactions = self.block.transactions().iter().enumerate();
         let item = |(position, transaction): (usize, &SignedTransaction)| {
             let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
+            let instructions = self.instructions(position);
+            let listed = instructions.get(..MAX_LISTED_INSTRUCTIONS).unwrap_or(instructions);
             Item {
                 id: transaction.id().into(),
                 sender: body.sender.into(),
@@ -294,13 +329,28 @@ impl CachedBlock {
                 time: self.block.header().time.into(),
                 failed_operation,
                 keys: operation::keys(&body.operations),
+                detail: self.explanation(position).detail_view(),
+                instructions: instruction_views(listed, Some(&self.members)),
+                instruction_count: (!instructions.is_empty()).then(|| instructions.len().into()),
             }
         };
         transactions.map(item).collect()
     }
 
-    fn outcome(&self, position: usize) -> (Status, Option<&'static str>, Option<Number>) {
+    pub(super) fn outcome(&self, position: usize) -> (Status, Option<&'static str>, Option<Number>) {
         outcome_fields(self.outcomes.get(position).copied().unwrap_or(Outcome::Applied))
+    }
+
+    fn explanation(&self, position: usize) -> &Explanation {
+        let found = u32::try_from(position)
+            .ok()
+            .and_then(|position| self.explanations.get(&position));
+        found.unwrap_or(Explanation::EMPTY)
+    }
+
+    /// The asset instructions of the transaction at `position`.
+    pub(super) fn instructions(&self, position: usize) -> &[FoundInstruction] {
+        &self.explanation(position).instructions
     }
 
     pub(super) fn sender_names(&self, transaction: &SignedTransaction) -> SenderNames {
@@ -325,6 +375,8 @@ impl CachedBlock {
                 block: self.block.hash().into(),
                 certified,
                 failed_operation,
+                detail: self.explanation(position).detail_view(),
+                instructions: instruction_views(self.instructions(position), Some(&self.members)),
             },
             time: self.block.header().time.into(),
             sender: body.sender.into(),

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::asset::Decimals;
 use quipu_ledger::operation::Version;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
@@ -16,6 +17,11 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9]+$", example = "42")]
 pub(super) struct Number(u64);
+
+/// An amount of an asset, as a decimal string with all of the asset's decimal places.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(value_type = String, pattern = r"^-?[0-9]+(\.[0-9]+)?$", example = "12.50")]
+pub(super) struct Decimal(String);
 
 /// A hash, id or public key: 32 bytes as 64 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
@@ -43,6 +49,13 @@ pub(super) struct TransactionPosition {
     pub(super) height: Number,
     /// The index of the transaction in the block.
     pub(super) position: Number,
+}
+
+impl Decimal {
+    /// Writes `units` of an asset's smallest unit.
+    pub(super) fn new(decimals: Decimals, units: i128) -> Self {
+        Self(decimals.format(units))
+    }
 }
 
 impl Serialize for Number {
@@ -96,6 +109,12 @@ impl From<TimeMs> for Number {
 impl From<Slot> for Number {
     fn from(slot: Slot) -> Self {
         Self(slot.0.into())
+    }
+}
+
+impl From<Decimals> for Number {
+    fn from(decimals: Decimals) -> Self {
+        Self(decimals.places().into())
     }
 }
 

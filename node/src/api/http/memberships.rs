@@ -29,6 +29,12 @@ impl MembershipCache {
         Self { service, cached }
     }
 
+    /// The membership that was in force at the executed block at `height`, or `None` if this node lacks its header.
+    pub(super) fn in_force_at(&self, height: Height) -> Result<Option<Arc<Membership>>, Unavailable> {
+        let header = self.service.read_store(|| self.service.store.header(height))?;
+        header.map(|header| self.get(header.membership)).transpose()
+    }
+
     /// The membership in the block at `height`, which must be an executed membership block.
     pub(super) fn get(&self, height: Height) -> Result<Arc<Membership>, Unavailable> {
         if let Some((_, membership)) = self.cached.lock().iter().find(|(cached, _)| *cached == height) {

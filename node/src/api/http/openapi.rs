@@ -12,7 +12,10 @@ use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, ResponseB
 use utoipa::{Modify, OpenApi};
 
 use super::problem::Problem;
-use super::routes::{blocks, events, history, login, network, search, state, transactions};
+use super::routes::{
+    accounts, assets, blocks, events, governance, history, instructions, login, network, owners, search, state,
+    statement, transactions,
+};
 
 /// Error responses of every route.
 const COMMON_ERRORS: [(&str, &str); 6] = [
@@ -46,8 +49,10 @@ const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown
     paths(
         transactions::submit, search::by_id_prefix, transactions::get, transactions::receipt,
         blocks::list, blocks::get,
-        state::list, state::get, history::history, state::proof,
-        network::network, network::nodes, network::status,
+        state::list, state::get, history::history, state::proof, owners::get,
+        assets::find, assets::list, assets::get, accounts::list, accounts::get, statement::get, accounts::holds,
+        instructions::get,
+        network::network, network::nodes, network::status, governance::get,
         events::follow,
         login::log_in, login::log_out,
     ),

@@ -7,11 +7,14 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use axum::extract::FromRequestParts;
+use axum::http::Uri;
 use axum::http::header::ACCEPT;
 use axum::http::request::Parts;
 use quipu_client::protocol::{Consistency, MAX_PAGE_ENTRIES};
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Name;
 
+use super::names;
 use super::problem::Problem;
 
 /// The page size if the request has no `limit`.
@@ -19,6 +22,7 @@ const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The percent-decoded path segments and query parameters of a request.
 pub(super) struct Params {
+    uri: Uri,
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
     /// Whether the `Accept` header asks for raw bytes instead of JSON.
@@ -39,7 +43,8 @@ impl<S: Sync> FromRequestParts<S> for Params {
         let raw = accepted
             .filter_map(|accepted| accepted.to_str().ok())
             .any(|accepted| accepted.contains("application/octet-stream"));
-        Ok(Self { path, query, raw })
+        let uri = parts.uri.clone();
+        Ok(Self { uri, path, query, raw })
     }
 }
 
@@ -71,12 +76,26 @@ fn percent_decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
     Ok(decoded)
 }
 
+/// Percent-decodes a path segment in which `=.` stands for `.`, and `=..` for `..`. Browsers and proxies remove those
+/// two segments even if they are percent-encoded. A name that begins with `=` has `%3D` there, so none is lost.
+fn decode_dotted(segment: Option<&str>, label: &str) -> Result<Vec<u8>, Problem> {
+    match segment {
+        None | Some("") => Err(missing(label)),
+        Some("=.") => Ok(b".".to_vec()),
+        Some("=..") => Ok(b"..".to_vec()),
+        Some(segment) => percent_decode(segment, false),
+    }
+}
+
+fn missing(label: &str) -> Problem {
+    Problem::invalid(format!("the {label} is missing from the path"))
+}
+
 impl Params {
     /// Returns the path segment at index `index`. `label` names it in error messages.
     pub(super) fn segment(&self, index: usize, label: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(index).filter(|name| !name.is_empty());
-        name.map(Vec::as_slice)
-            .ok_or_else(|| Problem::invalid(format!("the {label} is missing from the path")))
+        name.map(Vec::as_slice).ok_or_else(|| missing(label))
     }
 
     /// Parses the path segment at index `index`.
@@ -87,6 +106,26 @@ impl Params {
     /// Parses the path segment at index `index` as a namespace.
     pub(super) fn namespace(&self, index: usize) -> Result<Namespace, Problem> {
         namespace(self.segment(index, "namespace")?)
+    }
+
+    /// Returns the path segment at index `index` of a path that has no key; see [`decode_dotted`].
+    pub(super) fn dotted_segment(&self, index: usize, label: &str) -> Result<Vec<u8>, Problem> {
+        decode_dotted(self.uri.path().split('/').skip(1).nth(index), label)
+    }
+
+    /// Returns the key, which is all that follows the third segment; see [`decode_dotted`].
+    pub(super) fn dotted_key(&self) -> Result<Vec<u8>, Problem> {
+        decode_dotted(self.uri.path().splitn(5, '/').nth(4), "key")
+    }
+
+    /// Parses [`Self::dotted_segment`] as a namespace.
+    pub(super) fn dotted_namespace(&self, index: usize) -> Result<Namespace, Problem> {
+        namespace(&self.dotted_segment(index, "namespace")?)
+    }
+
+    /// Parses [`Self::dotted_segment`] as the name of an asset, or the id of an instruction.
+    pub(super) fn name(&self, index: usize, label: &str) -> Result<Name, Problem> {
+        names::name(&self.dotted_segment(index, label)?, label)
     }
 
     /// Removes a query parameter and returns its value.
@@ -162,7 +201,8 @@ fn parse_text<T: FromStr<Err: Display>>(value: &[u8], label: &str) -> Result<T, 
 
 #[cfg(test)]
 mod tests {
-    use axum::http::{Request, Uri};
+    use axum::http::Request;
+    use proptest::prelude::*;
 
     use super::*;
 
@@ -173,6 +213,18 @@ mod tests {
             .unwrap()
             .into_parts();
         Params::from_request_parts(&mut parts, &()).await
+    }
+
+    proptest! {
+        #[test]
+        fn every_name_has_a_segment_that_browsers_keep(name in "[=.]{1,4}|(?s).{1,16}") {
+            let encode = |byte: u8| if byte == b'.' { ".".to_owned() } else { format!("%{byte:02X}") };
+            let segment = match name.as_str() {
+                "." | ".." => format!("={name}"),
+                _ => name.bytes().map(encode).collect(),
+            };
+            prop_assert_eq!(decode_dotted(Some(&segment), "name").unwrap(), name.as_bytes());
+        }
     }
 
     #[tokio::test]

@@ -79,6 +79,12 @@ pub(super) const NOT_FOUND: ProblemType = (
     "Not found",
     "check the request, try another height, or retry after the data is committed",
 );
+pub(super) const WRONG_POLICY: ProblemType = (
+    "wrong_policy",
+    StatusCode::NOT_FOUND,
+    "The namespace does not have the required policy",
+    "/v1/governance lists the namespaces that have a policy",
+);
 pub(super) const WRONG_METHOD: ProblemType = (
     "wrong_method",
     StatusCode::METHOD_NOT_ALLOWED,

@@ -1,11 +1,17 @@
 //! The handlers of the HTTP API, one module for each group of routes.
 
+pub(super) mod accounts;
+pub(super) mod assets;
 pub(super) mod blocks;
 pub(super) mod events;
 pub(super) mod explorer;
+pub(super) mod governance;
 pub(super) mod history;
+pub(super) mod instructions;
 pub(super) mod login;
 pub(super) mod network;
+pub(super) mod owners;
 pub(super) mod search;
 pub(super) mod state;
+pub(super) mod statement;
 pub(super) mod transactions;

@@ -1,4 +1,4 @@
-//! Fan-out of new blocks to event stream subscribers, which are grouped by their filter.
+//! Fan-out of new blocks to event stream subscribers, which are grouped by the sender and namespace of their filter.
 //!
 //! Each block is read once for all groups, and wakes only the groups that it matches, so idle subscribers cost nothing.
 //! Only heights are broadcast, through bounded channels: a slow subscriber holds no memory here, and rereads the blocks
@@ -11,12 +11,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::transaction::SignedTransaction;
 use tokio::sync::broadcast;
 
 use super::Api;
 use super::block_cache::CachedBlock;
+use super::event_filter::{EventFilter, balances_of};
 
 /// Heights that a group's channel buffers. A subscriber that lags further must scan the blocks itself.
 const CHANNEL_CAPACITY: usize = 64;
@@ -25,15 +26,6 @@ const CHANNEL_CAPACITY: usize = 64;
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Delay before a failed block read is retried.
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Selects transactions for a subscriber. The default matches all of them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct EventFilter {
-    /// Matches only transactions from this sender.
-    pub(super) member: Option<PublicKey>,
-    /// Matches only transactions with an operation in this namespace.
-    pub(super) namespace: Option<Namespace>,
-}
 
 /// The registry of event subscribers.
 pub(super) struct Subscriptions(Mutex<SubscriberGroups>);
@@ -60,20 +52,6 @@ pub(super) struct Subscription {
 }
 
 impl EventFilter {
-    pub(super) fn matches_all(&self) -> bool {
-        *self == Self::default()
-    }
-
-    pub(super) fn matches(&self, transaction: &SignedTransaction) -> bool {
-        let body = transaction.body();
-        let uses_namespace = |namespace| {
-            body.operations
-                .iter()
-                .any(|operation| operation.namespace() == namespace)
-        };
-        self.member.is_none_or(|sender| sender == body.sender) && self.namespace.as_ref().is_none_or(uses_namespace)
-    }
-
     fn namespace_key(&self) -> &str {
         self.namespace.as_ref().map_or("", Namespace::as_str)
     }
@@ -155,16 +133,16 @@ impl SubscriberGroups {
         if let Some(all) = self.by_sender.get_mut(&None).and_then(|groups| groups.get_mut("")) {
             all.notify(height);
         }
-        for transaction in cached.block.transactions() {
-            let body = transaction.body();
+        for (position, transaction) in cached.block.transactions().iter().enumerate() {
+            let (body, instructions) = (transaction.body(), cached.instructions(position));
             if let Some(groups) = self.by_sender.get_mut(&None) {
-                notify_namespaces(groups, &body.operations, height);
+                notify_namespaces(groups, &body.operations, instructions, height);
             }
             if let Some(groups) = self.by_sender.get_mut(&Some(body.sender)) {
                 if let Some(anywhere) = groups.get_mut("") {
                     anywhere.notify(height);
                 }
-                notify_namespaces(groups, &body.operations, height);
+                notify_namespaces(groups, &body.operations, instructions, height);
             }
         }
     }
@@ -183,12 +161,22 @@ impl SubscriberGroups {
     }
 }
 
-fn notify_namespaces(groups: &mut HashMap<String, SubscriberGroup>, operations: &[Operation], height: Height) {
-    for operation in operations {
-        if let Some(group) = groups.get_mut(operation.namespace().as_str()) {
+fn notify_namespaces(
+    groups: &mut HashMap<String, SubscriberGroup>,
+    operations: &[Operation],
+    instructions: &[FoundInstruction],
+    height: Height,
+) {
+    let mut notify = |namespace: &Namespace| {
+        if let Some(group) = groups.get_mut(namespace.as_str()) {
             group.notify(height);
         }
-    }
+    };
+    operations.iter().map(Operation::namespace).for_each(&mut notify);
+    instructions
+        .iter()
+        .filter_map(balances_of)
+        .for_each(|balances| notify(&balances));
 }
 
 impl SubscriberGroup {

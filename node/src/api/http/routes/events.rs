@@ -18,7 +18,6 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
-use quipu_crypto::key::PublicKey;
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -26,11 +25,12 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use crate::api::http::Api;
 use crate::api::http::block_cache::CachedBlock;
 use crate::api::http::credentials::AccessGrant;
+use crate::api::http::event_filter::EventFilter;
 use crate::api::http::json::{Number, parse_version};
-use crate::api::http::params::{Params, namespace};
-use crate::api::http::problem::{NOT_FOUND, Problem};
+use crate::api::http::params::Params;
+use crate::api::http::problem::Problem;
 use crate::api::http::rate_limit::{ClientAddr, SMALL_BODY_BYTES};
-use crate::api::http::subscriptions::{EventFilter, Subscription};
+use crate::api::http::subscriptions::Subscription;
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -65,6 +65,12 @@ enum EventKinds {
         ("from" = Option<Number>, Query, description = "Height to start at; default: the next block"),
         ("namespace" = Option<String>, Query, description = "Only transactions that use this namespace"),
         ("member" = Option<String>, Query, description = "Only transactions from this member (name or key)"),
+        ("status" = Option<String>, Query, pattern = "^(applied|failed)$",
+            description = "Only `applied` or only `failed` transactions; default: both"),
+        ("asset" = Option<String>, Query, description = "Only instructions on this asset; needs `namespace`"),
+        ("account" = Option<String>, Query, description = "Only instructions naming this account; needs `namespace`"),
+        ("owner" = Option<String>, Query,
+            description = "Only instructions that name an account of this owner; needs `namespace`"),
         ("only" = Option<String>, Query, pattern = "^(blocks|transactions)$",
             description = "`blocks` or `transactions`; default: both"),
         ("Last-Event-ID" = Option<String>, Header, description = "Resumes after this event id; overrides `from`"),
@@ -72,7 +78,7 @@ enum EventKinds {
     responses(
         (status = 200, description = "An open-ended stream of events", body = String,
             content_type = "text/event-stream"),
-        (status = 404, description = "The member does not exist, or this node does not have the first block"),
+        (status = 404, description = "There is no such member or assets namespace, or this node lacks the first block"),
     ),
 )]
 pub(in crate::api::http) async fn follow(
@@ -83,14 +89,7 @@ pub(in crate::api::http) async fn follow(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let from = params.take_parsed::<Height>("from")?.map(EventCursor::from);
-    let member = params.take_bytes("member")?;
-    let filter = EventFilter {
-        member: member.map(|member| api.resolve_member(&member)).transpose()?,
-        namespace: params
-            .take_bytes("namespace")?
-            .map(|name| namespace(&name))
-            .transpose()?,
-    };
+    let filter = EventFilter::from_params(&api, &mut params).await?;
     let choices = [
         ("blocks", EventKinds::Blocks),
         ("transactions", EventKinds::Transactions),
@@ -189,8 +188,8 @@ impl EventCursor {
     ) -> Vec<u8> {
         let mut chunk = Vec::new();
         let height = self.height;
-        for (position, transaction) in cached.block.transactions().iter().enumerate().skip(self.position) {
-            if !filter.matches(transaction) {
+        for position in self.position..cached.block.transactions().len() {
+            if !filter.matches(cached, position) {
                 continue;
             }
             self.has_match = true;
@@ -301,17 +300,4 @@ impl EventStream {
 
 fn id_only_event(height: Height) -> Bytes {
     format!("id: {height}\n\n").into()
-}
-
-impl Api {
-    /// Resolves a member's name, or a public key in text form, to a key.
-    fn resolve_member(&self, member: &[u8]) -> Result<PublicKey, Problem> {
-        let text = String::from_utf8_lossy(member);
-        let members = self.service.members.now();
-        let named = members.members.iter().find(|listed| listed.name == text);
-        named
-            .map(|member| member.key)
-            .or_else(|| text.parse().ok())
-            .ok_or_else(|| Problem::new(NOT_FOUND, format!("there is no member '{text}'")))
-    }
 }

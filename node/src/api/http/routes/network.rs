@@ -8,11 +8,15 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::protocol::{ClockStatus, DiskStatus, MisbehavingNode, NodeStatus, RequestBody, ResponseBody};
+use quipu_client::protocol::{
+    ChainGovernance, ClockStatus, Consistency, DiskStatus, MisbehavingNode, NodeStatus, RequestBody, ResponseBody,
+};
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Items};
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
+use quipu_ledger::policy::Policy;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -22,6 +26,7 @@ use crate::api::http::Api;
 use crate::api::http::block_cache::node_name;
 use crate::api::http::json::{Digest, Number};
 use crate::api::http::params::Params;
+use crate::api::http::policies::is_upgraded;
 use crate::api::http::problem::{INTERNAL, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
 
@@ -38,6 +43,8 @@ pub(in crate::api::http) struct NetworkView {
     name: String,
     /// The consensus algorithm: `raft`.
     engine: &'static str,
+    /// The chain's protocol level.
+    level: Number,
     /// The height of the block that holds this membership.
     membership: Number,
     /// The longest allowed time between submitting a transaction and its expiry, in milliseconds.
@@ -93,6 +100,8 @@ pub(in crate::api::http) struct NamespaceView {
     name: String,
     /// The grants that allow writing: `everyone`, `role NAME`, `organisation NAME` or `member NAME`.
     writers: Vec<String>,
+    /// `write-once`, `owned` or `assets`; null if the namespace has no policy.
+    policy: Option<&'static str>,
 }
 
 /// The status of every node.
@@ -187,6 +196,15 @@ pub(in crate::api::http) async fn network(
         ));
     };
     let (members, leader) = (record.membership(), api.service.status.get().leader);
+    // The read of the membership has confirmed that this node is up to date.
+    let governance = match is_upgraded(&api.service.store) {
+        true => Some(api.governance(Consistency::Local).await?),
+        false => None,
+    };
+    let level = governance
+        .as_ref()
+        .map_or(Level::INITIAL, |governance| governance.level);
+    let namespace = |rights| NamespaceView::new(rights, governance.as_ref());
     let node = |node: &Node| NodeView {
         slot: node.slot.into(),
         name: node.name.clone(),
@@ -203,12 +221,13 @@ pub(in crate::api::http) async fn network(
         network: api.node_info.network.into(),
         name: api.node_info.name.clone(),
         engine: "raft",
+        level: level.0.into(),
         membership: block.header().height.into(),
         max_lifetime_ms: members.parameters.max_lifetime_ms.into(),
         organisations: members.organisations.iter().map(OrganisationView::from).collect(),
         nodes: members.nodes.iter().map(node).collect(),
         members: members.members.iter().map(MemberView::from).collect(),
-        namespaces: members.namespaces.iter().map(NamespaceView::from).collect(),
+        namespaces: members.namespaces.iter().map(namespace).collect(),
     })
 }
 
@@ -375,8 +394,8 @@ impl From<&Member> for MemberView {
     }
 }
 
-impl From<&NamespaceRights> for NamespaceView {
-    fn from(namespace: &NamespaceRights) -> Self {
+impl NamespaceView {
+    fn new(namespace: &NamespaceRights, governance: Option<&ChainGovernance>) -> Self {
         let writer = |grant: &Grant| match grant {
             Grant::Everyone => "everyone".to_owned(),
             Grant::Role(name) => format!("role {name}"),
@@ -386,6 +405,9 @@ impl From<&NamespaceRights> for NamespaceView {
         Self {
             name: namespace.name.to_string(),
             writers: namespace.writers.iter().map(writer).collect(),
+            policy: governance
+                .and_then(|governance| governance.policy(&namespace.name))
+                .map(Policy::name),
         }
     }
 }

@@ -6,7 +6,9 @@ use axum::extract::State;
 use axum::response::Response;
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Policy;
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::state::StateKey;
@@ -16,6 +18,7 @@ use utoipa::ToSchema;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::json::{Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
+use crate::api::http::policies::{is_upgraded, policy_of};
 use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, freshness};
@@ -48,7 +51,8 @@ pub(in crate::api::http) struct EntryPage {
     next: Option<String>,
     /// The state was read as it was after this block.
     height: Number,
-    /// Whether the namespace is in the current membership. A removed namespace can still have entries.
+    /// Whether the current membership lists the namespace, or the one whose companion it is. The system namespace
+    /// exists once the chain is upgraded. A removed namespace can still have entries.
     namespace_exists: bool,
 }
 
@@ -108,7 +112,7 @@ pub(in crate::api::http) async fn list(
             .collect(),
         next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
-        namespace_exists: namespace_exists(&api, &namespace),
+        namespace_exists: namespace_exists(&api, &namespace)?,
     })
 }
 
@@ -152,7 +156,7 @@ pub(in crate::api::http) async fn get(
     };
     let Some(entry) = entry else {
         let mut detail = format!("the key has no value after block {height}");
-        if !namespace_exists(&api, &namespace) {
+        if !namespace_exists(&api, &namespace)? {
             detail = format!("there is no namespace '{namespace}' in this network, and {detail}");
         }
         return Err(Problem::new(NOT_FOUND, detail));
@@ -226,9 +230,17 @@ pub(in crate::api::http) async fn proof(
     }
 }
 
-fn namespace_exists(api: &Api, namespace: &Namespace) -> bool {
-    let membership = api.service.members.now();
-    membership.namespaces.iter().any(|rights| rights.name == *namespace)
+fn namespace_exists(api: &Api, namespace: &Namespace) -> Result<bool, Problem> {
+    let (membership, store) = (api.service.members.now(), &api.service.store);
+    let is_listed = |name: &Namespace| membership.namespaces.iter().any(|rights| rights.name == *name);
+    if is_listed(namespace) || (namespace.as_str() == SYSTEM_NAMESPACE && is_upgraded(store)) {
+        return Ok(true);
+    }
+    let Some(base) = Policy::base_of(namespace).filter(is_listed) else {
+        return Ok(false);
+    };
+    let policy = api.service.read_store(|| policy_of(store, &store.view()?, &base))?;
+    Ok(policy.and_then(|(policy, _)| policy.companion(&base)).as_ref() == Some(namespace))
 }
 
 impl EntryView {

@@ -22,8 +22,11 @@ use utoipa::ToSchema;
 
 use crate::api::http::block_cache::{Transaction, TransactionResult, outcome_fields};
 use crate::api::http::body::BodyFormat;
+use crate::api::http::explanation::{self, Explanation};
+use crate::api::http::instruction::instruction_views;
 use crate::api::http::json::Digest;
 use crate::api::http::params::Params;
+use crate::api::http::policies::is_upgraded;
 use crate::api::http::problem::{NOT_CERTIFIED, NOT_FOUND, Problem};
 use crate::api::http::rate_limit::{ClientAddr, MemoryReservation};
 use crate::api::http::{Api, body, freshness};
@@ -132,6 +135,8 @@ pub(in crate::api::http) async fn submit(
     };
     let id = SignedTransaction::id_of(&transaction)
         .ok_or_else(|| Rejection::Malformed("it is shorter than a signature".to_owned()))?;
+    // The result lists the instructions. Keeping the bytes is much cheaper than reading their block again.
+    let submitted = is_upgraded(&api.service.store).then(|| transaction.clone());
     let (sender, receiver) = oneshot::channel();
     let reply = Responder::new(|result| drop(sender.send(result)));
     api.service.submit_from(client.address(), transaction, reply);
@@ -147,7 +152,7 @@ pub(in crate::api::http) async fn submit(
             if wait == WaitLevel::Certified {
                 api.await_certified(receipt.version.height, deadline).await;
             }
-            memory.json(&api.transaction_result(&receipt)?)
+            memory.json(&api.transaction_result(&receipt, submitted)?)
         }
         Some(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
         Some(ResponseBody::Unavailable(unavailable)) => Err(unavailable.into()),
@@ -318,8 +323,26 @@ impl Api {
         }
     }
 
-    fn transaction_result(&self, receipt: &TransactionStatus) -> Result<TransactionResult, Problem> {
+    /// The result of a submission. `submitted` is the signed transaction, if it can have instructions.
+    fn transaction_result(
+        &self,
+        receipt: &TransactionStatus,
+        submitted: Option<Vec<u8>>,
+    ) -> Result<TransactionResult, Problem> {
         let (status, reason, failed_operation) = outcome_fields(receipt.outcome);
+        let submitted = submitted.and_then(|bytes| SignedTransaction::decode(bytes).ok());
+        let operations = submitted
+            .as_ref()
+            .map_or(&[][..], |submitted| &submitted.body().operations);
+        let explained = explanation::explain(&self.service, &[(receipt.version, operations, receipt.outcome)])?;
+        let explanation = explained.values().next().unwrap_or(Explanation::EMPTY);
+        let instructions = match explanation.instructions.as_slice() {
+            [] => Vec::new(),
+            found => instruction_views(
+                found,
+                self.blocks.memberships.in_force_at(receipt.version.height)?.as_deref(),
+            ),
+        };
         Ok(TransactionResult {
             id: receipt.id.into(),
             status,
@@ -329,6 +352,8 @@ impl Api {
             block: receipt.block.into(),
             certified: self.blocks.is_certified(receipt.version.height)?,
             failed_operation,
+            detail: explanation.detail_view(),
+            instructions,
         })
     }
 

@@ -1,0 +1,138 @@
+//! The filters of event streams.
+
+use quipu_client::protocol::Consistency;
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::asset::{Account, FoundInstruction};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::transaction::SignedTransaction;
+
+use super::block_cache::{CachedBlock, Status};
+use super::instruction::NamedAccounts;
+use super::params::{Params, namespace};
+use super::problem::{NOT_FOUND, Problem};
+use super::{Api, names};
+
+/// Selects transactions for a subscriber. The default matches all of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct EventFilter {
+    /// Matches only transactions from this sender.
+    pub(super) member: Option<PublicKey>,
+    /// Matches only transactions with an operation in this namespace, or an instruction whose balances it holds.
+    pub(super) namespace: Option<Namespace>,
+    status: Option<Status>,
+    /// Matches only transactions with such an instruction in `namespace`.
+    instruction: Option<InstructionFilter>,
+}
+
+/// One instruction must satisfy all parts that are given.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct InstructionFilter {
+    asset: Option<Name>,
+    account: Option<Account>,
+    owner: Option<Owner>,
+}
+
+impl EventFilter {
+    /// Takes the parameters `member`, `namespace`, `status`, `asset`, `account` and `owner`.
+    pub(super) async fn from_params(api: &Api, params: &mut Params) -> Result<Self, Problem> {
+        let (member, name) = (params.take_bytes("member")?, params.take_bytes("namespace")?);
+        let namespace = name.map(|name| namespace(&name)).transpose()?;
+        Ok(Self {
+            member: member.map(|member| resolve_member(api, &member)).transpose()?,
+            status: params.take_choice("status", &[("applied", Status::Applied), ("failed", Status::Failed)])?,
+            instruction: InstructionFilter::from_params(api, params, namespace.as_ref()).await?,
+            namespace,
+        })
+    }
+
+    pub(super) fn matches_all(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether the transaction at `position` is selected.
+    pub(super) fn matches(&self, cached: &CachedBlock, position: usize) -> bool {
+        let Some(body) = cached.block.transactions().get(position).map(SignedTransaction::body) else {
+            return false;
+        };
+        let uses_namespace = |namespace: &Namespace| {
+            let mut instructions = cached.instructions(position).iter();
+            match &self.instruction {
+                Some(filter) => instructions.any(|found| found.namespace == *namespace && filter.matches(found)),
+                None => {
+                    body.operations
+                        .iter()
+                        .any(|operation| operation.namespace() == namespace)
+                        || instructions.any(|found| balances_of(found).as_ref() == Some(namespace))
+                }
+            }
+        };
+        self.member.is_none_or(|sender| sender == body.sender)
+            && self.status.is_none_or(|status| status == cached.outcome(position).0)
+            && self.namespace.as_ref().is_none_or(uses_namespace)
+    }
+}
+
+/// The namespace whose records an instruction changes, although no operation need name it.
+pub(super) fn balances_of(found: &FoundInstruction) -> Option<Namespace> {
+    Policy::Assets.companion(&found.namespace)
+}
+
+impl InstructionFilter {
+    async fn from_params(
+        api: &Api,
+        params: &mut Params,
+        namespace: Option<&Namespace>,
+    ) -> Result<Option<Self>, Problem> {
+        let asset = params.take_bytes("asset")?;
+        let (account, owner) = (params.take_bytes("account")?, params.take_bytes("owner")?);
+        if asset.is_none() && account.is_none() && owner.is_none() {
+            return Ok(None);
+        }
+        let namespace = namespace
+            .ok_or_else(|| Problem::invalid("'asset', 'account' and 'owner' need the 'namespace' of the assets"))?;
+        // A policy is never removed, so only a refusal needs the leader's confirmation.
+        if api
+            .require_policy(namespace, Policy::Assets, Consistency::Local)
+            .await
+            .is_err()
+        {
+            api.require_policy(namespace, Policy::Assets, Consistency::Linearizable)
+                .await?;
+        }
+        let membership = api.service.members.now();
+        Ok(Some(Self {
+            asset: asset.map(|asset| names::name(&asset, "asset")).transpose()?,
+            account: account
+                .map(|account| names::account(&account, &membership))
+                .transpose()?,
+            owner: owner.map(|owner| names::owner(&owner, &membership)).transpose()?,
+        }))
+    }
+
+    fn matches(&self, found: &FoundInstruction) -> bool {
+        let named = NamedAccounts::of(&found.instruction.action);
+        self.asset
+            .as_ref()
+            .is_none_or(|asset| *asset == found.instruction.asset)
+            && self
+                .account
+                .as_ref()
+                .is_none_or(|wanted| named.any(|account| account == wanted))
+            && self
+                .owner
+                .as_ref()
+                .is_none_or(|owner| named.any(|account| account.owner == *owner))
+    }
+}
+
+/// Resolves a member's name, or a public key in text form, to a key.
+fn resolve_member(api: &Api, member: &[u8]) -> Result<PublicKey, Problem> {
+    let text = String::from_utf8_lossy(member);
+    let members = api.service.members.now();
+    let named = members.members.iter().find(|listed| listed.name == text);
+    named
+        .map(|member| member.key)
+        .or_else(|| text.parse().ok())
+        .ok_or_else(|| Problem::new(NOT_FOUND, format!("there is no member '{text}'")))
+}

@@ -1,0 +1,176 @@
+//! The JSON form of asset instructions.
+
+use quipu_ledger::asset::{self, Account, AssetAction, FoundInstruction};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Owner;
+use serde::Serialize;
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+use super::json::{Decimal, Number};
+
+/// An instruction of a transaction. It took effect only if the transaction was applied.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct InstructionView {
+    /// The index of its put among the transaction's operations.
+    operation: Number,
+    #[serde(flatten)]
+    content: InstructionContent,
+}
+
+/// What an instruction asks for. A field is null if the kind does not have it.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct InstructionContent {
+    namespace: String,
+    /// The owner for whom the sender acted. Each owner has its own ids.
+    owner: String,
+    id: String,
+    /// `define`, `open`, `transfer`, `hold`, `post` or `void`. An issue is a transfer from the issuer.
+    kind: &'static str,
+    asset: String,
+    /// The account that an `open` or a `define` creates.
+    account: Option<String>,
+    /// The payer's account.
+    from: Option<String>,
+    /// The payee's account.
+    to: Option<String>,
+    /// The amount; also null if the asset's decimal places are not known.
+    amount: Option<Decimal>,
+    /// The amount in the asset's smallest unit.
+    #[schema(pattern = "^[0-9]+$")]
+    units: Option<String>,
+    /// The deadline of a `hold`, in milliseconds since the Unix epoch.
+    deadline: Option<Number>,
+    /// The id of the hold that a `post` or a `void` ends.
+    hold: Option<String>,
+    /// The asset's decimal places; null if they are not known.
+    decimals: Option<Number>,
+    /// The issuer's account; null if it is not known.
+    issuer: Option<String>,
+    /// The cap that a `define` sets.
+    cap: Option<Decimal>,
+    /// The instruction in words, with control characters escaped.
+    text: String,
+}
+
+/// The `instructions` of a transaction, in the form of the HTTP API: an array, which is empty if there are none.
+///
+/// Unlike a node, this function knows no state, so it takes an asset's definition from the transaction's
+/// [guards](asset::guards). Without them, `amount` is null, and `text` says that the put may be ordinary data.
+/// `membership` shortens the names of owners.
+#[must_use]
+pub fn instructions_json(operations: &[Operation], membership: Option<&Membership>) -> Value {
+    json!(instruction_views(&asset::instructions_in(operations), membership))
+}
+
+pub(super) fn instruction_views(found: &[FoundInstruction], membership: Option<&Membership>) -> Vec<InstructionView> {
+    let view = |found: &FoundInstruction| InstructionView {
+        operation: found.operation.into(),
+        content: InstructionContent::new(found, membership),
+    };
+    found.iter().map(view).collect()
+}
+
+/// The accounts that an action names.
+#[derive(Clone, Copy, Default)]
+pub(super) struct NamedAccounts<'a> {
+    created: Option<&'a Account>,
+    from: Option<&'a Account>,
+    to: Option<&'a Account>,
+}
+
+impl<'a> NamedAccounts<'a> {
+    pub(super) fn of(action: &'a AssetAction) -> Self {
+        let mut named = Self::default();
+        match action {
+            AssetAction::Define(definition) => named.created = Some(&definition.issuer),
+            AssetAction::Open(account) => named.created = Some(account),
+            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
+                (named.from, named.to) = (Some(&payment.from), Some(&payment.to));
+            }
+            AssetAction::Void { from, to, .. } => (named.from, named.to) = (Some(from), Some(to)),
+            _ => {}
+        }
+        named
+    }
+
+    pub(super) fn any(self, is_wanted: impl Fn(&Account) -> bool) -> bool {
+        [self.created, self.from, self.to].into_iter().flatten().any(is_wanted)
+    }
+}
+
+impl InstructionContent {
+    pub(super) fn new(found: &FoundInstruction, membership: Option<&Membership>) -> Self {
+        let mut found = found.clone();
+        let action = &found.instruction.action;
+        let (mut cap, mut deadline) = (None, None);
+        let (kind, payment, hold) = match action {
+            AssetAction::Define(definition) => {
+                // If the name is taken, the asset's definition is not the one that this instruction asks for.
+                found.definition = found.definition.take().map(|_| definition.clone());
+                cap = definition.cap.map(|cap| Decimal::new(definition.decimals, cap.units()));
+                ("define", None, None)
+            }
+            AssetAction::Open(_) => ("open", None, None),
+            AssetAction::Transfer(payment) => ("transfer", Some(payment), None),
+            AssetAction::Hold {
+                payment,
+                deadline: time,
+            } => {
+                deadline = Some((*time).into());
+                ("hold", Some(payment), None)
+            }
+            AssetAction::Post { hold, payment } => ("post", Some(payment), Some(hold)),
+            AssetAction::Void { hold, .. } => ("void", None, Some(hold)),
+            _ => ("unknown", None, None),
+        };
+        let definition = match action {
+            AssetAction::Define(definition) => Some(definition),
+            _ => found.definition.as_ref(),
+        };
+        let (named, text) = (NamedAccounts::of(action), |account| account_text(account, membership));
+        let (decimals, units) = (
+            definition.map(|definition| definition.decimals),
+            payment.map(|payment| payment.amount.units()),
+        );
+        Self {
+            namespace: found.namespace.to_string(),
+            owner: owner_text(&found.id.owner, membership),
+            id: found.id.id.as_str().to_owned(),
+            kind,
+            asset: found.instruction.asset.as_str().to_owned(),
+            account: named.created.map(text),
+            from: named.from.map(text),
+            to: named.to.map(text),
+            amount: decimals
+                .zip(units)
+                .map(|(decimals, units)| Decimal::new(decimals, units)),
+            units: units.map(|units| units.to_string()),
+            deadline,
+            hold: hold.map(|hold| hold.as_str().to_owned()),
+            decimals: decimals.map(Number::from),
+            issuer: definition.map(|definition| text(&definition.issuer)),
+            cap,
+            text: found.to_string(),
+        }
+    }
+}
+
+fn owner_text(owner: &Owner, membership: Option<&Membership>) -> String {
+    match (membership, owner) {
+        (Some(membership), _) => owner.to_text(membership),
+        // Without its prefix, such a name could pass for an organisation.
+        (None, Owner::Member(name)) if name.as_str().contains(':') => format!("member:{}", name.as_str()),
+        (None, Owner::Member(name)) => name.as_str().to_owned(),
+        (None, Owner::Organisation(name)) => format!("organisation:{}", name.as_str()),
+    }
+}
+
+fn account_text(account: &Account, membership: Option<&Membership>) -> String {
+    let owner = owner_text(&account.owner, membership);
+    match &account.label {
+        Some(label) => format!("{owner}/{}", label.as_str()),
+        None => owner,
+    }
+}

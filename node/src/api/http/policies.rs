@@ -1,0 +1,114 @@
+//! Reads of policies, and of the records that they keep in companion namespaces.
+
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_crypto::id::Height;
+use quipu_ledger::governance::{policy_key, system_namespace};
+use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::policy::Policy;
+use quipu_ledger::store::{ReadView, Store, StoreError};
+use quipu_ledger::{asset, codec};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Api;
+use super::problem::{INTERNAL, Problem, WRONG_POLICY};
+use super::routes::state::{not_executed, unexpected_response};
+
+/// The records of policies as they were after the block at `height`.
+pub(super) struct Records<'a> {
+    api: &'a Api,
+    view: ReadView<'a>,
+    pub(super) height: Height,
+}
+
+/// Whether the log has an upgrade. Only then is the system namespace sure to hold nothing but governance records.
+pub(super) fn is_upgraded(store: &Store) -> bool {
+    store.required_level().is_some()
+}
+
+/// The policy of `namespace`, and the first height at which it applies. Unlike [`ReadView::governance`], this costs one
+/// point read.
+pub(super) fn policy_of(
+    store: &Store,
+    view: &ReadView<'_>,
+    namespace: &Namespace,
+) -> Result<Option<(Policy, Height)>, StoreError> {
+    if !is_upgraded(store) {
+        return Ok(None);
+    }
+    let record = view.get(&system_namespace(), policy_key(namespace).key())?;
+    Ok(record.and_then(|record| Some((asset::decode(&record.value).ok()?, record.version.height.next()))))
+}
+
+/// Decodes a key or a value that execution has checked or written.
+pub(super) fn decode_record<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    asset::decode(bytes).map_err(|error| Problem::new(INTERNAL, format!("a policy's record is corrupt: {error}")))
+}
+
+impl Api {
+    /// Checks that `namespace` has `policy`, and returns its companion. The check is a read at `consistency`, so the
+    /// caller's further reads of the local store have that consistency too.
+    pub(super) async fn require_policy(
+        &self,
+        namespace: &Namespace,
+        policy: Policy,
+        consistency: Consistency,
+    ) -> Result<Namespace, Problem> {
+        let request = RequestBody::Get {
+            namespace: system_namespace(),
+            key: policy_key(namespace).key().to_vec(),
+            at: None,
+            consistency,
+        };
+        let ResponseBody::Value { entry, .. } = self.call(request).await? else {
+            return Err(unexpected_response());
+        };
+        let has_policy = entry.is_some_and(|entry| entry.value.as_slice() == codec::encode(&policy));
+        let companion = policy.companion(namespace);
+        companion
+            .filter(|_| has_policy && is_upgraded(&self.service.store))
+            .ok_or_else(|| {
+                let detail = format!(
+                    "there is no namespace '{namespace}' with the policy '{}'",
+                    policy.name()
+                );
+                Problem::new(WRONG_POLICY, detail)
+            })
+    }
+
+    /// Opens the local records as of the block `at`, or of the last executed block.
+    pub(super) fn records(&self, at: Option<Height>) -> Result<Records<'_>, Problem> {
+        let view = self.service.read_store(|| self.service.store.view())?;
+        let height = at.unwrap_or_else(|| view.height());
+        if height > view.height() {
+            return Err(not_executed(view.height()));
+        }
+        Ok(Records {
+            api: self,
+            view,
+            height,
+        })
+    }
+}
+
+impl Records<'_> {
+    /// Reads and decodes a record of a kind that is never deleted, which is any but a hold.
+    pub(super) fn get<T: Serialize + DeserializeOwned>(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+    ) -> Result<Option<(T, Version)>, Problem> {
+        // The history is needed only if the record has changed since. A node that joined from a snapshot may lack it.
+        let entry = self.read(|view| match view.get(namespace, key)? {
+            Some(entry) if entry.version.height > self.height => view.get_at(namespace, key, self.height),
+            unchanged => Ok(unchanged),
+        })?;
+        let decoded = entry.map(|entry| Ok((decode_record(&entry.value)?, entry.version)));
+        decoded.transpose()
+    }
+
+    /// Runs any other read on the same view, which shows the last executed block.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&ReadView<'_>) -> Result<T, StoreError>) -> Result<T, Problem> {
+        Ok(self.api.service.read_store(|| read(&self.view))?)
+    }
+}

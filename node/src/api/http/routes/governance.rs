@@ -1,0 +1,89 @@
+//! The route for the chain's protocol level and its policies.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_client::protocol::{ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, ResponseBody};
+use quipu_ledger::governance::Level;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::state::unexpected_response;
+use crate::api::http::Api;
+use crate::api::http::json::Number;
+use crate::api::http::params::Params;
+use crate::api::http::problem::Problem;
+use crate::api::http::rate_limit::MemoryReservation;
+
+/// The protocol level and the policies of the chain.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct GovernanceView {
+    /// The chain's protocol level. Policies need level 1.
+    level: Number,
+    /// False if a membership has listed the system namespace, which keeps the chain at level 0 for ever.
+    upgradable: bool,
+    /// The highest level that the responding node implements.
+    highest_level: Number,
+    /// The sequence number that the next governance request must have.
+    next_sequence: Number,
+    /// The namespaces that have a policy, sorted by name. The membership need not list them.
+    policies: Vec<PolicyView>,
+    /// This is in force after the block at this height.
+    height: Number,
+}
+
+/// A namespace and its policy.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct PolicyView {
+    namespace: String,
+    /// `write-once`, `owned` or `assets`.
+    policy: &'static str,
+}
+
+/// Get the protocol level and the policies
+#[utoipa::path(
+    get,
+    path = "/v1/governance",
+    operation_id = "get_governance",
+    tag = "network",
+    params(
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`, which may be stale"),
+    ),
+    responses((status = 200, description = "The level and the policies that are in force", body = GovernanceView)),
+)]
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    memory: MemoryReservation,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let consistency = params.take_consistency()?;
+    params.reject_unknown()?;
+    let governance = api.governance(consistency).await?;
+    let policies = governance.policies.iter().map(|(namespace, policy)| PolicyView {
+        namespace: namespace.to_string(),
+        policy: policy.name(),
+    });
+    memory.json(&GovernanceView {
+        level: governance.level.0.into(),
+        upgradable: governance.is_upgradable,
+        highest_level: Level::HIGHEST.0.into(),
+        next_sequence: governance.next_sequence.into(),
+        policies: policies.collect(),
+        height: governance.height.into(),
+    })
+}
+
+impl Api {
+    /// Reads the chain's level and all its policies.
+    pub(in crate::api::http) async fn governance(&self, consistency: Consistency) -> Result<ChainGovernance, Problem> {
+        let request = ExtendedRequestBody::Governance { consistency };
+        let response = match self.service.handle_extended_request(request).await {
+            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
+            response => ExtendedResponseBody::from_response(&response),
+        };
+        match response {
+            Some(ExtendedResponseBody::Governance(governance)) => Ok(governance),
+            _ => Err(unexpected_response()),
+        }
+    }
+}

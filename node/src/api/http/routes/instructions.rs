@@ -1,0 +1,90 @@
+//! The route that finds the instruction that has used an id.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_ledger::asset::{self, Instruction, InstructionId};
+use quipu_ledger::codec;
+use quipu_ledger::store::StoreError;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::state::unexpected_response;
+use crate::api::http::asset_records::AssetNamespace;
+use crate::api::http::instruction::InstructionContent;
+use crate::api::http::json::{Digest, Number, TransactionPosition};
+use crate::api::http::params::Params;
+use crate::api::http::problem::{NOT_FOUND, Problem};
+use crate::api::http::rate_limit::MemoryReservation;
+use crate::api::http::{Api, names};
+
+/// An instruction that was applied.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct StoredInstruction {
+    #[serde(flatten)]
+    content: InstructionContent,
+    /// The encoded instruction in hex. After the refusal `id_used`, a payment was made only if this equals its own.
+    value: String,
+    /// The position of its transaction.
+    version: TransactionPosition,
+    /// The id of its transaction; null if this node does not have the block.
+    transaction: Option<Digest>,
+    /// The time of the block, in milliseconds since the Unix epoch; null if this node does not have the block.
+    time: Option<Number>,
+    /// The state was read as it was after this block.
+    height: Number,
+}
+
+/// Get an instruction by its id
+///
+/// Each owner has its own ids, which all assets of the namespace share. A refused instruction does not use its id.
+#[utoipa::path(
+    get,
+    path = "/v1/instructions/{namespace}/{owner}/{id}",
+    operation_id = "get_instruction",
+    tag = "assets",
+    params(
+        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        ("owner" = String, Path, description = "The owner who gave the instruction, percent-encoded"),
+        ("id" = String, Path, description = "The id, percent-encoded; `=.` is a dot, and `=..` two"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`, which may be stale"),
+    ),
+    responses(
+        (status = 200, description = "The instruction", body = StoredInstruction),
+        (status = 404, description = "The owner has not used this id, or the namespace has no assets policy"),
+    ),
+)]
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    memory: MemoryReservation,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (namespace, id) = (params.dotted_namespace(2)?, params.name(4, "id")?);
+    let consistency = params.take_consistency()?;
+    params.reject_unknown()?;
+    let namespace = AssetNamespace::open(&api, namespace, consistency).await?;
+    let owner = names::owner(&params.dotted_segment(3, "owner")?, &namespace.membership)?;
+    let (id, records) = (InstructionId { owner, id }, api.records(None)?);
+    let (instruction, version): (Instruction, _) =
+        records.get(&namespace.name, &codec::encode(&id))?.ok_or_else(|| {
+            let detail = format!("'{}' has not used the id '{}' in '{}'", id.owner, id.id, namespace.name);
+            Problem::new(NOT_FOUND, detail)
+        })?;
+    let put = instruction.to_put(&namespace.name, &id);
+    let mut found = asset::instructions_in(&[put]).pop().ok_or_else(unexpected_response)?;
+    found.definition = Some(namespace.definition(&records, &instruction.asset)?.0);
+    let block = records.read(|_| match api.service.store.block(version.height) {
+        Err(StoreError::NotHere { .. }) => Ok(None),
+        block => block,
+    })?;
+    let position = usize::try_from(version.position).unwrap_or(usize::MAX);
+    let transaction = block.as_ref().and_then(|block| block.transactions().get(position));
+    memory.json(&StoredInstruction {
+        content: InstructionContent::new(&found, Some(&namespace.membership)),
+        value: hex::encode(codec::encode(&instruction)),
+        version: version.into(),
+        transaction: transaction.map(|transaction| transaction.id().into()),
+        time: block.as_ref().map(|block| block.header().time.into()),
+        height: records.height.into(),
+    })
+}

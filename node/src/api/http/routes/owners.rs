@@ -1,0 +1,69 @@
+//! The route that reads the owner of a key in an owned namespace.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_ledger::policy::{Owner, Policy};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::http::Api;
+use crate::api::http::json::{Number, Text, TransactionPosition};
+use crate::api::http::params::Params;
+use crate::api::http::problem::{NOT_FOUND, Problem};
+use crate::api::http::rate_limit::MemoryReservation;
+
+/// The owner of a key.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct OwnerView {
+    namespace: String,
+    key: Text,
+    /// `NAME`, or `member:NAME` or `organisation:NAME` if the name alone would mean another owner.
+    owner: String,
+    /// The position of the transaction that claimed the key or last handed it over.
+    version: TransactionPosition,
+    /// The state was read as it was after this block.
+    height: Number,
+}
+
+/// Get the owner of a key
+#[utoipa::path(
+    get,
+    path = "/v1/owners/{namespace}/{key}",
+    operation_id = "get_owner",
+    tag = "state",
+    params(
+        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        ("key" = String, Path, description = "The key as percent-encoded bytes; `=.` is a dot, and `=..` two"),
+        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`, which may be stale"),
+    ),
+    responses(
+        (status = 200, description = "The owner, also of a key that was deleted", body = OwnerView),
+        (status = 404, description = "The key has no owner, the namespace is not owned, or the node lacks that height"),
+    ),
+)]
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    memory: MemoryReservation,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (namespace, key) = (params.dotted_namespace(2)?, params.dotted_key()?);
+    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    params.reject_unknown()?;
+    let owners = api.require_policy(&namespace, Policy::Owned, consistency).await?;
+    let records = api.records(at)?;
+    let (owner, version): (Owner, _) = records.get(&owners, &key)?.ok_or_else(|| {
+        Problem::new(
+            NOT_FOUND,
+            format!("the key has no owner after block {}", records.height),
+        )
+    })?;
+    memory.json(&OwnerView {
+        namespace: namespace.to_string(),
+        key: key.as_slice().into(),
+        owner: owner.to_text(&api.service.members.now()),
+        version: version.into(),
+        height: records.height.into(),
+    })
+}

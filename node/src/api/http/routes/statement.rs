@@ -1,0 +1,127 @@
+//! The route that lists the postings of an account, with its running balance.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_ledger::asset::{Decimals, Posting};
+use quipu_ledger::membership::Membership;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::http::asset_records::AssetNamespace;
+use crate::api::http::cursor::PageCursor;
+use crate::api::http::json::{Decimal, Digest, Number, TransactionPosition, format_version, parse_version};
+use crate::api::http::params::Params;
+use crate::api::http::problem::{NOT_FOUND, Problem};
+use crate::api::http::rate_limit::MemoryReservation;
+use crate::api::http::{Api, names};
+
+/// The effect of one instruction on an account.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct PostingView {
+    /// The time of the block, in milliseconds since the Unix epoch.
+    time: Number,
+    /// The id of the transaction.
+    transaction: Digest,
+    version: TransactionPosition,
+    /// The owner who gave the instruction and chose its id.
+    owner: String,
+    id: String,
+    /// `transfer`, `hold`, `post` or `void`.
+    kind: &'static str,
+    /// The other account of the payment or the hold.
+    counterparty: String,
+    /// The id of the hold that was posted or voided.
+    hold: Option<String>,
+    /// The change of `balance`. It is negative for the payer, and zero for a hold or a void.
+    amount: Decimal,
+    /// The change of `held`.
+    held_change: Decimal,
+    /// The available amount after the instruction.
+    available: Decimal,
+    /// The held amount after the instruction.
+    held: Decimal,
+    /// The sum of `available` and `held`.
+    balance: Decimal,
+}
+
+/// A page of a statement.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct PostingPage {
+    /// The postings, oldest first. A transaction is never split, so there can be more than `limit`.
+    postings: Vec<PostingView>,
+    /// Pass this as `after` to get the next page; null on the last page.
+    next: Option<String>,
+    /// The statement covers the blocks up to this height.
+    height: Number,
+}
+
+/// Get the statement of an account
+#[utoipa::path(
+    get,
+    path = "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
+    operation_id = "get_statement",
+    tag = "assets",
+    params(
+        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
+        ("account" = String, Path, description = "OWNER or OWNER%2FLABEL, percent-encoded"),
+        ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
+            description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
+        ("at" = Option<Number>, Query, description = "Only postings up to this height; default: all"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`, which may be stale"),
+    ),
+    responses(
+        (status = 200, description = "The postings; a short or empty page may still have a `next`", body = PostingPage),
+        (status = 404, description = "There is no such account, or this node lacks that part of its history"),
+    ),
+)]
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    memory: MemoryReservation,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
+    let cursor = PageCursor::from_params(&mut params, parse_version)?;
+    let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    params.reject_unknown()?;
+    let namespace = AssetNamespace::open(&api, namespace, cursor.consistency(&api, consistency)).await?;
+    let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
+    let records = api.records(cursor.at)?;
+    let ((definition, _), height) = (namespace.definition(&records, &asset)?, records.height);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let page = records
+        .read(|view| view.statement(&namespace.name, &account, &asset, cursor.after, limit))?
+        .ok_or_else(|| Problem::new(NOT_FOUND, format!("the account '{account}' is not open in '{asset}'")))?;
+    let postings = page.items.iter().filter(|posting| posting.version.height <= height);
+    let next = page.next.filter(|next| next.height <= height);
+    memory.json(&PostingPage {
+        postings: postings
+            .map(|posting| PostingView::new(posting, definition.decimals, &namespace.membership))
+            .collect(),
+        next: next.map(|next| cursor.next(format_version(next), height)),
+        height: height.into(),
+    })
+}
+
+impl PostingView {
+    fn new(posting: &Posting, decimals: Decimals, membership: &Membership) -> Self {
+        let decimal = |units| Decimal::new(decimals, units);
+        Self {
+            time: posting.time.into(),
+            transaction: posting.transaction.into(),
+            version: posting.version.into(),
+            owner: posting.id.owner.to_text(membership),
+            id: posting.id.id.as_str().to_owned(),
+            kind: posting.kind.name(),
+            counterparty: posting.counterparty.to_text(membership),
+            hold: posting.hold.as_ref().map(|hold| hold.as_str().to_owned()),
+            amount: decimal(posting.amount),
+            held_change: decimal(posting.held_change),
+            available: decimal(posting.available),
+            held: decimal(posting.held),
+            balance: decimal(posting.available.saturating_add(posting.held)),
+        }
+    }
+}
