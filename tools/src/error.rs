@@ -18,6 +18,7 @@ use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
+use quipu_ledger::policy::Detail;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
@@ -59,6 +60,8 @@ pub(crate) struct CliError {
     pub(crate) message: String,
     /// What to do next. Empty if the message already says it.
     pub(crate) hint: String,
+    /// The precise cause, if a policy or the rules of governance refused.
+    pub(crate) detail: Option<Detail>,
 }
 
 impl CliError {
@@ -68,6 +71,7 @@ impl CliError {
             code: code.into(),
             message: message.to_string(),
             hint: String::new(),
+            detail: None,
         }
     }
 
@@ -77,6 +81,11 @@ impl CliError {
 
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::new(ExitKind::Usage, "usage", message)
+    }
+
+    /// The error for something that is not sent, because the ledger would refuse it with `detail`.
+    pub(crate) fn refused(detail: Detail, message: impl Display) -> Self {
+        Self::new(ExitKind::Rejected, detail.reason(0).code(), message).detail(Some(detail))
     }
 
     /// An I/O error on a file. `action` is the verb in "cannot ... it", such as "read".
@@ -98,6 +107,12 @@ impl CliError {
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Display) -> Self {
         self.hint = hint.to_string();
+        self
+    }
+
+    #[must_use]
+    pub(crate) const fn detail(mut self, detail: Option<Detail>) -> Self {
+        self.detail = detail;
         self
     }
 }

@@ -142,7 +142,8 @@ const fn exit_code(exit: ExitKind) -> u8 {
 
 fn error_object(failure: &CliError) -> Value {
     let hint = (!failure.hint.is_empty()).then_some(&failure.hint);
-    json!({"error": {"code": failure.code, "message": failure.message, "hint": hint}})
+    let error = json!({"code": failure.code, "message": failure.message, "hint": hint});
+    json!({"error": json::with_detail(error, failure.detail)})
 }
 
 #[cfg(test)]

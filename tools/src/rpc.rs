@@ -3,8 +3,11 @@
 pub(crate) mod block;
 pub(crate) mod certification;
 pub(crate) mod chain_time;
+pub(crate) mod claims;
+pub(crate) mod levels;
 pub(crate) mod membership;
 pub(crate) mod origin;
 pub(crate) mod recoveries;
+pub(crate) mod refusal;
 pub(crate) mod signer;
 pub(crate) mod submit;

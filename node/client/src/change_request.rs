@@ -1,9 +1,11 @@
-//! Files for membership changes and forced recoveries, which administrators pass around to collect signatures.
-//! `ledger/FORMAT.md` specifies the format.
+//! Files for membership changes, upgrades, policies and forced recoveries, which administrators pass around to collect
+//! signatures. `ledger/FORMAT.md` specifies the format.
 //!
 //! Invariant: a file contains the membership block that its request applies to, and the request references that block
 //! by hash. An administrator who signs offline can therefore see exactly what changes. The caller supplies the
 //! human-readable summary.
+
+mod bundle;
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -20,6 +22,8 @@ use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::recovery::SignedRecovery;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+pub use self::bundle::{BundlePart, RequestBundle};
 
 /// Maximum file size: enough for two memberships in hex and the comments.
 const MAX_FILE_BYTES: u64 = 8 * 1024 * 1024;
@@ -143,50 +147,13 @@ impl<T: AdminRequest> RequestFile<T> {
     /// # Errors
     /// If the file cannot be read or does not contain a request of this type.
     pub fn read(path: &Path) -> Result<Self, RequestFileError> {
-        let invalid = |what: String| RequestFileError::NoRequest {
-            path: path.to_owned(),
-            what,
-        };
-        let read_error = io_error(path, "read");
-        if fs::metadata(path).map_err(&read_error)?.len() > MAX_FILE_BYTES {
-            return Err(invalid("the file is too large for a request".to_owned()));
-        }
-        let text = fs::read_to_string(path).map_err(&read_error)?;
-        Self::parse(&text).map_err(|error| invalid(error.to_string()))
+        read_with(path, Self::parse)
     }
 
     /// Parses the content of a file.
     fn parse(text: &str) -> Result<Self, RequestParseError> {
-        let mut lines = text
-            .lines()
-            .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
-        if lines.next() != Some(T::HEADER) {
-            return Err(RequestParseError::WrongHeader { expected: T::HEADER });
-        }
-        let mut field = |name: &'static str| {
-            let line = lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            let bytes = line.and_then(|line| hex::decode(line).ok());
-            bytes.ok_or(RequestParseError::InvalidLine { name })
-        };
-        let (block, request) = (field("block")?, field("request")?);
-        if lines.next().is_some() {
-            return Err(RequestParseError::TrailingLines);
-        }
-        let before = Block::decode(&block).map_err(RequestParseError::Block)?;
-        let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(RequestParseError::Request)?;
+        let (before, signed) = parse_text(text, T::HEADER)?;
         Self::new(before, signed).ok_or(RequestParseError::OtherMembership)
-    }
-
-    /// The membership block that the request applies to.
-    #[must_use]
-    pub const fn before(&self) -> &Block {
-        &self.before
-    }
-
-    /// The membership in that block, as it is before the change.
-    #[must_use]
-    pub const fn membership(&self) -> &Membership {
-        &self.membership
     }
 
     /// Creates a new file. The lines of `comments` are written as comments after the header.
@@ -206,14 +173,69 @@ impl<T: AdminRequest> RequestFile<T> {
     }
 
     fn to_text(&self, comments: &[String]) -> String {
-        let comments: String = comments.iter().map(|line| format!("# {line}\n")).collect();
-        format!(
-            "{}\n{comments}block {}\nrequest {}\n",
-            T::HEADER,
-            hex::encode(self.before.encode()),
-            hex::encode(codec::encode(&self.signed))
-        )
+        format_text(T::HEADER, comments, &self.before, &self.signed)
     }
+}
+
+impl<T> RequestFile<T> {
+    /// The membership block that the request applies to.
+    #[must_use]
+    pub const fn before(&self) -> &Block {
+        &self.before
+    }
+
+    /// The membership in that block, as it is before the change.
+    #[must_use]
+    pub const fn membership(&self) -> &Membership {
+        &self.membership
+    }
+}
+
+fn read_with<T>(path: &Path, parse: fn(&str) -> Result<T, RequestParseError>) -> Result<T, RequestFileError> {
+    let invalid = |what: String| RequestFileError::NoRequest {
+        path: path.to_owned(),
+        what,
+    };
+    let read_error = io_error(path, "read");
+    if fs::metadata(path).map_err(&read_error)?.len() > MAX_FILE_BYTES {
+        return Err(invalid("the file is too large for a request".to_owned()));
+    }
+    let text = fs::read_to_string(path).map_err(&read_error)?;
+    parse(&text).map_err(|error| invalid(error.to_string()))
+}
+
+/// Decodes the block and the request of a file that begins with `header`.
+fn parse_text<T: Serialize + DeserializeOwned>(
+    text: &str,
+    header: &'static str,
+) -> Result<(Block, T), RequestParseError> {
+    let mut lines = text
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
+    if lines.next() != Some(header) {
+        return Err(RequestParseError::WrongHeader { expected: header });
+    }
+    let mut field = |name: &'static str| {
+        let line = lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let bytes = line.and_then(|line| hex::decode(line).ok());
+        bytes.ok_or(RequestParseError::InvalidLine { name })
+    };
+    let (block, request) = (field("block")?, field("request")?);
+    if lines.next().is_some() {
+        return Err(RequestParseError::TrailingLines);
+    }
+    let before = Block::decode(&block).map_err(RequestParseError::Block)?;
+    let signed = codec::decode(&request, MAX_BLOCK_BYTES).map_err(RequestParseError::Request)?;
+    Ok((before, signed))
+}
+
+fn format_text(header: &str, comments: &[String], before: &Block, signed: &impl Serialize) -> String {
+    let comments: String = comments.iter().map(|line| format!("# {line}\n")).collect();
+    format!(
+        "{header}\n{comments}block {}\nrequest {}\n",
+        hex::encode(before.encode()),
+        hex::encode(codec::encode(signed))
+    )
 }
 
 fn write_error(path: &Path, action: &'static str, error: FileError) -> RequestFileError {
@@ -239,6 +261,8 @@ enum RequestParseError {
     Request(DecodeError),
     #[error("its `request` line was made for another membership than its `block` line has; create the file again")]
     OtherMembership,
+    #[error("its requests are missing, or differ in network, expiry or membership; create the file again")]
+    InconsistentBundle,
 }
 
 fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {

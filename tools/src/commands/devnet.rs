@@ -17,6 +17,7 @@ use clap::{Args, Subcommand};
 use paths::{Devnet, DevnetNode};
 
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::upgrade::Upgrade;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 
@@ -36,9 +37,16 @@ pub(crate) enum NetworkCommand {
     Up(up::Up),
     /// Show the status of each node.
     ///
-    /// Prints each node's role, term, addresses, and its stored, executed and certified heights. Also works for any
-    /// other network: pass its genesis file with --network and a member's key with --key.
+    /// Prints each node's role, term, addresses, and its stored, executed and certified heights, then the protocol
+    /// level of the chain and the highest level of each node. Also works for any other network:
+    /// pass its genesis file with --network and a member's key with --key.
     Status(Status),
+    /// Raise the chain's protocol level to the highest that this program knows.
+    ///
+    /// Works for any network. Every node must be running a program that implements the level; `quipu network status`
+    /// shows which do. An upgrade cannot be rolled back. Needs the administrators' approval, and a member's key to send
+    /// it. `quipu namespace add --policy` includes the upgrade that it needs.
+    Upgrade(Upgrade),
     /// Stop one node of a development network.
     ///
     /// Waits for the process to exit, then prints the network's status. The node's data is kept.
@@ -103,6 +111,7 @@ impl NetworkCommand {
                 let global = args.dir.apply_to(global);
                 status::run(&global, &args.identity, output)
             }
+            Self::Upgrade(upgrade) => upgrade.run(global, output),
             Self::Stop(args) => {
                 let devnet = args.dir.open_devnet(global)?;
                 stop(&devnet, devnet.node(&args.node)?, args.kill)?;

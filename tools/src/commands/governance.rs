@@ -9,3 +9,4 @@ pub(crate) mod organisation;
 pub(crate) mod parameter;
 pub(crate) mod reconfigure;
 pub(crate) mod request;
+pub(crate) mod upgrade;

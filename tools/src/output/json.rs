@@ -3,9 +3,18 @@
 use quipu_client::protocol::Entry;
 use quipu_genesis::text;
 use quipu_ledger::membership::Membership;
+use quipu_ledger::policy::Detail;
 use serde_json::{Value, json};
 
-use super::format::{bytes_json, version_json};
+use super::format::{bytes_json, version_json, with_fields};
+
+/// Adds the code of a policy's refusal to a JSON object, if there is one.
+pub(crate) fn with_detail(object: Value, detail: Option<Detail>) -> Value {
+    match detail {
+        Some(detail) => with_fields(object, [("detail", json!(detail.code()))]),
+        None => object,
+    }
+}
 
 /// The JSON form of a membership, shared by all subcommands.
 pub(crate) fn membership_json(membership: &Membership) -> Value {

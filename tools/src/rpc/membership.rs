@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
 use quipu_crypto::hash::Hash;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::{Membership, MembershipRecord};
@@ -61,6 +61,27 @@ impl FetchedMembership {
         };
         let client = session.client_for(&membership)?;
         Ok((membership, client))
+    }
+
+    /// Reads the membership before this one. `None` for the genesis.
+    pub(crate) async fn previous(&self, client: &Client, timeout: Duration) -> Result<Option<Self>, CliError> {
+        let Items::Membership(record) = &self.block.body().items else {
+            return Ok(None);
+        };
+        // Heights must decrease, so that a faulty node cannot cause an endless loop.
+        let Some(height) = record.before().filter(|before| *before < self.block.header().height) else {
+            return Ok(None);
+        };
+        let response = match client
+            .call(RequestBody::Block { height: Some(height) }, timeout)
+            .await?
+        {
+            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
+            response => response,
+        };
+        let (executed, _) = crate::rpc::block::decode_block_response(response)?;
+        let missing = || Unavailable::NotKnownHere { from: height.next() };
+        Self::from_block(executed.ok_or_else(missing)?.block).map(Some)
     }
 
     /// The hash of the request that produced this block, and whether the change is complete (false in the joint phase).

@@ -9,7 +9,7 @@ pub(crate) mod import;
 mod key_order;
 mod pipeline;
 mod put;
-mod send;
+pub(crate) mod send;
 mod show;
 mod signed_file;
 mod submit;
@@ -19,12 +19,13 @@ mod wait;
 use clap::Subcommand;
 use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::operation::Operation;
-use quipu_ledger::result::Reason;
+use quipu_ledger::policy::Detail;
 
 use crate::args::GlobalArgs;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::block::failure_reason;
+use crate::rpc::refusal;
 
 /// Create, send and look up transactions.
 #[derive(Debug, Subcommand)]
@@ -34,7 +35,7 @@ pub(crate) enum TxCommand {
     /// Signs one transaction with a member's key, sends it and waits until it is executed. Prints its id, height,
     /// position in the block and outcome. The --if-* options make the write conditional (compare-and-swap). Exits with
     /// code 6 if the transaction is rejected or its condition fails, and with code 5 on a timeout, after which it may
-    /// still be executed.
+    /// still be executed. In an owned namespace, the transaction also claims a key that has no owner.
     Put(put::Put),
     /// Delete a key. Its history is kept.
     ///
@@ -90,10 +91,16 @@ pub(crate) fn status_text(status: &TransactionStatus) -> String {
     )
 }
 
-/// Like [`status_text`], followed by the operation that failed.
-fn outcome_text(status: &TransactionStatus, operations: &[Operation]) -> String {
-    status_text(status)
-        + &crate::output::describe::suffix(crate::output::describe::failed_operation(status.outcome), operations)
+/// Like [`status_text`], with the cause of a policy's refusal, and followed by the operation that failed.
+fn outcome_text(status: &TransactionStatus, detail: Option<Detail>, operations: &[Operation]) -> String {
+    let Some(reason) = failure_reason(status) else {
+        return status_text(status);
+    };
+    let (version, reason) = (status.version, refusal::reason_text(reason, detail, operations));
+    format!(
+        "{}  height {}  position {}  failed: {reason}",
+        status.id, version.height, version.position
+    )
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.
@@ -103,22 +110,4 @@ fn status_sentence(status: &TransactionStatus) -> String {
         None => format!("transaction {id} was applied at height {height}"),
         Some(reason) => format!("transaction {id} was executed at height {height} without effect ({reason})"),
     }
-}
-
-/// Fails with exit code 6 if the transaction was executed but failed.
-fn require_applied(status: &TransactionStatus, operations: &[Operation]) -> Result<(), CliError> {
-    let Some(reason) = failure_reason(status) else {
-        return Ok(());
-    };
-    let text = format!(
-        "transaction {} had no effect: {}",
-        status.id,
-        crate::output::describe::reason(reason, operations)
-    );
-    let hint = match reason {
-        Reason::RequirementFailed { .. } => "read the key again, and retry if the change still applies",
-        Reason::NotPermitted { .. } => "`quipu namespace list` shows who may write to each namespace",
-        _ => "create and sign a new transaction",
-    };
-    Err(CliError::new(ExitKind::Rejected, reason.code(), text).hint(hint))
 }

@@ -14,7 +14,7 @@ use quipu_ledger::membership::{Member as Listed, Membership};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure::{Approvers, ChangeArgs, printable};
+use crate::commands::governance::reconfigure::{Approvers, ChangeArgs, ReuseArgs, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
@@ -38,7 +38,7 @@ pub(crate) enum MemberCommand {
     SetRoles(SetRoles),
     /// Revoke members, so that they can no longer send transactions.
     ///
-    /// Their earlier transactions and data stay in the ledger. Needs the administrators' approval.
+    /// Their earlier transactions and data stay in the ledger, and what they own stays under their name. Needs the administrators' approval.
     Revoke(Revoke),
     /// Replace the key of a member.
     ///
@@ -71,6 +71,8 @@ pub(crate) struct Add {
     /// The organisation responsible for the member (default: that of the first administrator).
     #[arg(long, value_name = "NAME")]
     organisation: Option<String>,
+    #[command(flatten)]
+    reuse: ReuseArgs,
     #[command(flatten)]
     asking: ChangeArgs,
     #[command(flatten, next_help_heading = "How to read --file")]
@@ -178,21 +180,24 @@ impl Add {
 
     fn add_one(&self, global: &GlobalArgs, output: Output, name: &str, key: &str) -> Result<(), CliError> {
         let key = passphrase::public_key(key)?;
-        self.asking.request_change(global, output, |membership, approvers| {
-            membership.members.push(Listed {
-                key,
-                name: name.to_owned(),
-                organisation: self.organisation(membership, approvers)?,
-                roles: self.roles.clone(),
-            });
-            Ok(())
-        })
+        self.asking
+            .with_reuse(self.reuse)
+            .request_change(global, output, |membership, approvers| {
+                membership.members.push(Listed {
+                    key,
+                    name: name.to_owned(),
+                    organisation: self.organisation(membership, approvers)?,
+                    roles: self.roles.clone(),
+                });
+                Ok(())
+            })
     }
 
     fn add_file(&self, global: &GlobalArgs, output: Output, path: &Path) -> Result<(), CliError> {
         let roles = read_roles(&self.roles.join(",")).map_err(CliError::usage)?;
         let file = file::MembersFile::read(path, &self.format)?;
         self.asking
+            .with_reuse(self.reuse)
             .request_change_with(global, output, async |membership, approvers, _| {
                 let organisation = self.organisation(membership, approvers)?;
                 file.add_to(membership, &organisation, &roles)

@@ -1,40 +1,51 @@
 //! `quipu namespace`: list, add and remove namespaces, and set who may write to them.
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use quipu_client::ReadOptions;
 use quipu_genesis::limits::MAX_GRANTS;
-use quipu_genesis::text::read_grant;
+use quipu_genesis::text::{read_grant, write_grant};
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
 use quipu_ledger::operation::Namespace as Name;
+use quipu_ledger::policy::Policy;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure::{ChangeArgs, printable, writers_text};
+use crate::commands::governance::reconfigure::{
+    ChangeArgs, Goal, has_keys, printable, require_policy_name, writers_text,
+};
 use crate::commands::governance::{member, organisation};
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::output::format::read_namespace;
-use crate::output::json::membership_json;
+use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
+use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::READ_TIMEOUT;
+use crate::session::{READ_TIMEOUT, Session};
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NamespaceCommand {
-    /// List the namespaces and who may write to each.
+    /// List the namespaces, who may write to each, and their policies.
     List(List),
+    /// Show who may write to a namespace, and its policy.
+    ///
+    /// Exits with code 4 if there is no such namespace.
+    Show(Show),
     /// Add a namespace.
     ///
     /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
-    Add(NamespaceDefinition),
+    ///
+    /// With --policy, the ledger also enforces rules on every write. This first upgrades the chain's protocol level if
+    /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted command
+    /// can be repeated.
+    Add(Add),
     /// Replace the write permissions of a namespace.
     ///
     /// Grants that are not listed in --writers are removed. Needs the administrators' approval.
     SetWriters(NamespaceDefinition),
     /// Remove a namespace, so that transactions can no longer use it.
     ///
-    /// Its data is not deleted and stays readable. Needs the administrators' approval.
+    /// Its data is not deleted and stays readable, and its policy stays. Needs the administrators' approval.
     Remove(Remove),
 }
 
@@ -42,6 +53,25 @@ pub(crate) enum NamespaceCommand {
 pub(crate) struct List {
     #[command(flatten)]
     identity: IdentityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// The namespace's name.
+    #[arg(value_parser = read_namespace)]
+    name: Name,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The rules of the namespace, which can never change. write-once: no key is overwritten or deleted. owned: only a
+    /// key's owner changes it. assets: accounts and payments, for `quipu asset`. The name has at most 56 bytes.
+    #[arg(long, value_parser = policy_parser())]
+    policy: Option<Policy>,
+    #[command(flatten)]
+    definition: NamespaceDefinition,
 }
 
 #[derive(Args, Debug)]
@@ -69,8 +99,9 @@ pub(crate) struct Remove {
 impl NamespaceCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(list) => list.run(global, output),
-            Self::Add(definition) => definition.add(global, output),
+            Self::List(List { identity }) => list(global, identity, None, output),
+            Self::Show(Show { name, identity }) => list(global, identity, Some(name), output),
+            Self::Add(add) => add.run(global, output),
             Self::SetWriters(definition) => {
                 let writers = read_writers(&definition.writers.join(","))?;
                 definition.asking.request_change(global, output, |membership, _| {
@@ -79,47 +110,78 @@ impl NamespaceCommand {
                     Ok(())
                 })
             }
-            Self::Remove(remove) => remove.asking.request_change(global, output, |membership, _| {
-                find(membership, &remove.name)?;
-                membership.namespaces.retain(|listed| listed.name != remove.name);
-                Ok(())
-            }),
+            Self::Remove(Remove { name, asking }) => {
+                asking.request_change_with(global, output, async |membership, _, client| {
+                    find(membership, name)?;
+                    membership.namespaces.retain(|listed| listed.name != *name);
+                    let policy = client.policy(name, global.timeout.unwrap_or(READ_TIMEOUT)).await?;
+                    Ok(Vec::from_iter(policy.map(|policy| policy_stays(name, policy))))
+                })
+            }
         }
     }
 }
 
-impl NamespaceDefinition {
-    fn add(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (name, writers) = (&self.name, read_writers(&self.writers.join(","))?);
-        self.asking
-            .request_change_with(global, output, async |membership, _, client| {
-                if find(membership, name).is_ok() {
-                    let text = format!("the network already has a namespace '{name}'");
-                    return Err(CliError::general("invalid_change", text)
-                        .hint("change who may write to it with `quipu namespace set-writers`"));
+impl Add {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let NamespaceDefinition { name, writers, asking } = &self.definition;
+        let writers = read_writers(&writers.join(","))?;
+        let goal = self.policy.map(|policy| Goal::Policy(name.clone(), policy));
+        if goal.is_some() {
+            require_policy_name(name)?;
+        }
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        asking.request(global, output, goal.as_ref(), async |membership, _, client| {
+            let policy = client.policy(name, timeout).await?;
+            if let Ok(listed) = find(membership, name) {
+                // The command is being repeated after an interruption.
+                if self.policy.is_some() && policy == self.policy && listed.writers == writers {
+                    return Ok(Vec::new());
                 }
-                require_grantees(membership, &writers)?;
-                membership.namespaces.push(NamespaceRights {
-                    name: name.clone(),
-                    writers,
-                });
-                let mut first_key = ReadOptions::default();
-                first_key.limit = 1;
-                let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-                let has_data = !client.scan(name, b"", &first_key, timeout).await?.items.is_empty();
-                Ok(Vec::from_iter(has_data.then(|| {
-                    format!("an earlier namespace '{name}' left keys in the state; the new namespace starts with them")
-                })))
-            })
+                let hint = if self.policy.is_none() || policy == self.policy {
+                    "change who may write to it with `quipu namespace set-writers`"
+                } else {
+                    "a policy is given only to a new namespace, and never changes; choose another name"
+                };
+                let text = format!("the network already has a namespace '{name}'");
+                return Err(CliError::general("invalid_change", text).hint(hint));
+            }
+            require_grantees(membership, &writers)?;
+            membership.namespaces.push(NamespaceRights {
+                name: name.clone(),
+                writers,
+            });
+            let mut warnings = Vec::from_iter(policy.map(|policy| policy_stays(name, policy)));
+            if has_keys(client, name, timeout).await? {
+                warnings.push(format!(
+                    "an earlier namespace '{name}' left keys in the state; the new namespace starts with them"
+                ));
+            }
+            Ok(warnings)
+        })
     }
+}
+
+fn policy_stays(name: &Name, policy: Policy) -> String {
+    let policy = policy.name();
+    format!("the policy {policy} of '{name}' stays: it applies to every namespace of this name")
+}
+
+fn policy_parser() -> impl TypedValueParser<Value = Policy> {
+    let names = PossibleValuesParser::new(Policy::ALL.iter().map(|policy| policy.name()));
+    names.try_map(|name| {
+        let mut policies = Policy::ALL.iter().copied();
+        policies.find(|policy| policy.name() == name).ok_or("unknown policy")
+    })
 }
 
 fn find<'m>(membership: &'m mut Membership, name: &Name) -> Result<&'m mut NamespaceRights, CliError> {
     let found = membership.namespaces.iter_mut().find(|listed| listed.name == *name);
-    found.ok_or_else(|| {
-        CliError::usage(format!("there is no namespace '{name}' in this network"))
-            .hint("`quipu namespace list` lists them")
-    })
+    found.ok_or_else(|| missing_error(name))
+}
+
+fn missing_error(name: &Name) -> CliError {
+    CliError::usage(format!("there is no namespace '{name}' in this network")).hint("`quipu namespace list` lists them")
 }
 
 /// Parses at most [`MAX_GRANTS`] grants separated by commas, or `nobody`. Returns them sorted and without duplicates.
@@ -150,17 +212,56 @@ fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<()
     })
 }
 
-impl List {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
-        let height = block.header().height;
-        let mut rows = table(&["namespace", "who may write"]);
-        for namespace in &membership.namespaces {
-            rows.add_row([namespace.name.to_string(), printable(&writers_text(&namespace.writers))]);
-        }
-        let json = json!({"height": height.to_string(), "namespaces": membership_json(&membership).get("namespaces")});
-        output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
+/// Prints all namespaces, or the one called `only`.
+fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, output: Output) -> Result<(), CliError> {
+    let (session, timeout) = (Session::open(global, identity)?, global.timeout.unwrap_or(READ_TIMEOUT));
+    let (current, governance) = session.run(async {
+        let current = FetchedMembership::read(&session.client, timeout).await?;
+        let governance = read_governance(&session.client, &current, timeout).await?;
+        Ok((current, governance))
+    })?;
+    let height = current.block.header().height;
+    let policy = |name: &Name| governance.policy(name).map(Policy::name);
+    let json = |name: &Name| {
+        let rights = current.membership.rights(name);
+        let writers = rights.map(|rights| Vec::from_iter(rights.writers.iter().map(write_grant)));
+        json!({"name": name.as_str(), "writers": writers, "policy": policy(name)})
+    };
+    let mut namespaces = Vec::from_iter(current.membership.namespaces.iter().map(|listed| &listed.name));
+    let removed = governance.policies.iter().map(|(name, _)| name);
+    let mut removed = Vec::from_iter(removed.filter(|name| !namespaces.contains(name)));
+    for names in [&mut namespaces, &mut removed] {
+        names.retain(|name| only.is_none_or(|only| only == *name));
     }
+    // Without policies, the table has no column for them.
+    let has_policies = only.is_some() || !governance.policies.is_empty();
+    let mut rows = table(&Vec::from_iter(
+        ["namespace", "who may write"]
+            .into_iter()
+            .chain(has_policies.then_some("policy")),
+    ));
+    for name in namespaces.iter().chain(&removed) {
+        let rights = current.membership.rights(name);
+        let writers = rights.map_or_else(
+            || "(not in the membership)".to_owned(),
+            |rights| writers_text(&rights.writers),
+        );
+        let policy = has_policies.then(|| policy(name).unwrap_or("none").to_owned());
+        rows.add_row([name.to_string(), printable(&writers)].into_iter().chain(policy));
+    }
+    let json = match only {
+        Some(name) if namespaces.is_empty() && removed.is_empty() => {
+            let missing = missing_error(name);
+            return Err(CliError::new(ExitKind::NotFound, "not_found", missing.message).hint(missing.hint));
+        }
+        Some(name) => with_fields(json(name), [("height", json!(height.to_string()))]),
+        None => json!({
+            "height": height.to_string(),
+            "namespaces": Vec::from_iter(namespaces.into_iter().map(json)),
+            "unlisted": Vec::from_iter(removed.into_iter().map(json)),
+        }),
+    };
+    output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
 }
 
 #[cfg(test)]

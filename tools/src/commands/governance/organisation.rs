@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::node;
-use crate::commands::governance::reconfigure::{ChangeArgs, printable, require_unused_key};
+use crate::commands::governance::reconfigure::{ChangeArgs, ReuseArgs, printable, require_unused_key};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
@@ -51,6 +51,8 @@ pub(crate) struct Add {
     file: PathBuf,
     #[command(flatten)]
     threshold: ThresholdArgs,
+    #[command(flatten)]
+    reuse: ReuseArgs,
     #[command(flatten)]
     asking: ChangeArgs,
 }
@@ -116,13 +118,15 @@ impl OrganisationCommand {
 impl Add {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let file = OrganisationFile::read(&self.file)?;
-        self.asking.request_change(global, output, |membership, _| {
-            self.threshold.apply(membership);
-            admit(membership, &file).map_err(|failure| CliError {
-                message: format!("{}: {}", self.file.display(), failure.message),
-                ..failure
-            })
-        })?;
+        self.asking
+            .with_reuse(self.reuse)
+            .request_change(global, output, |membership, _| {
+                self.threshold.apply(membership);
+                admit(membership, &file).map_err(|failure| CliError {
+                    message: format!("{}: {}", self.file.display(), failure.message),
+                    ..failure
+                })
+            })?;
         let voters = file.nodes.iter().filter(|(_, role)| *role == NodeRole::Voter);
         let voters: Vec<&str> = voters.map(|(node, _)| node.name.as_str()).collect();
         if !voters.is_empty() {

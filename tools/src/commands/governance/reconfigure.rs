@@ -2,22 +2,27 @@
 //! the request to the leader and wait for it to take effect.
 //!
 //! Every signed change is also shown as text. A request is resent until its outcome is known, and takes effect at most
-//! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid.
+//! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid. An upgrade and a policy take
+//! the same path, bundled with the change that needs them.
 
+mod bundle;
 mod diff;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod goal;
+mod names;
+mod node_levels;
 pub(crate) mod summary;
 mod validation;
 mod warnings;
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use quipu_client::Client;
-use quipu_client::change_request::{AdminRequest, RequestFile};
+use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::protocol::{ChangeRejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
@@ -28,20 +33,27 @@ use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use self::bundle::submit_bundle;
 pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
-pub(crate) use self::summary::{DescribeRequest, RequestSummary, approving_organisations, request_file_header};
-pub(crate) use self::validation::{key_holder, require_unused_key};
+pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
+pub(crate) use self::names::{ReuseArgs, check_names};
+pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
+pub(crate) use self::validation::{key_holder, refuse_system_namespace, require_unused_key};
 use self::validation::{normalise, validate};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::rpc::chain_time;
+use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected_response};
 
 /// How often to poll for the change to take effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The hint for a request with too few approvals.
+const APPROVALS_HINT: &str = "repeat --administrator, or write the request to a file with --sign FILE and have other \
+                              administrators approve it with `quipu request sign`";
 
 /// Options for approving and submitting a membership change request.
 #[derive(Args, Clone, Debug)]
@@ -57,6 +69,9 @@ pub(crate) struct ChangeArgs {
     expires_in: Duration,
     #[command(flatten)]
     identity: IdentityArgs,
+    /// Set by the commands that can introduce a name.
+    #[arg(skip)]
+    reuse: ReuseArgs,
 }
 
 /// The administrators who approve with this command.
@@ -86,6 +101,11 @@ impl ApprovalArgs {
 }
 
 impl ChangeArgs {
+    /// These options, with the user's consent to reuse names.
+    pub(crate) fn with_reuse(&self, reuse: ReuseArgs) -> Self {
+        Self { reuse, ..self.clone() }
+    }
+
     /// Applies `edit` to the active membership and submits the result as a change, or writes the request to the
     /// `--sign` file. `edit` may leave the lists unsorted.
     pub(crate) fn request_change(
@@ -106,6 +126,17 @@ impl ChangeArgs {
         output: Output,
         edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, CliError>,
     ) -> Result<(), CliError> {
+        self.request(global, output, None, edit)
+    }
+
+    /// Like [`Self::request_change_with`], preceded by the upgrade and the policy that `goal` needs.
+    pub(crate) fn request(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        goal: Option<&Goal>,
+        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, CliError>,
+    ) -> Result<(), CliError> {
         let approvers = Approvers(self.approving.keys(global)?);
         let session = Session::open_or(global, &self.identity, approvers.0.first())?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
@@ -114,69 +145,107 @@ impl ChangeArgs {
             let mut after = before.membership.clone();
             let warnings = edit(&mut after, &approvers, &session.client).await?;
             normalise(&mut after);
-            if after == before.membership {
-                return Err(CliError::general(
-                    "unchanged",
-                    "the membership already has these settings; no request was sent",
-                ));
+            let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
+            let mut bundle = RequestBundle::default();
+            if let Some(goal) = goal {
+                let governance = read_governance(&session.client, &before, timeout).await?;
+                bundle = goal.requests(&governance, before.block.header().network, expires_at);
+                goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
+                if bundle.parts().next().is_none() && after == before.membership && self.sign.is_none() {
+                    let json = json!({"request": null, "height": null, "changes": [], "warnings": [], "already": true});
+                    return output.data(&json, goal.reached_text(&governance));
+                }
             }
-            validate(&before.membership, &after)?;
-            let chain_time = chain_time::if_ahead(&session, output).await;
-            let mut signed = SignedRequest {
-                request: self.build_request(&before, after, chain_time)?,
-                approvals: Vec::new(),
-            };
-            approvers.approve(&mut signed, &before.membership)?;
-            let mut summary = RequestSummary::of(&signed, &before.membership);
+            if after != before.membership {
+                validate(&before.membership, &after)?;
+                bundle.reused_names = check_names(&session.client, &before, &after, timeout).await?;
+                self.reuse.check(&bundle.reused_names)?;
+                bundle.change = Some(unapproved_change(&before, after, expires_at)?);
+            }
+            if bundle.parts().next().is_none() {
+                let what = if goal.is_some() { "chain" } else { "membership" };
+                let text = format!("the {what} already has these settings; no request was sent");
+                return Err(CliError::general("unchanged", text));
+            }
+            for (organisation, key) in approvers.organisations(&before.membership)? {
+                bundle.approve(organisation, key);
+            }
+            let mut summary = RequestSummary::of(&bundle, &before.membership);
             summary.warnings.extend(warnings);
-            let Some(file) = &self.sign else {
-                let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
-                let height = submit_change(other.as_ref().unwrap_or(&session), &before, &signed, timeout).await?;
-                return print_completed(output, &signed, &summary, height);
-            };
-            let request = RequestFile::new(before.block, signed);
-            let request = request.ok_or_else(|| {
-                CliError::general(
-                    "protocol",
-                    "the node sent a membership block that does not match the request",
-                )
-            })?;
-            request.create(file, &request_file_header(&request))?;
-            let text = format!("written to {}; nothing was sent", file.display());
-            summary.print(output, json!({"file": file}), &text)
-        })
-    }
-
-    fn build_request(
-        &self,
-        before: &FetchedMembership,
-        membership: Membership,
-        chain_time: Option<TimeMs>,
-    ) -> Result<ChangeRequest, CliError> {
-        Ok(ChangeRequest {
-            network: before.block.header().network,
-            nonce: random::bytes()?,
-            expires_at: chain_time::expiry(chain_time, self.expires_in),
-            expected_height: before.block.header().height,
-            expected_hash: before.block.hash(),
-            membership,
+            if let Some(file) = &self.sign {
+                return write_request(file, before, bundle, &summary, output);
+            }
+            let other = approvers.better_session(global, &session, &before.membership, &bundle)?;
+            let height = submit(other.as_ref().unwrap_or(&session), &before, &bundle, output, timeout).await?;
+            print_completed(output, &bundle, &summary, height)
         })
     }
 }
 
-/// Prints a completed change, with the `height` that [`submit_change`] returned.
+fn unapproved_change(
+    before: &FetchedMembership,
+    membership: Membership,
+    expires_at: TimeMs,
+) -> Result<SignedRequest, CliError> {
+    let request = ChangeRequest {
+        network: before.block.header().network,
+        nonce: random::bytes()?,
+        expires_at,
+        expected_height: before.block.header().height,
+        expected_hash: before.block.hash(),
+        membership,
+    };
+    let approvals = Vec::new();
+    Ok(SignedRequest { request, approvals })
+}
+
+fn write_request(
+    file: &Path,
+    before: FetchedMembership,
+    bundle: RequestBundle,
+    summary: &RequestSummary,
+    output: Output,
+) -> Result<(), CliError> {
+    let request = RequestFile::new_bundle(before.block, bundle).ok_or_else(|| {
+        CliError::general(
+            "protocol",
+            "the node sent a membership block that does not match the request",
+        )
+    })?;
+    request.create_bundle(file, &request_file_header(&request))?;
+    let text = format!("written to {}; nothing was sent", file.display());
+    summary.print(output, json!({"file": file}), &text)
+}
+
+/// Sends the requests that were made for the membership `before`. Returns the height from which the last one is in
+/// effect, if that is known.
+pub(crate) async fn submit(
+    session: &Session,
+    before: &FetchedMembership,
+    bundle: &RequestBundle,
+    output: Output,
+    timeout: Duration,
+) -> Result<Option<Height>, CliError> {
+    match (&bundle.upgrade, &bundle.policy, &bundle.change) {
+        (None, None, Some(change)) => submit_change(session, before, change, timeout).await,
+        _ => submit_bundle(session, bundle, output, timeout).await,
+    }
+}
+
+/// Prints completed requests, with the `height` that [`submit`] returned.
 pub(crate) fn print_completed(
     output: Output,
-    signed: &SignedRequest,
+    bundle: &RequestBundle,
     summary: &RequestSummary,
     height: Option<Height>,
 ) -> Result<(), CliError> {
     let json = json!({
-        "request": signed.request.hash().to_string(),
+        "request": bundle.id().to_string(),
         "height": height.map(|height| height.to_string()),
     });
     let text = match height {
         Some(height) => format!("in effect from block {height}"),
+        None if bundle.change.is_none() => "already in effect".to_owned(),
         None => "accepted; its block is unknown because the nodes now reject the key that sent the change".to_owned(),
     };
     summary.print(output, json, &text)
@@ -193,33 +262,37 @@ impl Approvers {
         organisation.map(|listed| listed.name.clone())
     }
 
-    /// If the change removes the key of `session`, returns a session of an approver that can still read the outcome.
-    fn remaining_session(
+    /// Returns the session of an approver if that of `session` does not serve: only a member can send an upgrade or a
+    /// policy, and only a key that the change keeps can read its outcome.
+    fn better_session(
         &self,
         global: &GlobalArgs,
         session: &Session,
-        after: &Membership,
+        before: &Membership,
+        bundle: &RequestBundle,
     ) -> Result<Option<Session>, CliError> {
-        let remains = |key: &SecretKey| key_holder(after, &key.public()).is_some();
-        let other = self.0.iter().find(|key| !remains(&session.key) && remains(key));
+        let serves = |key: &SecretKey| match (&bundle.upgrade, &bundle.policy, &bundle.change) {
+            (None, None, Some(change)) => key_holder(&change.request.membership, &key.public()).is_some(),
+            _ => before.member(&key.public()).is_some(),
+        };
+        let other = self.0.iter().find(|key| !serves(&session.key) && serves(key));
         other.map(|key| Session::with_key(global, key.clone())).transpose()
     }
 
-    /// Signs the request with each key, replacing any earlier approval by the same organisation.
-    pub(crate) fn approve(&self, signed: &mut impl AdminRequest, before: &Membership) -> Result<(), CliError> {
-        let hash = signed.hash();
-        let approvals = signed.approvals_mut();
-        for key in &self.0 {
-            let organisation = before.organisations.iter().find(|listed| listed.key == key.public());
+    /// Each key with the name of the organisation that it administers.
+    pub(crate) fn organisations<'m>(&self, membership: &'m Membership) -> Result<Vec<(&'m str, &SecretKey)>, CliError> {
+        let named = self.0.iter().map(|key| {
+            let organisation = membership
+                .organisations
+                .iter()
+                .find(|listed| listed.key == key.public());
             let Some(organisation) = organisation else {
                 let text = format!("{} is not the key of any organisation's administrator", key.public());
                 return Err(CliError::general("not_an_administrator", text));
             };
-            approvals.retain(|(name, _)| *name != organisation.name);
-            approvals.push((organisation.name.clone(), key.sign(&hash)));
-        }
-        approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
-        Ok(())
+            Ok((organisation.name.as_str(), key))
+        });
+        named.collect()
     }
 }
 
@@ -245,7 +318,7 @@ async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<F
 
 /// Sends a request to the current nodes until its outcome is known, resending it after a leader change. Returns the
 /// height at which it took effect, or `None` if the change removed the session's key before that could be read.
-pub(crate) async fn submit_change(
+async fn submit_change(
     session: &Session,
     before: &FetchedMembership,
     signed: &SignedRequest,
@@ -278,10 +351,7 @@ pub(crate) async fn submit_change(
     match outcome {
         Ok(height) => Ok(Some(height)),
         Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
-        Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(
-            "repeat --administrator, or write the request to a file with --sign FILE and have other administrators \
-             approve it with `quipu request sign`",
-        )),
+        Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(APPROVALS_HINT)),
         Err(failure) => Err(failure),
     }
 }
@@ -320,10 +390,7 @@ async fn await_outcome(
         match request {
             Some((request, true)) if request == hash => return Ok(height),
             Some((request, false)) if request == hash => {}
-            _ if height > before => {
-                let text = format!("another change took effect first, in block {height}; this one was not applied");
-                return Err(CliError::new(ExitKind::Rejected, "overtaken", text).hint("request the change again"));
-            }
+            _ if height > before => return Err(overtaken_error(height)),
             _ => match send(remaining).await {
                 Ok(temporary) => last_rejection = temporary,
                 Err(_) if is_cut_short(&last_rejection) => {}
@@ -334,6 +401,11 @@ async fn await_outcome(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn overtaken_error(height: Height) -> CliError {
+    let text = format!("another change took effect first, in block {height}; this one was not applied");
+    CliError::new(ExitKind::Rejected, "overtaken", text).hint("request the change again")
 }
 
 /// Sends the request to the leader. Returns `None` if it was accepted, or the rejection if that is temporary.

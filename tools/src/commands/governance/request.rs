@@ -1,23 +1,29 @@
-//! `request`: membership change and recovery requests that administrators sign on separate machines.
+//! `request`: changes, upgrades and recoveries that administrators sign on separate machines.
 //!
 //! Showing and signing work offline. The description that is shown is derived from the data that is signed.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_client::change_request::RequestFile;
-use quipu_ledger::membership::SignedRequest;
+use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure;
-use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, DescribeRequest, RequestSummary, printable};
+use crate::commands::governance::reconfigure::{
+    ApprovalArgs, Approvers, DescribeRequest, RequestSummary, ReuseArgs, check_names, printable,
+    refuse_system_namespace,
+};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::time_text;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{SUBMIT_TIMEOUT, Session};
+
+/// How long `show` and `sign` wait for a network, which they do not need.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
 #[derive(Debug, Subcommand)]
@@ -25,6 +31,7 @@ pub(crate) enum RequestCommand {
     /// Show what a request changes and who has approved it.
     ///
     /// Also prints its expiry, the number of approvals needed, and warnings about its consequences. Works offline.
+    /// With --network, it also looks in the chain for reused names that the file does not list.
     Show(Show),
     /// Add an administrator's approval to a request.
     ///
@@ -33,7 +40,8 @@ pub(crate) enum RequestCommand {
     /// Send an approved request and wait until it takes effect.
     ///
     /// Fails if the request has too few approvals or has expired, or if the membership has changed since it was
-    /// written. A recovery request is not sent: pass it to `quipu-node recover` on the surviving node.
+    /// written. An upgrade and a policy are sent before the membership change, and need a member's key. An interrupted
+    /// command can be repeated. A recovery request is not sent: pass it to `quipu-node recover` on the surviving node.
     Send(Send),
 }
 
@@ -41,6 +49,8 @@ pub(crate) enum RequestCommand {
 pub(crate) struct Show {
     /// The request file, as written by any command with --sign, or by `quipu-node recover` with --request.
     file: PathBuf,
+    #[command(flatten)]
+    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -57,15 +67,23 @@ pub(crate) struct Send {
     file: PathBuf,
     #[command(flatten)]
     identity: IdentityArgs,
+    #[command(flatten)]
+    reuse: ReuseArgs,
 }
 
 impl RequestCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Show(show) if is_recovery(&show.file) => print_request::<SignedRecovery>(&show.file, output),
-            Self::Show(show) => print_request::<SignedRequest>(&show.file, output),
-            Self::Sign(sign) if is_recovery(&sign.file) => sign.run::<SignedRecovery>(global, output),
-            Self::Sign(sign) => sign.run::<SignedRequest>(global, output),
+            Self::Show(show) if is_recovery(&show.file) => {
+                print_request(&RequestFile::<SignedRecovery>::read(&show.file)?, output)
+            }
+            Self::Show(show) => {
+                let mut request = RequestFile::read_bundle(&show.file)?;
+                look_up_reused_names(&mut request, || Session::open(global, &show.identity));
+                print_request(&request, output)
+            }
+            Self::Sign(sign) if is_recovery(&sign.file) => sign.sign_recovery(global, output),
+            Self::Sign(sign) => sign.sign_bundle(global, output),
             Self::Send(send) => send.run(global, output),
         }
     }
@@ -75,14 +93,51 @@ fn is_recovery(file: &Path) -> bool {
     RequestFile::<SignedRecovery>::is_at(file)
 }
 
+/// Adds the reused names that the chain shows but the file does not list, if a network was given and responds.
+fn look_up_reused_names(request: &mut RequestFile<RequestBundle>, open: impl FnOnce() -> Result<Session, CliError>) {
+    let Some(change) = &request.signed.change else { return };
+    let (before, after) = (request.membership(), &change.request.membership);
+    if (&before.members, &before.organisations) == (&after.members, &after.organisations) {
+        return;
+    }
+    let found = open().and_then(|session| {
+        let before = FetchedMembership::from_block(request.before().clone())?;
+        let timeout = session.timeout.unwrap_or(LOOKUP_TIMEOUT);
+        session.run(check_names(&session.client, &before, after, timeout))
+    });
+    let listed = &mut request.signed.reused_names;
+    listed.extend(found.unwrap_or_default());
+    listed.sort_unstable();
+    listed.dedup();
+}
+
 impl Sign {
-    fn run<T: DescribeRequest>(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let mut request = RequestFile::<T>::read(&self.file)?;
+    fn sign_bundle(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let mut request = RequestFile::read_bundle(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
-        approvers.approve(&mut request.signed, &before)?;
+        for (organisation, key) in approvers.organisations(&before)? {
+            request.signed.approve(organisation, key);
+        }
+        request.replace_bundle(&self.file, &reconfigure::request_file_header(&request))?;
+        if let Some(key) = approvers.0.first() {
+            look_up_reused_names(&mut request, || Session::with_key(global, key.clone()));
+        }
+        print_request(&request, output)
+    }
+
+    fn sign_recovery(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let mut request = RequestFile::<SignedRecovery>::read(&self.file)?;
+        let approvers = Approvers(self.approving.keys(global)?);
+        let (before, hash) = (request.membership().clone(), request.signed.id());
+        let approvals = &mut request.signed.approvals;
+        for (organisation, key) in approvers.organisations(&before)? {
+            approvals.retain(|(name, _)| name != organisation);
+            approvals.push((organisation.to_owned(), key.sign(&hash)));
+        }
+        approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
         request.replace(&self.file, &reconfigure::request_file_header(&request))?;
-        print_request::<T>(&self.file, output)
+        print_request(&request, output)
     }
 }
 
@@ -95,23 +150,37 @@ impl Send {
                 self.file.display()
             )));
         }
-        let request = RequestFile::<SignedRequest>::read(&self.file)?;
-        let summary = RequestSummary::of(&request.signed, request.membership());
+        let request = RequestFile::read_bundle(&self.file)?;
         let before = FetchedMembership::from_block(request.before().clone())?;
+        let mut bundle = request.signed;
         let session = Session::open(global, &self.identity)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let height = session.run(reconfigure::submit_change(&session, &before, &request.signed, timeout))?;
-        reconfigure::print_completed(output, &request.signed, &summary, height)
+        let height = session.run(async {
+            if let Some(change) = &bundle.change {
+                let after = &change.request.membership;
+                refuse_system_namespace(&before.membership, after)?;
+                let client = session.client_for(&before.membership)?;
+                let reused = check_names(&client, &before, after, timeout).await;
+                client.close().await;
+                // The approvers have seen the names that the file lists.
+                let mut unlisted = reused?;
+                unlisted.retain(|owner| !bundle.reused_names.contains(owner));
+                self.reuse.check(&unlisted)?;
+                bundle.reused_names.extend(unlisted);
+            }
+            reconfigure::submit(&session, &before, &bundle, output, timeout).await
+        })?;
+        let summary = RequestSummary::of(&bundle, &before.membership);
+        reconfigure::print_completed(output, &bundle, &summary, height)
     }
 }
 
-fn print_request<T: DescribeRequest>(file: &Path, output: Output) -> Result<(), CliError> {
-    let request = RequestFile::<T>::read(file)?;
+fn print_request<T: DescribeRequest>(request: &RequestFile<T>, output: Output) -> Result<(), CliError> {
     let (before, signed) = (request.before(), &request.signed);
-    let approved = reconfigure::approving_organisations(signed);
+    let approved = signed.approving_organisations();
     let needed = request.membership().parameters.approvals;
     let json = json!({
-        "request": signed.hash().to_string(),
+        "request": signed.id().to_string(),
         "network": before.header().network.to_string(),
         "expires_at": time_text(signed.expires_at()),
         "approvals": approved,

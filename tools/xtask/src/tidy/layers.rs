@@ -69,7 +69,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "tools/src",
         parent: &["commands"],
-        order: &["data ops", "audit governance devnet bench docs"],
+        order: &["data ops devnet", "audit governance bench docs"],
     },
     Layers {
         source: "ledger/src",

@@ -4,12 +4,14 @@
 //! With a save file, a transaction is synced to it before it is sent, and the file is always a prefix of the source. A
 //! failed transaction does not stop the run, but one with an unknown outcome does.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
 use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
@@ -20,7 +22,9 @@ use super::key_order::{KeyOrderQueue, Ticket};
 use super::signed_file::SignedFileWriter;
 use crate::error::{CliError, ExitKind};
 use crate::output::describe;
+use crate::output::format::with_fields;
 use crate::output::progress::Progress;
+use crate::rpc::refusal;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, submit_until_final_with};
 
@@ -54,14 +58,21 @@ pub(super) struct BulkSummary {
     pub(super) submitted: u64,
     pub(super) applied: u64,
     pub(super) failed: u64,
-    /// Transactions executed before this run, with any outcome.
+    /// Transactions executed before this run, with any outcome, and those that a policy refused only because the ledger
+    /// already holds exactly what they write.
     pub(super) already_executed: u64,
     /// Transactions whose outcome was unknown when the run ended.
     pub(super) unresolved: u64,
     pub(super) seconds: f64,
     /// The messages of the first failures.
     pub(super) reasons: Vec<String>,
+    /// The number of refusals by policies, for each detail code.
+    pub(super) details: BTreeMap<&'static str, u64>,
+    /// The cause of the first refusal by a policy.
+    pub(super) first_detail: Option<Detail>,
     pub(super) last: Option<TransactionStatus>,
+    /// The cause if a policy refused `last`.
+    pub(super) last_detail: Option<Detail>,
 }
 
 /// The settings and resources of a bulk submission.
@@ -80,11 +91,40 @@ pub(super) struct BulkSubmitter {
 type LabelledTransaction = (String, SignedTransaction, bool);
 type Key = (Namespace, Vec<u8>);
 
+/// A transaction whose status is final.
+struct Finished {
+    status: FinalStatus,
+    detail: Option<Detail>,
+    /// Whether it was refused only because the ledger already holds what it writes.
+    is_repeat: bool,
+}
+
+/// Sends a transaction until its status is final, and finds out why a policy refused it.
+async fn finish(
+    client: &Client,
+    transaction: &SignedTransaction,
+    timeout: Duration,
+    is_new: bool,
+) -> Result<Finished, CliError> {
+    let status = submit_until_final_with(client, transaction, timeout, is_new).await?;
+    let detail = match &status {
+        FinalStatus::Executed(status) => refusal::read_detail(client, status, timeout).await,
+        FinalStatus::Rejected(_) | FinalStatus::Expired => None,
+    };
+    let is_repeat = matches!(detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
+        && refusal::is_repeat(client, &transaction.body().operations, timeout).await?;
+    Ok(Finished {
+        status,
+        detail,
+        is_repeat,
+    })
+}
+
 /// The state of a running bulk submission.
 struct BulkRun<'d> {
     submitter: &'d mut BulkSubmitter,
     order: KeyOrderQueue<Key, LabelledTransaction>,
-    in_flight: JoinSet<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>)>,
+    in_flight: JoinSet<(Ticket, LabelledTransaction, Result<Finished, CliError>)>,
     summary: BulkSummary,
     failure: Option<CliError>,
 }
@@ -191,7 +231,7 @@ impl BulkRun<'_> {
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
             self.in_flight.spawn(async move {
-                let final_status = submit_until_final_with(&client, &transaction, timeout, is_new).await;
+                let final_status = finish(&client, &transaction, timeout, is_new).await;
                 (ticket, (label, transaction, is_new), final_status)
             });
         }
@@ -199,7 +239,7 @@ impl BulkRun<'_> {
 
     fn on_task_finished(
         &mut self,
-        joined: Result<(Ticket, LabelledTransaction, Result<FinalStatus, CliError>), tokio::task::JoinError>,
+        joined: Result<(Ticket, LabelledTransaction, Result<Finished, CliError>), tokio::task::JoinError>,
     ) {
         let (ticket, (label, transaction, _), final_status) = match joined {
             Ok(joined) => joined,
@@ -222,12 +262,13 @@ impl BulkRun<'_> {
         }
     }
 
-    fn record_outcome(&mut self, label: &str, operations: &[Operation], final_status: &FinalStatus) {
+    fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: &Finished) {
         let summary = &mut self.summary;
-        let (counter, reason) = match final_status {
+        let (counter, reason) = match &finished.status {
             FinalStatus::Executed(status) => {
-                summary.last = Some(*status);
+                (summary.last, summary.last_detail) = (Some(*status), finished.detail);
                 match status.outcome {
+                    _ if finished.is_repeat => (&mut summary.already_executed, None),
                     _ if self
                         .submitter
                         .start_height
@@ -236,7 +277,10 @@ impl BulkRun<'_> {
                         (&mut summary.already_executed, None)
                     }
                     Outcome::Applied => (&mut summary.applied, None),
-                    Outcome::Failed(reason) => (&mut summary.failed, Some(describe::reason(reason, operations))),
+                    Outcome::Failed(reason) => (
+                        &mut summary.failed,
+                        Some(refusal::reason_text(reason, finished.detail, operations)),
+                    ),
                 }
             }
             // Unlike other rejections, this one is temporary: a saved transaction can be submitted again later.
@@ -255,6 +299,11 @@ impl BulkRun<'_> {
             ),
         };
         *counter = counter.saturating_add(1);
+        if let Some(detail) = finished.detail.filter(|_| reason.is_some()) {
+            summary.first_detail.get_or_insert(detail);
+            let count = summary.details.entry(detail.code()).or_default();
+            *count = count.saturating_add(1);
+        }
         if let Some(reason) = reason
             && summary.reasons.len() < MAX_REPORTED_FAILURES
         {
@@ -265,7 +314,7 @@ impl BulkRun<'_> {
 
 impl BulkSummary {
     pub(super) fn json(&self) -> Value {
-        json!({
+        let json = json!({
             "submitted": self.submitted.to_string(),
             "applied": self.applied.to_string(),
             "failed": self.failed.to_string(),
@@ -273,7 +322,12 @@ impl BulkSummary {
             "unresolved": self.unresolved.to_string(),
             "seconds": (self.seconds * 1000.0).round() / 1000.0,
             "reasons": self.reasons,
-        })
+        });
+        if self.details.is_empty() {
+            return json;
+        }
+        let details = self.details.iter().map(|(code, count)| (*code, count.to_string()));
+        with_fields(json, [("details", details.collect())])
     }
 
     pub(super) fn text(&self) -> String {
@@ -297,6 +351,6 @@ impl BulkSummary {
             "{} of {} transactions had no effect; the first failures:\n  {shown}",
             self.failed, self.submitted
         );
-        Err(CliError::new(ExitKind::Rejected, "transactions_failed", text))
+        Err(CliError::new(ExitKind::Rejected, "transactions_failed", text).detail(self.first_detail))
     }
 }

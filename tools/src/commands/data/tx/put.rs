@@ -13,6 +13,7 @@ use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::read_bytes;
+use crate::rpc::claims::ClaimArgs;
 
 /// Set a key to a value, in one signed transaction, and wait until it is executed.
 #[derive(Args, Debug)]
@@ -30,6 +31,8 @@ pub(crate) struct Put {
     #[arg(long, value_name = "FILE")]
     hash_file: Option<PathBuf>,
     #[command(flatten)]
+    claims: ClaimArgs,
+    #[command(flatten)]
     sending: SendArgs,
 }
 
@@ -37,7 +40,9 @@ impl Put {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let value = self.value()?;
         let put = |namespace, key| Operation::Put { namespace, key, value };
-        self.sending.run(global, output, &self.target.operations(put)?)
+        let operations = self.target.operations(put)?;
+        self.sending
+            .run_with_claims(global, output, &operations, &self.claims, &self.target.namespace)
     }
 
     fn value(&self) -> Result<Vec<u8>, CliError> {

@@ -4,29 +4,33 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quipu_client::protocol::Rejection;
-use quipu_crypto::id::{TimeMs, TransactionId};
-use quipu_ledger::operation::Operation;
+use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_crypto::id::TimeMs;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use serde_json::json;
 
 use super::signed_file::SignedFileWriter;
 use super::wait::{CertificationStatus, WaitArgs};
-use super::{outcome_text, require_applied, status_sentence};
+use super::{outcome_text, status_sentence};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
-use crate::output::format::{read_duration, time_text};
+use crate::output::format::{read_duration, time_text, with_fields};
+use crate::output::json::with_detail;
 use crate::output::{Output, describe};
 use crate::rpc::block::status_json;
-use crate::rpc::chain_time;
+use crate::rpc::claims::{ClaimArgs, Claimed};
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, submit_until_final_with};
-use crate::session::{SUBMIT_TIMEOUT, Session};
+use crate::rpc::{chain_time, refusal};
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
-/// Options shared by `tx put`, `tx delete` and `tx apply`.
+/// Options shared by the commands that send one transaction.
 #[derive(Args, Debug)]
-pub(super) struct SendArgs {
+pub(crate) struct SendArgs {
     /// A free-form note, stored permanently in the chain with the transaction; at most 1024 bytes (default: none).
     #[arg(long, default_value = "", hide_default_value = true)]
     memo: String,
@@ -48,47 +52,95 @@ pub(super) struct SendArgs {
     identity: IdentityArgs,
 }
 
+/// A transaction that was executed, with any outcome.
+pub(crate) struct Executed {
+    pub(crate) status: TransactionStatus,
+    /// The cause, if a policy refused it.
+    pub(crate) detail: Option<Detail>,
+    pub(crate) claimed: Claimed,
+    certification: CertificationStatus,
+}
+
 impl SendArgs {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output, operations: &[Operation]) -> Result<(), CliError> {
-        // Opening a session only reads files. It connects on its first request.
-        let session = Session::open(global, &self.identity)?;
-        if let (true, Some(path)) = (self.offline, &self.save) {
+    /// Signs and sends `operations` as they are, and reports the outcome.
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output, operations: &[Operation]) -> Result<(), CliError> {
+        let session = self.open(global)?;
+        if let Some(path) = self.offline_file() {
             return self.sign_offline(&session, output, operations, path);
         }
-        self.wait.check(&session)?;
-        let (id, final_status, certification) = session.run(async {
-            let (id, final_status) = self.send(&session, global, output, operations).await?;
-            let certification = match &final_status {
-                FinalStatus::Executed(status) => {
-                    self.wait
-                        .wait_for_block(&session, global, status.version.height)
-                        .await?
-                }
-                FinalStatus::Rejected(_) | FinalStatus::Expired => CertificationStatus::NotRequested,
-            };
-            Ok((id, final_status, certification))
-        })?;
-        match final_status {
-            FinalStatus::Executed(status) => {
-                let (json, text) = (status_json(&status), outcome_text(&status, operations));
-                output.done(
-                    &certification.add_to(json),
-                    certification.text(text),
-                    status_sentence(&status),
-                )?;
-                require_applied(&status, operations)?;
-                certification.check()
-            }
-            FinalStatus::Rejected(rejection) => Err(CliError {
-                message: describe::rejection(&rejection, operations),
-                ..rejection.into()
-            }),
-            FinalStatus::Expired => Err(CliError::new(
-                ExitKind::Rejected,
-                "expired",
-                format!("transaction {id} expired and will never be executed"),
-            )),
+        session
+            .run(self.execute(&session, global, output, operations, None))?
+            .report(output)
+    }
+
+    /// Like [`Self::run`], with claims for the new keys of owned namespaces. Offline, only keys in `namespace` are
+    /// claimed.
+    pub(crate) fn run_with_claims(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        operations: &[Operation],
+        claims: &ClaimArgs,
+        namespace: &Namespace,
+    ) -> Result<(), CliError> {
+        let session = self.open(global)?;
+        if let Some(path) = self.offline_file() {
+            let claimed = claims.add_claims_offline(&session, namespace, operations)?;
+            return self.sign_offline(&session, output, &claimed.operations, path);
         }
+        session
+            .run(self.execute(&session, global, output, operations, Some(claims)))?
+            .report(output)
+    }
+
+    /// Opens the session. This only reads files: the session connects on its first request.
+    pub(crate) fn open(&self, global: &GlobalArgs) -> Result<Session, CliError> {
+        let session = Session::open(global, &self.identity)?;
+        self.wait.check(&session)?;
+        Ok(session)
+    }
+
+    /// The file for [`Self::sign_offline`], if the transaction is not to be sent.
+    pub(crate) fn offline_file(&self) -> Option<&Path> {
+        self.save.as_deref().filter(|_| self.offline)
+    }
+
+    /// Signs and sends a transaction, and waits for the requested confirmation level. Fails if it was not executed.
+    pub(crate) async fn execute(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        output: Output,
+        operations: &[Operation],
+        claims: Option<&ClaimArgs>,
+    ) -> Result<Executed, CliError> {
+        let attempt = async || {
+            let (status, claimed) = self.send(session, global, output, operations, claims).await?;
+            let detail = refusal::read_detail(&session.client, &status, global.timeout.unwrap_or(READ_TIMEOUT)).await;
+            let certification = CertificationStatus::NotRequested;
+            Ok::<_, CliError>(Executed {
+                status,
+                detail,
+                claimed,
+                certification,
+            })
+        };
+        let mut executed = attempt().await?;
+        // Another transaction claimed a key after its owner was read. This one failed for good, so a new one is safe.
+        if executed.has_lost_claim() {
+            self.remove_saved()?;
+            executed = attempt().await?;
+        }
+        executed.certification = self
+            .wait
+            .wait_for_block(session, global, executed.status.version.height)
+            .await?;
+        Ok(executed)
+    }
+
+    fn remove_saved(&self) -> Result<(), CliError> {
+        let remove = |path: &Path| std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error));
+        self.save.as_deref().map_or(Ok(()), remove)
     }
 
     /// Signs the transaction, and saves it if a file was given.
@@ -106,7 +158,7 @@ impl SendArgs {
     }
 
     /// Signs and saves the transaction, and reports the period in which nodes accept it.
-    fn sign_offline(
+    pub(crate) fn sign_offline(
         &self,
         session: &Session,
         output: Output,
@@ -153,17 +205,30 @@ impl SendArgs {
         global: &GlobalArgs,
         output: Output,
         operations: &[Operation],
-    ) -> Result<(TransactionId, FinalStatus), CliError> {
+        claims: Option<&ClaimArgs>,
+    ) -> Result<(TransactionStatus, Claimed), CliError> {
         let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let mut signer = TransactionSigner::new(session, self.expires_in);
         let lookup_timeout = timeout
             .checked_div(4)
             .unwrap_or_default()
             .min(chain_time::CHAIN_TIME_TIMEOUT);
-        signer.follow_max_lifetime(session, lookup_timeout).await;
+        let add_claims = async {
+            let Some(claims) = claims else {
+                return Ok(Claimed::none(operations));
+            };
+            match claims.add_claims(session, operations, lookup_timeout).await {
+                // Most namespaces need no claim, and a transaction can wait for a leader longer than this lookup. The
+                // ledger refuses a put that lacks its claim.
+                Err(failure) if failure.exit != ExitKind::Usage && !claims.is_given() => Ok(Claimed::none(operations)),
+                added => added,
+            }
+        };
+        let ((), claimed) = tokio::join!(signer.follow_max_lifetime(session, lookup_timeout), add_claims);
+        let claimed = claimed?;
         let remaining = timeout.saturating_sub(started.elapsed());
         let send = async |signer: &TransactionSigner| {
-            let transaction = self.sign(session, signer, operations)?;
+            let transaction = self.sign(session, signer, &claimed.operations)?;
             let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
             Ok::<_, CliError>((transaction, final_status))
         };
@@ -173,11 +238,55 @@ impl SendArgs {
             && clock::wall() < expires_at
             && signer.follow_chain_time(session, output).await >= Some(expires_at)
         {
-            if let Some(path) = &self.save {
-                std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error))?;
-            }
+            self.remove_saved()?;
             (transaction, final_status) = send(&signer).await?;
         }
-        Ok((transaction.id(), final_status))
+        match final_status {
+            FinalStatus::Executed(status) => Ok((status, claimed)),
+            FinalStatus::Rejected(rejection) => Err(CliError {
+                message: describe::rejection(&rejection, &claimed.operations),
+                ..rejection.into()
+            }),
+            FinalStatus::Expired => Err(CliError::new(
+                ExitKind::Rejected,
+                "expired",
+                format!("transaction {} expired and will never be executed", transaction.id()),
+            )),
+        }
+    }
+}
+
+impl Executed {
+    /// Prints the outcome. Fails with exit code 6 if the transaction failed, and with code 5 if its certificate is late.
+    pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
+        let (status, Claimed { operations, added }) = (&self.status, &self.claimed);
+        let mut json = with_detail(status_json(status), self.detail);
+        if *added > 0 {
+            json = with_fields(json, [("added_operations", json!(added.to_string()))]);
+        }
+        output.done(
+            &self.certification.add_to(json),
+            self.certification.text(outcome_text(status, self.detail, operations)),
+            status_sentence(status),
+        )?;
+        refusal::require_applied(status, self.detail, operations).map_err(|mut failure| {
+            if let Some(given) = self.failed_index().and_then(|index| index.checked_sub(*added))
+                && *added > 0
+            {
+                let note = format!("; this is operation {given} as given, after {added} that were added to claim keys");
+                failure.message.push_str(&note);
+            }
+            failure
+        })?;
+        self.certification.check()
+    }
+
+    fn failed_index(&self) -> Option<usize> {
+        usize::try_from(describe::failed_operation(self.status.outcome)?).ok()
+    }
+
+    fn has_lost_claim(&self) -> bool {
+        matches!(self.status.outcome, Outcome::Failed(Reason::RequirementFailed { .. }))
+            && self.failed_index().is_some_and(|index| index < self.claimed.added)
     }
 }

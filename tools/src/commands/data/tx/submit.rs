@@ -11,13 +11,15 @@ use quipu_ledger::operation::Namespace;
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
 use super::signed_file::SignedFileReader;
 use super::wait::WaitArgs;
-use super::{outcome_text, require_applied, status_sentence};
+use super::{outcome_text, status_sentence};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
+use crate::output::json::with_detail;
 use crate::output::progress::Progress;
 use crate::rpc::block::status_json;
+use crate::rpc::refusal::require_applied;
 use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
 
@@ -68,12 +70,12 @@ impl Submit {
         })?;
         if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
             let json = with_fields(
-                status_json(&status),
+                with_detail(status_json(&status), summary.last_detail),
                 [("already", (summary.already_executed == 1).into())],
             );
-            let text = certification.text(outcome_text(&status, &last.body().operations));
+            let text = certification.text(outcome_text(&status, summary.last_detail, &last.body().operations));
             output.done(&certification.add_to(json), text, status_sentence(&status))?;
-            require_applied(&status, &last.body().operations)?;
+            require_applied(&status, summary.last_detail, &last.body().operations)?;
             return certification.check();
         }
         output.done(

@@ -13,7 +13,7 @@ pub(super) struct KeyArgs {
     key: String,
     /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
-    namespace: Namespace,
+    pub(super) namespace: Namespace,
     /// Interpret the key and any values as hex instead of text.
     #[arg(long)]
     pub(super) hex: bool,

@@ -3,22 +3,26 @@
 //! The summary is always derived from the signed request and the membership it references, never from the text in a
 //! file.
 
-use quipu_client::change_request::{AdminRequest, RequestFile};
+use quipu_client::change_request::{AdminRequest as _, RequestBundle, RequestFile};
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TimeMs;
-use quipu_crypto::signature;
-use quipu_ledger::membership::{Membership, SignedRequest};
+use quipu_crypto::signature::{self, Signature};
+use quipu_ledger::governance::{Approved, Level};
+use quipu_ledger::membership::Membership;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::{Value, json};
 
+use super::goal::requested_policy;
+use super::names::reuse_text;
 use super::warnings::warnings;
 use super::{diff_memberships, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 
-/// A request whose effects can be described as text.
-pub(crate) trait DescribeRequest: AdminRequest {
-    /// One line for each change that the request makes to the membership `before`.
+/// The content of a request file, which can be described as text.
+pub(crate) trait DescribeRequest {
+    /// One line for each change that the request makes to a network with the membership `before`.
     fn changes(&self, before: &Membership) -> Vec<String>;
 
     /// Consequences that an approver could overlook.
@@ -27,6 +31,25 @@ pub(crate) trait DescribeRequest: AdminRequest {
     }
 
     fn expires_at(&self) -> TimeMs;
+
+    /// Each hash that administrators sign, with its approvals. The last hash identifies the request.
+    fn signed_hashes(&self) -> Vec<(Hash, &[(String, Signature)])>;
+
+    /// The hash that identifies the request.
+    fn id(&self) -> Hash {
+        self.signed_hashes().last().map_or(Hash::ZERO, |(hash, _)| *hash)
+    }
+
+    /// The organisations that have signed every hash.
+    fn approving_organisations(&self) -> Vec<&str> {
+        let signed = self.signed_hashes();
+        let first = signed.first().map(|(_, approvals)| *approvals).unwrap_or_default();
+        let names = first.iter().map(|(name, _)| name.as_str());
+        let has_signed = |name: &str, approvals: &[(String, Signature)]| approvals.iter().any(|(by, _)| by == name);
+        names
+            .filter(|name| signed.iter().all(|(_, approvals)| has_signed(name, approvals)))
+            .collect()
+    }
 }
 
 /// What every command prints about a request.
@@ -37,14 +60,13 @@ pub(crate) struct RequestSummary {
 
 impl RequestSummary {
     pub(crate) fn of(request: &impl DescribeRequest, before: &Membership) -> Self {
-        let (hash, mut warnings) = (request.hash(), request.warnings(before));
-        for (name, approval) in request.approvals() {
-            let organisation = before.organisations.iter().find(|listed| listed.name == *name);
-            if !organisation.is_some_and(|listed| signature::verify(&listed.key, &hash, approval)) {
-                let name = printable(name);
-                warnings.push(format!(
-                    "the approval of '{name}' is not valid, so the request will be refused"
-                ));
+        let mut warnings = request.warnings(before);
+        for (hash, approvals) in request.signed_hashes() {
+            for name in invalid_approvals(&hash, approvals, before) {
+                let warning = format!("the approval of '{name}' is not valid, so the request will be refused");
+                if !warnings.contains(&warning) {
+                    warnings.push(warning);
+                }
             }
         }
         let changes = request.changes(before);
@@ -65,17 +87,66 @@ impl RequestSummary {
     }
 }
 
-impl DescribeRequest for SignedRequest {
+/// The names, safe to print, of the organisations whose approval is not their administrator's signature of `hash`.
+pub(super) fn invalid_approvals<'a>(
+    hash: &'a Hash,
+    approvals: &'a [(String, Signature)],
+    membership: &'a Membership,
+) -> impl Iterator<Item = String> {
+    let invalid = approvals.iter().filter(|(name, approval)| {
+        let organisation = membership.organisations.iter().find(|listed| listed.name == *name);
+        !organisation.is_some_and(|listed| signature::verify(&listed.key, hash, approval))
+    });
+    invalid.map(|(name, _)| printable(name))
+}
+
+impl DescribeRequest for RequestBundle {
     fn changes(&self, before: &Membership) -> Vec<String> {
-        diff_memberships(before, &self.request.membership)
+        let mut lines = Vec::new();
+        if let Some(Approved { request, .. }) = &self.upgrade {
+            lines.push(format!("upgrades the chain to protocol level {}", request.level));
+        }
+        if let Some(Approved { request, .. }) = &self.policy {
+            let action = match requested_policy(request) {
+                Some((namespace, policy)) => format!("gives namespace {namespace} the policy {}", policy.name()),
+                None => printable(&format!("performs {:?}", request.action)),
+            };
+            lines.push(format!("{action}, for ever (governance request {})", request.sequence));
+        }
+        if let Some(change) = &self.change {
+            lines.extend(diff_memberships(before, &change.request.membership));
+        }
+        lines.extend(self.reused_names.iter().map(reuse_text));
+        lines
     }
 
     fn warnings(&self, before: &Membership) -> Vec<String> {
-        warnings(before, &self.request.membership)
+        let mut lines = Vec::new();
+        if let Some(Approved { request, .. }) = &self.upgrade {
+            if request.level > Level::HIGHEST {
+                let level = request.level;
+                lines.push(format!(
+                    "do not approve this request: this program does not know protocol level {level}"
+                ));
+            }
+            lines.push(
+                "an upgrade cannot be rolled back, and nodes of earlier releases can no longer run; earlier tools can \
+                 still submit, read and verify receipts, but no longer replay the chain"
+                    .to_owned(),
+            );
+        }
+        if let Some(change) = &self.change {
+            lines.extend(warnings(before, &change.request.membership));
+        }
+        lines
     }
 
     fn expires_at(&self) -> TimeMs {
-        self.request.expires_at
+        self.parts().map(|part| part.expires_at).max().unwrap_or_default()
+    }
+
+    fn signed_hashes(&self) -> Vec<(Hash, &[(String, Signature)])> {
+        self.parts().map(|part| (part.hash, part.approvals)).collect()
     }
 }
 
@@ -105,6 +176,10 @@ impl DescribeRequest for SignedRecovery {
     fn expires_at(&self) -> TimeMs {
         self.request.expires_at
     }
+
+    fn signed_hashes(&self) -> Vec<(Hash, &[(String, Signature)])> {
+        vec![(self.hash(), self.approvals())]
+    }
 }
 
 /// The human-readable lines at the top of a request file.
@@ -113,13 +188,8 @@ pub(crate) fn request_file_header<T: DescribeRequest>(request: &RequestFile<T>) 
     let changes = changes.iter().map(|line| format!("  {line}"));
     let approved = format!(
         "Approved by: {}",
-        printable(&approving_organisations(&request.signed).join(", "))
+        printable(&request.signed.approving_organisations().join(", "))
     );
     let first = "A request of the network's administrators. It".to_owned();
     [first].into_iter().chain(changes).chain([approved]).collect()
-}
-
-/// The organisations that have signed.
-pub(crate) fn approving_organisations(signed: &impl AdminRequest) -> Vec<&str> {
-    signed.approvals().iter().map(|(name, _)| name.as_str()).collect()
 }

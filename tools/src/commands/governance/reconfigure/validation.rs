@@ -1,13 +1,14 @@
 //! Checks of a proposed membership, made before an administrator signs it.
 //!
 //! They cover the ledger's rules, with hints for common mistakes. They also reject changes that the ledger would accept
-//! but that would permanently block later changes: disabling certificates, skipping slots, and growing beyond the size
-//! limit of a request.
+//! but that would permanently block later changes: disabling certificates, skipping slots, listing the system
+//! namespace, and growing beyond the size limit of a request.
 
 use quipu_client::protocol::MAX_REQUEST_BYTES;
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::text::write_lifetime;
 use quipu_ledger::codec;
+use quipu_ledger::governance::system_namespace;
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, MembershipError};
@@ -52,9 +53,20 @@ pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Cl
             "the change skips node slots; slots are never reused, so no node can join once they run out",
         ));
     }
+    refuse_system_namespace(before, after)?;
     rules::check_membership(after).map_err(|error| explain(&error, after))?;
     addresses::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
     check_size(before, after)
+}
+
+/// Fails if the change lists the system namespace, which keeps a chain at level 0 for ever.
+pub(crate) fn refuse_system_namespace(before: &Membership, after: &Membership) -> Result<(), CliError> {
+    let system = system_namespace();
+    if after.rights(&system).is_some() && before.rights(&system).is_none() {
+        let text = format!("the name '{system}' is reserved; a chain that lists this namespace can never be upgraded");
+        return Err(invalid(&text).hint("choose another name"));
+    }
+    Ok(())
 }
 
 /// Whether the change uses up more slots than it adds nodes.

@@ -1,0 +1,177 @@
+//! Request files that carry an upgrade and a policy, alone or together with a membership change.
+//!
+//! Such a file has its own header, so a program that knows only membership changes refuses all of it.
+
+use std::path::Path;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::signature::Signature;
+use quipu_genesis::file;
+use quipu_ledger::block::Block;
+use quipu_ledger::codec;
+use quipu_ledger::governance::{Approved, GovernanceRequest, Upgrade};
+use quipu_ledger::limits::MAX_MEMBERS;
+use quipu_ledger::membership::SignedRequest;
+use quipu_ledger::policy::Owner;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    AdminRequest, RequestFile, RequestFileError, RequestParseError, format_text, parse_text, read_with, write_error,
+};
+
+const HEADER: &str = "quipu-request 2";
+
+/// Requests that administrators approve together, and that are sent in the order of the fields. Each has its own
+/// signatures, because the chain checks each on its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RequestBundle {
+    /// Raises the chain's protocol level.
+    pub upgrade: Option<Approved<Upgrade>>,
+    /// Gives a namespace its policy.
+    pub policy: Option<Approved<GovernanceRequest>>,
+    /// Changes the membership.
+    pub change: Option<SignedRequest>,
+    /// The names of former members and organisations that `change` gives out again. No signature covers this list: it
+    /// tells administrators who work offline what only the chain's history shows.
+    #[serde(deserialize_with = "codec::at_most::<_, _, { 2 * MAX_MEMBERS }>")]
+    pub reused_names: Vec<Owner>,
+}
+
+/// What every request of a [`RequestBundle`] has.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct BundlePart<'a> {
+    /// The hash that administrators sign.
+    pub hash: Hash,
+    /// The network that the request is for.
+    pub network: NetworkId,
+    /// The request is refused from this time on.
+    pub expires_at: TimeMs,
+    /// The approving organisations and their signatures.
+    pub approvals: &'a [(String, Signature)],
+}
+
+impl RequestBundle {
+    /// The requests, in the order in which they are sent.
+    pub fn parts(&self) -> impl Iterator<Item = BundlePart<'_>> {
+        let part = |hash, network, expires_at, approvals| BundlePart {
+            hash,
+            network,
+            expires_at,
+            approvals,
+        };
+        let upgrade = self.upgrade.as_ref().map(|Approved { request, approvals }| {
+            part(request.hash(), request.network, request.expires_at, approvals)
+        });
+        let policy = self.policy.as_ref().map(|Approved { request, approvals }| {
+            part(request.hash(), request.network, request.expires_at, approvals)
+        });
+        let change = self.change.as_ref().map(|SignedRequest { request, approvals }| {
+            part(request.hash(), request.network, request.expires_at, approvals)
+        });
+        [upgrade, policy, change].into_iter().flatten()
+    }
+
+    /// Signs every request with the administrator's `key`, replacing any earlier approval by `organisation`.
+    pub fn approve(&mut self, organisation: &str, key: &SecretKey) {
+        let upgrade = self
+            .upgrade
+            .as_mut()
+            .map(|part| (part.request.hash(), &mut part.approvals));
+        let policy = self
+            .policy
+            .as_mut()
+            .map(|part| (part.request.hash(), &mut part.approvals));
+        let change = self
+            .change
+            .as_mut()
+            .map(|part| (part.request.hash(), &mut part.approvals));
+        for (hash, approvals) in [upgrade, policy, change].into_iter().flatten() {
+            approvals.retain(|(name, _)| name != organisation);
+            approvals.push((organisation.to_owned(), key.sign(&hash)));
+            approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
+        }
+    }
+
+    /// The membership change, if the bundle has nothing else.
+    #[must_use]
+    pub fn as_plain_change(&self) -> Option<&SignedRequest> {
+        let is_plain = self.upgrade.is_none() && self.policy.is_none() && self.reused_names.is_empty();
+        self.change.as_ref().filter(|_| is_plain)
+    }
+}
+
+impl From<SignedRequest> for RequestBundle {
+    fn from(change: SignedRequest) -> Self {
+        Self {
+            change: Some(change),
+            ..Self::default()
+        }
+    }
+}
+
+impl RequestFile<RequestBundle> {
+    /// Pairs a bundle with the active membership block. Returns `None` unless the bundle has a request, all its
+    /// requests have the block's network and one expiry, and its membership change references the block.
+    #[must_use]
+    pub fn new_bundle(before: Block, signed: RequestBundle) -> Option<Self> {
+        let membership = before.membership()?.clone();
+        let shared = (before.header().network, signed.parts().next()?.expires_at);
+        let block = (before.header().height, before.hash());
+        let is_consistent = signed.parts().all(|part| (part.network, part.expires_at) == shared)
+            && signed.change.as_ref().is_none_or(|change| change.expected() == block);
+        is_consistent.then_some(Self {
+            before,
+            membership,
+            signed,
+        })
+    }
+
+    /// Reads the file of a bundle, or of a membership change alone. Signatures are not verified.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or contains neither.
+    pub fn read_bundle(path: &Path) -> Result<Self, RequestFileError> {
+        read_with(path, Self::parse_bundle)
+    }
+
+    fn parse_bundle(text: &str) -> Result<Self, RequestParseError> {
+        match parse_text(text, HEADER) {
+            Err(RequestParseError::WrongHeader { .. }) => {
+                let (before, change) = parse_text::<SignedRequest>(text, SignedRequest::HEADER)?;
+                Self::new_bundle(before, change.into()).ok_or(RequestParseError::OtherMembership)
+            }
+            parsed => {
+                let (before, bundle) = parsed?;
+                Self::new_bundle(before, bundle).ok_or(RequestParseError::InconsistentBundle)
+            }
+        }
+    }
+
+    /// Creates a new file, with the lines of `comments` after the header. A membership change alone is written in the
+    /// format that every release reads.
+    ///
+    /// # Errors
+    /// If the file already exists or cannot be written.
+    pub fn create_bundle(&self, path: &Path, comments: &[String]) -> Result<(), RequestFileError> {
+        file::create(path, &self.bundle_text(comments)).map_err(|error| write_error(path, "write", error))
+    }
+
+    /// Like [`Self::create_bundle`], but replaces an existing file.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn replace_bundle(&self, path: &Path, comments: &[String]) -> Result<(), RequestFileError> {
+        file::replace(path, &self.bundle_text(comments)).map_err(|error| write_error(path, "replace", error))
+    }
+
+    fn bundle_text(&self, comments: &[String]) -> String {
+        match self.signed.as_plain_change() {
+            Some(change) => format_text(SignedRequest::HEADER, comments, &self.before, change),
+            None => format_text(HEADER, comments, &self.before, &self.signed),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Sends an upgrade, a policy and a membership change in that order, and waits for each.
+//!
+//! An upgrade and a policy cannot be undone, so everything that could stop a later step is checked before the first.
+//! Steps that are already in force are skipped, so an interrupted command can be repeated.
+
+use std::time::Duration;
+
+use quipu_client::Client;
+use quipu_client::change_request::{AdminRequest as _, RequestBundle};
+use quipu_client::protocol::Rejection;
+use quipu_crypto::id::Height;
+use quipu_ledger::membership::{Membership, SignedRequest};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Detail;
+use quipu_node::clock;
+
+use super::summary::invalid_approvals;
+use super::validation::validate;
+use super::{await_stable_membership, goal, node_levels, overtaken_error, submit_change};
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::format::time_text;
+use crate::rpc::levels::read_governance;
+use crate::rpc::membership::FetchedMembership;
+use crate::rpc::signer::TransactionSigner;
+use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::{chain_time, refusal};
+use crate::session::Session;
+
+/// Sends the requests of `bundle` that are not in force yet. Returns the height from which the last request is in
+/// effect, if that is known.
+pub(super) async fn submit_bundle(
+    session: &Session,
+    bundle: &RequestBundle,
+    output: Output,
+    timeout: Duration,
+) -> Result<Option<Height>, CliError> {
+    let current = await_stable_membership(&session.client, timeout).await?;
+    let governance = read_governance(&session.client, &current, timeout).await?;
+    let pending = goal::pending(bundle, &governance);
+    let needs_transactions = pending.upgrade.is_some() || pending.policy.is_some();
+    if let Some(change) = &pending.change
+        && change.expected() != (current.block.header().height, current.block.hash())
+    {
+        let applied = applied_at(&session.client, &current, change, timeout).await?;
+        return match applied {
+            Some(height) if !needs_transactions => Ok(Some(height)),
+            _ => Err(overtaken_error(current.block.header().height)),
+        };
+    }
+    let mut height = None;
+    if needs_transactions {
+        goal::check(&session.client, &pending, &governance, &current.membership, timeout).await?;
+        check_approved(session, &pending, &current.membership, output).await?;
+        require_member(session, &current.membership)?;
+        if let Some(change) = &pending.change {
+            check_change(&current.membership, change)?;
+        }
+    }
+    if let Some(upgrade) = &pending.upgrade {
+        let (client, level) = (session.client_for(&current.membership)?, upgrade.request.level);
+        let checked = node_levels::require_level(&client, &current.membership, level, timeout).await;
+        client.close().await;
+        checked?;
+        height = submit_put(session, upgrade.to_put(), output, timeout, async || {
+            Ok(session.client.governance(timeout).await?.level >= level)
+        })
+        .await?;
+    }
+    let is_upgraded_now = pending.upgrade.is_some();
+    let rest = async {
+        if let Some(policy) = &pending.policy {
+            height = submit_put(session, policy.to_put(), output, timeout, async || {
+                Ok(goal::pending(bundle, &session.client.governance(timeout).await?)
+                    .policy
+                    .is_none())
+            })
+            .await?;
+        }
+        match &pending.change {
+            Some(change) => submit_change(session, &current, change, timeout).await,
+            None => Ok(height),
+        }
+    };
+    rest.await.map_err(|mut failure: CliError| {
+        if is_upgraded_now {
+            failure.message = format!("the chain was upgraded, but then: {}", failure.message);
+        }
+        if failure.exit == ExitKind::Unavailable {
+            failure.hint = REPEAT_HINT.to_owned();
+        }
+        failure
+    })
+}
+
+const REPEAT_HINT: &str = "check the nodes with `quipu network status`, and repeat the command: it skips what is done";
+
+/// The height at which `change` took effect, if it is `current` or one of the memberships before it.
+async fn applied_at(
+    client: &Client,
+    current: &FetchedMembership,
+    change: &SignedRequest,
+    timeout: Duration,
+) -> Result<Option<Height>, CliError> {
+    let mut next = Some(current.clone());
+    while let Some(membership) = next.filter(|found| found.block.header().height > change.request.expected_height) {
+        if membership.request() == Some((change.hash(), true)) {
+            return Ok(Some(membership.block.header().height));
+        }
+        next = membership.previous(client, timeout).await?;
+    }
+    Ok(None)
+}
+
+/// Fails unless every request is for this network, has not expired, and has enough valid approvals.
+async fn check_approved(
+    session: &Session,
+    pending: &RequestBundle,
+    membership: &Membership,
+    output: Output,
+) -> Result<(), CliError> {
+    let now = chain_time::if_ahead(session, output).await.unwrap_or_else(clock::wall);
+    let needed = membership.parameters.approvals;
+    for part in pending.parts() {
+        if part.network != session.genesis.network_id() {
+            let text = format!("the request is for the network {}", part.network);
+            return Err(CliError::refused(Detail::WrongNetwork, text).hint("choose that network with --network"));
+        }
+        if part.expires_at <= now {
+            let text = format!("the request expired at {}", time_text(part.expires_at));
+            return Err(CliError::refused(Detail::RequestExpired, text).hint("request the change again"));
+        }
+        let have = part.approvals.len();
+        let problem = if let Some(name) = invalid_approvals(&part.hash, part.approvals, membership).next() {
+            format!("the approval of '{name}' is not valid")
+        } else if !part.approvals.is_sorted_by(|(left, _), (right, _)| left < right) {
+            "the request's approvals are repeated or out of order".to_owned()
+        } else if u32::try_from(have).is_ok_and(|have| have < needed) {
+            format!("the request has {have} of the {needed} approvals that are needed")
+        } else {
+            continue;
+        };
+        return Err(CliError::refused(Detail::NotApproved, problem).hint(super::APPROVALS_HINT));
+    }
+    Ok(())
+}
+
+fn require_member(session: &Session, membership: &Membership) -> Result<(), CliError> {
+    let key = session.key.public();
+    if membership.member(&key).is_some() {
+        return Ok(());
+    }
+    let text = format!(
+        "an upgrade or a policy travels in a transaction, which only a member can send; {key} is no member's key"
+    );
+    Err(CliError::new(ExitKind::Rejected, Rejection::UnknownMember.code(), text)
+        .hint("nothing was changed; pass the key file of any member with --key or QUIPU_KEY; it needs no write permission"))
+}
+
+/// Fails if the leader would refuse the membership change because of its content.
+fn check_change(before: &Membership, change: &SignedRequest) -> Result<(), CliError> {
+    if !before.parameters.certificates {
+        let text = "this network has no certificates, so its membership cannot change";
+        return Err(CliError::new(ExitKind::Rejected, "invalid_change", text));
+    }
+    validate(before, &change.request.membership)
+}
+
+/// Sends a put into the system namespace, and returns the height from which it is in effect. A refusal is not an error
+/// if `is_in_force`, because the transaction of an interrupted command can arrive first.
+async fn submit_put(
+    session: &Session,
+    put: Operation,
+    output: Output,
+    timeout: Duration,
+    is_in_force: impl AsyncFnOnce() -> Result<bool, CliError>,
+) -> Result<Option<Height>, CliError> {
+    let mut signer = TransactionSigner::new(session, None);
+    signer.follow_chain_time(session, output).await;
+    let transaction = signer.sign(vec![put], Vec::new())?;
+    let failure = match submit_until_final_with(&session.client, &transaction, timeout, true).await {
+        Ok(FinalStatus::Executed(status)) => {
+            let detail = refusal::read_detail(&session.client, &status, timeout).await;
+            match refusal::require_applied(&status, detail, &transaction.body().operations) {
+                Ok(()) => return Ok(Some(status.version.height.next())),
+                Err(failure) => failure,
+            }
+        }
+        Ok(FinalStatus::Rejected(rejection)) => CliError::from(rejection).hint(REPEAT_HINT),
+        Ok(FinalStatus::Expired) => {
+            CliError::new(ExitKind::Unavailable, "expired", "the request was not executed in time").hint(REPEAT_HINT)
+        }
+        Err(failure) => return Err(failure.hint(REPEAT_HINT)),
+    };
+    if is_in_force().await == Ok(true) {
+        Ok(None)
+    } else {
+        Err(failure)
+    }
+}

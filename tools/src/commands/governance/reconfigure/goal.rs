@@ -1,0 +1,167 @@
+//! The upgrade and the policy that a command asks for, and the checks of whether the chain would accept them.
+
+use std::time::Duration;
+
+use quipu_client::change_request::RequestBundle;
+use quipu_client::protocol::ChainGovernance;
+use quipu_client::{Client, ReadOptions};
+use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade};
+use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Policy};
+
+use crate::error::CliError;
+
+/// What a command wants to be in force, besides a membership.
+pub(crate) enum Goal {
+    /// The chain has at least this level.
+    Level(Level),
+    /// The namespace has this policy.
+    Policy(Namespace, Policy),
+}
+
+impl Goal {
+    /// The requests, without approvals, that a chain with `governance` still needs.
+    pub(super) fn requests(
+        &self,
+        governance: &ChainGovernance,
+        network: NetworkId,
+        expires_at: TimeMs,
+    ) -> RequestBundle {
+        let mut bundle = RequestBundle::default();
+        let level = match self {
+            Self::Level(level) => *level,
+            Self::Policy(..) => Level::POLICIES,
+        };
+        if governance.level < level {
+            let request = Upgrade {
+                network,
+                level,
+                expires_at,
+            };
+            let approvals = Vec::new();
+            bundle.upgrade = Some(Approved { request, approvals });
+        }
+        if let Self::Policy(namespace, policy) = self
+            && governance.policy(namespace) != Some(*policy)
+        {
+            let request = GovernanceRequest {
+                network,
+                sequence: governance.next_sequence,
+                expires_at,
+                action: GovernanceAction::SetPolicy(namespace.clone(), *policy),
+            };
+            let approvals = Vec::new();
+            bundle.policy = Some(Approved { request, approvals });
+        }
+        bundle
+    }
+
+    /// Describes the goal once it is reached.
+    pub(super) fn reached_text(&self, governance: &ChainGovernance) -> String {
+        match self {
+            Self::Level(_) => format!("the chain already has protocol level {}", governance.level),
+            Self::Policy(namespace, policy) => {
+                format!(
+                    "namespace {namespace} already has the policy {} and these writers",
+                    policy.name()
+                )
+            }
+        }
+    }
+}
+
+/// The namespace and the policy of a request. `None` for an action that this program does not know.
+pub(super) fn requested_policy(request: &GovernanceRequest) -> Option<(&Namespace, Policy)> {
+    match &request.action {
+        GovernanceAction::SetPolicy(namespace, policy) => Some((namespace, *policy)),
+        _ => None,
+    }
+}
+
+/// The requests of `bundle` that are not in force yet.
+pub(super) fn pending(bundle: &RequestBundle, governance: &ChainGovernance) -> RequestBundle {
+    let mut pending = bundle.clone();
+    pending
+        .upgrade
+        .take_if(|upgrade| upgrade.request.level <= governance.level);
+    pending.policy.take_if(|approved| {
+        requested_policy(&approved.request).is_some_and(|(name, policy)| governance.policy(name) == Some(policy))
+    });
+    pending
+}
+
+/// Fails if the chain's state would make it refuse the upgrade or the policy of `pending`.
+pub(super) async fn check(
+    client: &Client,
+    pending: &RequestBundle,
+    governance: &ChainGovernance,
+    membership: &Membership,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    if pending.upgrade.is_some() && !governance.is_upgradable {
+        let text = format!("the chain can never be upgraded, because its membership has listed '{SYSTEM_NAMESPACE}'");
+        return Err(CliError::refused(Detail::NotUpgradable, text).hint("policies need a new network"));
+    }
+    let Some(Approved { request, .. }) = &pending.policy else {
+        return Ok(());
+    };
+    let Some((namespace, policy)) = requested_policy(request) else {
+        return Err(CliError::refused(
+            Detail::Malformed,
+            "this program does not know the request",
+        ));
+    };
+    require_policy_name(namespace)?;
+    if let Some(other) = governance.policy(namespace) {
+        let text = format!(
+            "namespace '{namespace}' has the policy {}, which can never change",
+            other.name()
+        );
+        return Err(CliError::refused(Detail::PolicyExists, text).hint("choose another name"));
+    }
+    if request.sequence != governance.next_sequence {
+        let text = "another policy was set after this request was written";
+        return Err(CliError::refused(Detail::WrongSequence, text).hint("request the change again"));
+    }
+    for name in [namespace.clone()].into_iter().chain(policy.companion(namespace)) {
+        let problem = if membership.rights(&name).is_some() {
+            "is in the membership"
+        } else if has_keys(client, &name, timeout).await? {
+            "holds keys"
+        } else {
+            continue;
+        };
+        let text = format!(
+            "'{namespace}' cannot get the policy {}: namespace '{name}' {problem}",
+            policy.name()
+        );
+        return Err(CliError::refused(Detail::NamespaceInUse, text)
+            .hint("a policy must hold from the first key on; choose another name"));
+    }
+    Ok(())
+}
+
+/// Fails if a namespace of this name can have no policy.
+pub(crate) fn require_policy_name(namespace: &Namespace) -> Result<(), CliError> {
+    let problem = if namespace.as_str() == SYSTEM_NAMESPACE {
+        "it is the system namespace".to_owned()
+    } else if Policy::is_allowed_for(namespace) {
+        return Ok(());
+    } else if namespace.as_str().len() > MAX_POLICY_NAMESPACE_BYTES {
+        format!("its name is longer than {MAX_POLICY_NAMESPACE_BYTES} bytes")
+    } else {
+        "names that end in '.owner' or '.balance' are reserved for the records of policies".to_owned()
+    };
+    let text = format!("namespace '{namespace}' cannot have a policy: {problem}");
+    Err(CliError::refused(Detail::ReservedName, text).hint("choose another name"))
+}
+
+/// Whether the state has a key in `namespace`.
+pub(crate) async fn has_keys(client: &Client, namespace: &Namespace, timeout: Duration) -> Result<bool, CliError> {
+    let mut first_key = ReadOptions::default();
+    first_key.limit = 1;
+    Ok(!client.scan(namespace, b"", &first_key, timeout).await?.items.is_empty())
+}

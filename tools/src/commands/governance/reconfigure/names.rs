@@ -1,0 +1,120 @@
+//! Checks of the names that a membership change introduces, which need the chain's policies and history.
+//!
+//! Keys and accounts are owned by name, so whoever receives the name of a former member or organisation also receives
+//! what it owned. On a chain without policies nothing is owned, and names can be reused freely.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use clap::Args;
+use quipu_client::Client;
+use quipu_client::protocol::ChainGovernance;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::policy::{Name, Owner, Policy};
+
+use crate::error::CliError;
+use crate::rpc::levels::read_governance;
+use crate::rpc::membership::FetchedMembership;
+
+/// The consent to reuse a name.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct ReuseArgs {
+    /// Allow the name of a revoked member or a removed organisation to be given out again. Its new holder gets the
+    /// keys and accounts that the former one owned. Needed only on a chain that has a policy.
+    #[arg(long)]
+    reuse_name: bool,
+}
+
+impl ReuseArgs {
+    /// Fails if there are `reused` names without consent.
+    pub(crate) fn check(self, reused: &[Owner]) -> Result<(), CliError> {
+        if self.reuse_name || reused.is_empty() {
+            return Ok(());
+        }
+        let text = Vec::from_iter(reused.iter().map(reuse_text)).join("\n  ");
+        Err(CliError::general("name_reused", format!("the change {text}"))
+            .hint("nothing was changed; choose another name, or pass --reuse-name if this is intended"))
+    }
+}
+
+/// What it means to give the name of `owner` out again.
+pub(super) fn reuse_text(owner: &Owner) -> String {
+    let kind = match owner {
+        Owner::Member(_) => "member",
+        Owner::Organisation(_) => "organisation",
+    };
+    format!(
+        "reuses the name of the former {kind} '{}': its new holder gets every key and account that the former one owned",
+        owner.name()
+    )
+}
+
+/// Returns the names that the change from `before` to `after` gives to a new holder, if the chain has a policy. Fails if
+/// the change lists the companion of a namespace with a policy.
+pub(crate) async fn check_names(
+    client: &Client,
+    before: &FetchedMembership,
+    after: &Membership,
+    timeout: Duration,
+) -> Result<Vec<Owner>, CliError> {
+    let mut added = &owners(after) - &owners(&before.membership);
+    let mut reused = reassigned_members(&before.membership, after);
+    let is_like_companion = |namespace| Policy::base_of(namespace).is_some();
+    let lists_companion = after.namespaces.iter().any(|listed| is_like_companion(&listed.name));
+    if added.is_empty() && reused.is_empty() && !lists_companion {
+        return Ok(Vec::new());
+    }
+    let governance = read_governance(client, before, timeout).await?;
+    if governance.policies.is_empty() {
+        return Ok(Vec::new());
+    }
+    refuse_companions(&governance, &before.membership, after)?;
+    let mut earlier = before.clone();
+    while !added.is_empty()
+        && let Some(previous) = earlier.previous(client, timeout).await?
+    {
+        let former = owners(&previous.membership);
+        reused.extend(added.extract_if(.., |owner| former.contains(owner)));
+        earlier = previous;
+    }
+    reused.sort_unstable();
+    Ok(reused)
+}
+
+/// Everyone in `membership` who can own something.
+fn owners(membership: &Membership) -> BTreeSet<Owner> {
+    let members = membership
+        .members
+        .iter()
+        .map(|member| Name::new(member.name.as_str()).map(Owner::Member));
+    let organisations = membership.organisations.iter();
+    let organisations = organisations.map(|listed| Name::new(listed.name.as_str()).map(Owner::Organisation));
+    members.chain(organisations).flatten().collect()
+}
+
+/// The names that pass directly from one member to another. A new key alone is a rotation, unless it was the key of
+/// another member or comes with another organisation.
+fn reassigned_members(before: &Membership, after: &Membership) -> Vec<Owner> {
+    let by_name = BTreeMap::from_iter(before.members.iter().map(|member| (&member.name, member)));
+    let reassigned = after.members.iter().filter(|new| {
+        by_name.get(&new.name).is_some_and(|old| {
+            old.key != new.key && (old.organisation != new.organisation || before.member(&new.key).is_some())
+        })
+    });
+    let names = reassigned.flat_map(|member| Name::new(member.name.as_str()));
+    names.map(Owner::Member).collect()
+}
+
+fn refuse_companions(governance: &ChainGovernance, before: &Membership, after: &Membership) -> Result<(), CliError> {
+    for (base, policy) in &governance.policies {
+        if let Some(companion) = policy.companion(base)
+            && after.rights(&companion).is_some()
+            && before.rights(&companion).is_none()
+        {
+            let text =
+                format!("namespace '{companion}' holds the records of the policy of '{base}', and cannot be listed");
+            return Err(CliError::general("invalid_change", text).hint("choose another name"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Why the ledger refused a transaction, in the user's terms.
+//!
+//! The chain records only a [`Reason`]. If a policy refused the transaction, the nodes also know a [`Detail`].
+
+use std::time::Duration;
+
+use quipu_client::Client;
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::result::{Outcome, Reason};
+
+use crate::error::{CliError, ExitKind};
+use crate::output::describe;
+use crate::rpc::block::failure_reason;
+
+/// The hint for a put into an assets namespace that is not an instruction.
+pub(crate) const ASSETS_HINT: &str = "a namespace with the policy `assets` takes only instructions; use `quipu asset`";
+
+/// Reads the precise cause if a policy refused the transaction. Also `None` if no node tells it in time, so that the
+/// known outcome is still reported.
+pub(crate) async fn read_detail(client: &Client, status: &TransactionStatus, timeout: Duration) -> Option<Detail> {
+    client.detail(status, timeout).await.ok().flatten()
+}
+
+/// Whether the ledger already holds exactly what `operations` write, so that their refusal with `already_written` or
+/// `id_used` only prevented a repetition.
+pub(crate) async fn is_repeat(client: &Client, operations: &[Operation], timeout: Duration) -> Result<bool, CliError> {
+    for operation in operations.iter().filter(|operation| operation.writes()) {
+        let request = RequestBody::Get {
+            namespace: operation.namespace().clone(),
+            key: operation.key().to_vec(),
+            at: None,
+            consistency: Consistency::Linearizable,
+        };
+        let stored = match client.call(request, timeout).await? {
+            ResponseBody::Value { entry, .. } => entry,
+            ResponseBody::Unavailable(cause) => return Err(cause.into()),
+            other => return Err(crate::session::unexpected_response(&other)),
+        };
+        let is_stored = match operation {
+            Operation::Put { value, .. } => stored.is_some_and(|entry| entry.value == *value),
+            _ => stored.is_none(),
+        };
+        if !is_stored {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Why a transaction with these operations failed, followed by the operation that failed if there is one.
+pub(crate) fn reason_text(reason: Reason, detail: Option<Detail>, operations: &[Operation]) -> String {
+    let index = describe::failed_operation(Outcome::Failed(reason));
+    match detail {
+        Some(detail) => detail.to_string() + &describe::suffix(index, operations),
+        None => describe::reason(reason, operations),
+    }
+}
+
+/// Fails with exit code 6 if the transaction was executed but failed. `detail` comes from [`read_detail`].
+pub(crate) fn require_applied(
+    status: &TransactionStatus,
+    detail: Option<Detail>,
+    operations: &[Operation],
+) -> Result<(), CliError> {
+    let Some(reason) = failure_reason(status) else {
+        return Ok(());
+    };
+    let text = format!(
+        "transaction {} had no effect: {}",
+        status.id,
+        reason_text(reason, detail, operations)
+    );
+    let index = describe::failed_operation(status.outcome).and_then(|index| usize::try_from(index).ok());
+    let hint = match (detail, index.and_then(|index| operations.get(index)), reason) {
+        (Some(detail), Some(operation), _) => detail_hint(detail, operation),
+        (_, _, Reason::RequirementFailed { .. }) => "read the key again, and retry if the change still applies",
+        (_, _, Reason::NotPermitted { .. }) => "`quipu namespace list` shows who may write to each namespace",
+        _ => "create and sign a new transaction",
+    };
+    Err(CliError::new(ExitKind::Rejected, reason.code(), text)
+        .hint(hint)
+        .detail(detail))
+}
+
+/// What to do after a policy refused `operation`.
+fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
+    let is_system = operation.namespace().as_str() == SYSTEM_NAMESPACE;
+    let is_companion = Policy::base_of(operation.namespace()).is_some();
+    match detail {
+        Detail::Malformed | Detail::ReadOnly if is_system => {
+            "only `quipu network upgrade` and `quipu namespace add --policy` write to the system namespace"
+        }
+        Detail::Malformed | Detail::ReadOnly if is_companion => {
+            "change owners with `quipu owner transfer`, and balances with `quipu asset`"
+        }
+        Detail::Malformed => ASSETS_HINT,
+        Detail::ReadOnly => "nothing can be deleted in a namespace with the policy `write-once` or `assets`",
+        Detail::AlreadyWritten => "its value stays for ever; write under another key",
+        Detail::NoOwner => "`quipu tx put` claims a key that has no owner; with --offline, add --owner",
+        Detail::NotOwner => {
+            "sign with a key of the owner (--key or QUIPU_KEY); in an owned namespace, `quipu owner show KEY` names it"
+        }
+        Detail::UnknownOwner => "`quipu member list` and `quipu organisation list` show who can be an owner",
+        Detail::IdUsed => "a different instruction needs a new id",
+        Detail::UnknownAsset | Detail::AssetExists => "`quipu asset list` shows the assets of a namespace",
+        Detail::UnknownPayer | Detail::UnknownPayee => "the account's owner opens it with `quipu asset open`",
+        Detail::InsufficientFunds => "`quipu asset balance` shows what is available and what is held",
+        Detail::RequestExpired | Detail::WrongSequence => "request the change again",
+        _ => "",
+    }
+}
