@@ -16,6 +16,9 @@ const PAGE_ROWS = 50;
 /** Requests for one page. The node examines a limited number of records for each, so it may return few or none. */
 const MAX_REQUESTS = 10;
 
+/** For reads on pages that must work without a quorum, such as those of nodes, members and transactions. */
+export const LOCAL = "consistency=local";
+
 /**
  * A name as a segment of a route. Browsers remove `.` and `..` from paths, so the API takes them after a `=`.
  * @param {string} name
@@ -71,7 +74,7 @@ async function getOr(route, fallback, signal) {
 export async function governance(signal) {
   /** @type {{level: string, policies: {namespace: string, policy: string}[]}} */
   const initial = { level: "0", policies: [] };
-  const { level, policies } = await getOr("/v1/governance", initial, signal);
+  const { level, policies } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
   return { level, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
 }
 
@@ -82,7 +85,7 @@ export async function governance(signal) {
  * @returns {Promise<{assets: Asset[], accounts: Account[], more: boolean}>}
  */
 export function findByName(name, signal) {
-  const route = `/v1/assets?${new URLSearchParams({ name, limit: String(PAGE_ROWS) })}`;
+  const route = `/v1/assets?${LOCAL}&${new URLSearchParams({ name, limit: String(PAGE_ROWS) })}`;
   return getOr(route, { assets: [], accounts: [], more: false }, signal);
 }
 

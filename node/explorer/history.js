@@ -143,7 +143,9 @@ class Comparison {
   show(from, until) {
     this.#menus[0].value = versionText(from.version);
     this.#menus[1].value = versionText(until.version);
-    this.#result.replaceChildren(...differenceView(from.value, until.value));
+    const words = [from, until].map(({ meaning, value }) => (value === null ? null : meaning?.value?.textContent));
+    const [before, after] = words.includes(undefined) ? [from.value, until.value] : words.map((text) => text ?? null);
+    this.#result.replaceChildren(...differenceView(before, after));
   }
 
   /**

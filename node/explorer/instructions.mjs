@@ -18,6 +18,8 @@ import { operationSummary } from "./provenance.js";
 
 /** Instructions in a row of a list: as many as the HTTP API gives for each transaction of a block. */
 const LISTED_INSTRUCTIONS = 3;
+/** Characters of the longest amount that always stays on one line. */
+const MAX_UNBROKEN = 22;
 
 /**
  * A decimal string. Thousands are set apart by margins and not by characters, so a copied amount is valid input.
@@ -28,7 +30,7 @@ export function amountView(amount) {
   const groups = amount.split(/(?<=^[+-]?\d+)(?=(?:\d{3})+(?:\.|$))/);
   return el(
     "bdi",
-    { class: "amount", dir: "ltr" },
+    { class: amount.length > MAX_UNBROKEN ? "amount wraps" : "amount", dir: "ltr" },
     groups.map((group) => el("span", {}, group)),
   );
 }

@@ -114,9 +114,9 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
     );
     return;
   }
-  const current = { key: name, value: now?.value };
+  const current = { key: name, value: now?.value, version: now?.version };
   const operations = page.entries.flatMap((entry) => entry.operations ?? []);
-  await interpreter.explain([current, ...page.entries, ...operations], namespace);
+  await interpreter.explain([current, ...page.entries, ...operations], { namespace });
   const { meaning } = current;
   const unreachable = ["A browser cannot request this key's history; ", el("code", {}, "quipu history"), " can."];
   const [written, sections] = isDropped(key)

@@ -1,7 +1,7 @@
 /** Puts the binary keys and values of assets namespaces and of companions into words. */
 
-import { find, network } from "./api.js";
-import { assetRoute, governance } from "./assets-api.mjs";
+import { find, get, network } from "./api.js";
+import { LOCAL, assetRoute, governance } from "./assets-api.mjs";
 import { data, el } from "./dom.js";
 import { accountLink, amountView, instructionWords } from "./instructions.mjs";
 import { decode, formatUnits, ownerText } from "./records.mjs";
@@ -28,6 +28,8 @@ export class Interpreter {
   #signal;
   /** @type {Map<string, Promise<Asset | null>>} */
   #assets = new Map();
+  /** @type {Map<string, Promise<{version: {height: string}}>>} */
+  #policyRecords = new Map();
 
   /**
    * @param {Map<string, string>} policies
@@ -65,17 +67,33 @@ export class Interpreter {
   /**
    * Sets `meaning` on each entry or operation. The value of a `require` is that of its condition.
    * @param {{
-   *   namespace?: string, key: Bytes, value?: Bytes | null, condition?: {value?: Bytes}, meaning?: Meaning
+   *   namespace?: string, key: Bytes, value?: Bytes | null, condition?: {value?: Bytes}, version?: {height: string},
+   *   meaning?: Meaning,
    * }[]} items
-   * @param {string} namespace For items that do not name theirs.
+   * @param {{namespace?: string, height?: string}} context For items that have no namespace or version of their own.
    * @returns {Promise<void>}
    */
-  async explain(items, namespace = "") {
+  async explain(items, context = {}) {
     const explainOne = async (/** @type {typeof items[0]} */ item) => {
       const value = item.value ?? item.condition?.value ?? null;
-      item.meaning = await this.#meaning(item.namespace ?? namespace, item.key, value);
+      const namespace = item.namespace ?? context.namespace ?? "";
+      const isOrdinary = await this.#predatesPolicy(namespace, item.version?.height ?? context.height);
+      item.meaning = isOrdinary ? {} : await this.#meaning(namespace, item.key, value);
     };
     await Promise.all(items.map(explainOne));
+  }
+
+  /**
+   * A namespace may have held ordinary data before it got its policy. Such data can look like a payment, but is none.
+   * @type {(namespace: string, height: string | undefined) => Promise<boolean>}
+   */
+  async #predatesPolicy(namespace, height) {
+    const base = this.ruleOf(namespace)?.base;
+    if (base === undefined || height === undefined) return false;
+    const route = `/v1/state/quipu.system/policy%2F${base}?${LOCAL}`;
+    const record = this.#policyRecords.get(base) ?? get(route, this.#signal);
+    this.#policyRecords.set(base, record);
+    return BigInt(height) <= BigInt((await record).version.height);
   }
 
   /** @type {(namespace: string, key: Bytes, value: Bytes | null) => Promise<Meaning>} */
@@ -132,7 +150,7 @@ export class Interpreter {
 
   /** @type {(name: AssetName) => Promise<Asset | null>} */
   #definition(name) {
-    const route = assetRoute(name);
+    const route = `${assetRoute(name)}?${LOCAL}`;
     const definition = this.#assets.get(route) ?? find(route, this.#signal);
     this.#assets.set(route, definition);
     return definition;

@@ -59,10 +59,9 @@ export async function ownerSection(interpreter, namespace, key, signal) {
     isDropped(key) ? { entries: [], next: null } : get(`/v1/history/${path}?limit=${LISTED_OWNERS}`, signal),
   ]);
   if (current === null) return null;
-  await interpreter.explain(entries, rule.companion ?? "");
-  // An owner record cannot be deleted, so anything up to a deletion was written before the namespace had its policy.
-  const deletion = entries.map((/** @type {{value: unknown}} */ { value }) => value).lastIndexOf(null);
-  const rows = entries.slice(deletion + 1).map(ownerRow);
+  await interpreter.explain(entries, { namespace: rule.companion ?? "" });
+  // Entries from before the policy have no meaning.
+  const rows = entries.filter((/** @type {{meaning: Meaning}} */ { meaning }) => meaning.value).map(ownerRow);
   const later = next !== null && el("a", { href: `#/key/${path}/${encodeURIComponent(next)}` }, "Later hand-overs");
   return section(
     "Ownership",
@@ -76,7 +75,7 @@ export async function ownerSection(interpreter, namespace, key, signal) {
 function ownerRow(entry, index) {
   const event = el("span", { class: "quiet" }, index === 0 ? "claimed for " : "handed over to ");
   return [
-    [event, entry.meaning.value ?? data(entry.value)],
+    [event, entry.meaning.value],
     entry.time === null ? el("span", { class: "quiet" }, "pruned") : time(entry.time),
     senderView(entry),
     hash(entry.id, to.transaction(entry.id)),

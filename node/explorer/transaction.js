@@ -16,7 +16,7 @@ export async function showTransaction(place, signal, address) {
   const { height, position, sender, member, memo, instructions, failed_operation: failed } = transaction;
   // Copies, because the proof compares the originals with the signed bytes.
   const operations = structuredClone(transaction.operations);
-  await (await Interpreter.load(signal)).explain(operations);
+  await (await Interpreter.load(signal)).explain(operations, { height });
   const items = operations.map((one, index) => operation(one, String(index) === failed, transaction.status));
   const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "Verifying in this browser…"));
   place(
@@ -26,7 +26,7 @@ export async function showTransaction(place, signal, address) {
       "p",
       { class: "lead" },
       outcome(transaction),
-      ` in `,
+      transaction.detail ? "; in " : ` in `,
       el("a", { href: to.block(height) }, `block ${number(height)}`),
       `, position ${number(position)}`,
     ),

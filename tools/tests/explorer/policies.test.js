@@ -11,7 +11,7 @@ import test, { after, before } from "node:test";
 
 import { PATIENCE, browse } from "./browser.js";
 import { instructionsOf, setOwner } from "./instructions.js";
-import { Client, generateKey, publicKey, put } from "../../clients/typescript/dist/index.js";
+import { Client, generateKey, publicKey, put, remove } from "../../clients/typescript/dist/index.js";
 
 const { QUIPU_NODES, QUIPU_DIR, QUIPU_TOKEN, QUIPU_CLI, QUIPU_CHROMIUM, QUIPU_SCREENSHOTS } = process.env;
 const node = QUIPU_NODES.split(",").at(-1);
@@ -39,15 +39,22 @@ function quipu(...words) {
   execFileSync(QUIPU_CLI, words, { env, stdio: "pipe" });
 }
 
+/** A linearizable read, which returns once the node has executed the changes that the CLI made through another node. */
+const catchUp = () => fetch(`${node}/v1/governance`, { headers: { Authorization: `Bearer ${QUIPU_TOKEN}` } });
+
 const refusal = (submitted) => submitted.then(assert.fail, (error) => error.result ?? assert.fail(error));
 
 async function writeLedger() {
   for (const [name, key] of Object.entries(keys)) quipu("member", "add", name, publicKey(key));
+  quipu("namespace", "add", "payments", "--writers", "everyone");
+  await catchUp();
+  const lookalike = eur.transfer("early", "alice", "bob", 1);
+  sent.lookalike = await alice.submit([lookalike, remove(lookalike[1].key, "payments")]);
+  quipu("namespace", "remove", "payments");
   for (const [name, policy] of Object.entries({ payments: "assets", registry: "owned" })) {
     quipu("namespace", "add", name, "--policy", policy, "--writers", "everyone");
   }
-  // A linearizable read returns once this node knows the new members and namespaces.
-  await fetch(`${node}/v1/governance`, { headers: { Authorization: `Bearer ${QUIPU_TOKEN}` } });
+  await catchUp();
   const pay = (client, ...operations) => client.submit([...operations, ...eur.guards]);
   sent.setUp = await pay(
     alice,
@@ -215,6 +222,11 @@ test("a refused payment says why, and none of its instructions reads as paid", a
   assert.match(await main(), /refused: the sender is not the owner/);
 });
 
+test("a put from before the namespace had its policy does not read as a payment", async () => {
+  await visit(`/transaction/${sent.lookalike.id}`);
+  assert.doesNotMatch(await main(), /payment of/);
+});
+
 test("lists show instructions in place of their puts and guards, and keep other operations", async () => {
   await visit(`/block/${sent.setUp.height}`);
   assert.deepEqual(await texts(".operation-list > *"), [
@@ -288,6 +300,42 @@ test("a node that lacks the postings still shows the balance", async () => {
   assert.match(await main(), /13\.25 EUR.*ask another node.*it joined at block 9/);
 });
 
+test("the pages of nodes, members and transactions need no quorum", async (t) => {
+  const isLinearizable = ({ pathname, searchParams }) =>
+    /^\/v1\/(governance|assets|state)/.test(pathname) && searchParams.get("consistency") !== "local";
+  await page.route(isLinearizable, (route) => route.fulfill({ status: 503, json: {} }));
+  t.after(() => page.unroute(isLinearizable));
+  const expected = {
+    "/nodes": /Protocol level1/,
+    [`/member/${publicKey(keys.alice)}`]: /12328\.75/,
+    [`/transaction/${sent.paid.id}`]: /payment of 12\.50/,
+  };
+  for (const [address, pattern] of Object.entries(expected)) {
+    await visit(address);
+    assert.match(await main(), pattern);
+  }
+});
+
+test("amounts of every length and scale decode exactly, and cut or padded records do not decode", async () => {
+  const amounts = Array.from({ length: 38 }, (_, index) => "1234567890".repeat(4).slice(0, index + 1));
+  const values = amounts.map((units) => [...eur.transfer("id", MINT, "bob", units)[1].value]);
+  const results = await page.evaluate(async (values) => {
+    const { decode, formatUnits } = await import("/records.mjs");
+    const read = (bytes) => decode("instruction", { hex: bytes.map((b) => b.toString(16).padStart(2, "0")).join("") });
+    return values.map((bytes) => ({
+      texts: Array.from({ length: 19 }, (_, places) => formatUnits(read(bytes).units, String(places))),
+      damaged: [[...bytes, 0], ...bytes.map((_, length) => bytes.slice(0, length))].filter(read),
+    }));
+  }, values);
+  for (const [index, { texts, damaged }] of results.entries()) {
+    assert.deepEqual(damaged, []);
+    for (const [places, text] of texts.entries()) {
+      assert.match(text, new RegExp(`^(0|[1-9]\\d*)${places ? `\\.\\d{${places}}` : ""}$`));
+      assert.equal(BigInt(text.replace(".", "")), BigInt(amounts[index]));
+    }
+  }
+});
+
 test("an owned key shows its owner and the hand-overs", async () => {
   await visit("/key/registry/plot-7");
   assert.match(await main(), /Policy owned.*Current ownerbob/);
@@ -313,15 +361,17 @@ test("a search finds assets and accounts, and a member's page lists its accounts
   assert.deepEqual((await rows("Accounts"))[0], ["alice", "EUR (payments)", "12328.75", "3.00"]);
 });
 
-test("amounts line up, and the pages fit a wide screen", async () => {
+test("amounts line up, are never cut off, and can be copied", async () => {
   await page.setViewportSize({ width: 1280, height: 900 });
   await visit("/asset/payments/EUR");
   const edges = await page
     .locator("[data-label=Available] .amount")
     .evaluateAll((amounts) => amounts.map((amount) => Math.round(amount.getBoundingClientRect().right)));
   assert.deepEqual(edges, Array(4).fill(edges[0]));
-  await visit("/assets");
+  await visit("/account/payments/GOLD/alice%2Fsafe");
   assert(await page.locator(".scroll").evaluate((table) => table.scrollWidth <= table.clientWidth));
+  await page.locator("[data-label=Balance] .amount").first().selectText();
+  assert.equal(await page.evaluate(() => String(getSelection())), LARGEST);
 });
 
 test("screenshots", { skip: !QUIPU_SCREENSHOTS }, async () => {
