@@ -174,3 +174,54 @@ fn account_text(account: &Account, membership: Option<&Membership>) -> String {
         None => owner,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use quipu_ledger::asset::{Amount, AssetDefinition, Instruction, InstructionId, Payment};
+    use quipu_ledger::operation::Namespace;
+    use quipu_ledger::policy::Name;
+
+    use super::*;
+
+    /// A payment of 1250 units and its two guards. `name` is the asset, the owner and the id.
+    fn guarded_payment(namespace: &str, name: &str) -> [Operation; 3] {
+        let (namespace, name) = (Namespace::new(namespace).unwrap(), Name::new(name).unwrap());
+        let owner = Owner::Member(name.clone());
+        let account = Account {
+            owner: owner.clone(),
+            label: None,
+        };
+        let (issuer, decimals) = (account.clone(), 2.try_into().unwrap());
+        let definition = AssetDefinition {
+            issuer,
+            decimals,
+            cap: None,
+        };
+        let [policy, definition] = asset::guards(&namespace, &name, &definition).unwrap();
+        let (from, to, amount) = (account.clone(), account, Amount::new(1250).unwrap());
+        let (asset, action) = (name.clone(), AssetAction::Transfer(Payment { from, to, amount }));
+        let put = Instruction { asset, action }.to_put(&namespace, &InstructionId { owner, id: name });
+        [put, policy, definition]
+    }
+
+    proptest! {
+        #[test]
+        fn an_amount_needs_both_guards_of_its_own_namespace_and_asset(
+            name in "(?s).{1,15}",
+            has_policy: bool,
+            has_definition: bool,
+        ) {
+            let [put, policy, definition] = guarded_payment("cash", &name);
+            let [_, other_policy, other_namespace] = guarded_payment("other", &name);
+            let [_, _, other_asset] = guarded_payment("cash", &format!("{name}x"));
+            let mut operations = vec![other_policy, other_namespace, other_asset, put];
+            operations.extend(has_policy.then_some(policy));
+            operations.extend(has_definition.then_some(definition));
+            let found = &instructions_json(&operations, None)[0];
+            prop_assert_eq!((&found["operation"], &found["id"]), (&json!("3"), &json!(name)));
+            prop_assert_eq!(&found["amount"], &json!((has_policy && has_definition).then_some("12.50")));
+            prop_assert!(!found["text"].as_str().unwrap().contains(char::is_control));
+        }
+    }
+}

@@ -2,14 +2,35 @@
 
 use std::process::Command;
 
+use quipu_ledger::asset::AssetAction;
+use quipu_ledger::policy::{Owner, Policy};
+use quipu_node::clock;
 use quipu_testkit::by_tier;
 
-use super::Served;
+use super::bank::{Bank, pay, text};
+use crate::governed::{instruct, name, namespace, payment};
 
 /// What is checked of each answer.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
                       response_headers_conformance,response_schema_conformance,unsupported_method,\
                       allow_header_conformance,negative_data_rejection";
+
+/// The names that exist, for the routes that need a policy.
+const NAMES_BY_ROUTE: &str = r#"
+[[operations]]
+include-path-regex = "^/v1/(assets|instructions)/"
+[operations.parameters]
+"path.namespace" = "cash"
+"path.asset" = "EUR"
+"path.account" = "client/a"
+"path.owner" = "client"
+"path.id" = "hold"
+[[operations]]
+include-path-regex = "^/v1/owners/"
+[operations.parameters]
+"path.namespace" = "land"
+"path.key" = "key"
+"#;
 
 #[test]
 fn every_answer_is_one_that_the_description_has() {
@@ -27,17 +48,26 @@ fn every_answer_is_one_that_the_description_has() {
     if !version.is_ok_and(|output| output.status.success()) {
         return quipu_testkit::skip("no Python with schemathesis");
     }
-    let served = Served::start(1, |http| http.requests_per_second = 0);
-    let known = served.put("key", "value");
-    served.submit(&known);
+    let bank = Bank::start(|http| http.requests_per_second = 0).open();
+    bank.runtime
+        .block_on(bank.governor.add_namespace("land", Policy::Owned));
+    bank.apply(
+        Owner::Member(name("client"))
+            .claim(&namespace("land.owner"), b"key")
+            .into(),
+    );
+    let (payment, deadline) = (payment("a", "b", 1), clock::wall().plus(600_000));
+    bank.apply(instruct("hold", AssetAction::Hold { payment, deadline }));
+    let (known, served) = (bank.send(pay("refused", "a", "b", 9999)), &bank.served);
+    served.submit(&served.put("key", "value"));
     served.submit(&served.put("other key", "value"));
     // Nobody waits for what never comes.
     let patience = "[parameters]\ntimeout = 0\n".to_owned();
     // What is made up is seldom there: so once more with names of what is.
     let names = format!(
         "\"path.id\" = \"{}\"\n\"path.namespace\" = \"default\"\n\"path.key\" = \"key\"\n",
-        known.id()
-    );
+        text(&known["id"])
+    ) + NAMES_BY_ROUTE;
     let all = [
         "--phases",
         "examples,coverage,fuzzing",

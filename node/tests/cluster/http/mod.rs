@@ -2,8 +2,11 @@
 
 mod abuse;
 mod access;
+mod assets;
+mod bank;
 mod events;
 mod fuzz;
+mod instructions;
 mod links;
 mod nginx;
 use crate::processes;

@@ -44,8 +44,11 @@ fn no_page_of_another_site_can_use_a_node_on_this_machine() {
 #[test]
 fn with_tokens_nothing_of_the_ledger_is_told_without_one() {
     let served = Served::start(1, |http| http.tokens = vec![token()]);
-    for path in ["/v1/status", "/v1/blocks", "/v1/events", "/v1/state/default/a"] {
-        get(served.address, path).refused(401, "unauthorized");
+    let described = get(served.address, "/openapi.json").expect(200);
+    let paths = described["paths"].as_object().unwrap();
+    assert!(paths.contains_key("/v1/assets/{namespace}/{asset}/holds"));
+    for path in paths.keys().filter(|path| path.starts_with("/v1/")) {
+        get(served.address, &path.replace(['{', '}'], "")).refused(401, "unauthorized");
     }
     assert_eq!(get(served.address, "/").status, 200, "the page, where one logs in");
     let bearer = format!("Bearer {SECRET}");
