@@ -46,6 +46,9 @@ test("every request and link stays under the sub-path", async (t) => {
   await page.goto(`${base}#/transaction/${id}`);
   const receipt = await page.locator("a[download]").evaluate((link) => link.href);
   assert.equal(receipt, `${base}v1/transactions/${id}/receipt`);
+  await page.getByRole("link", { name: "Assets" }).click();
+  await page.waitForSelector('main[data-shown="#/assets"]');
+  assert.equal(await page.textContent("h1"), "Assets");
 
   // A pruned node cannot stream from the usual first block, so the page of a member starts at the first kept one.
   const pruned = { status: 404, json: { code: "not_known_here", known_from: height } };
