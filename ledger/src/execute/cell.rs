@@ -1,5 +1,7 @@
 //! The working state of a block's keys: one *cell* for each distinct key, and a transaction's buffered writes to them.
 
+use std::borrow::Cow;
+
 use quipu_crypto::lthash::LtHash;
 
 use super::KeyWrite;
@@ -10,8 +12,9 @@ use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
 pub(super) struct KeyCell<'b> {
     pub(super) key: StateKey,
     pub(super) before: Option<PriorValue>,
-    /// The value before the block, if a rule reads it. Otherwise execution needs only `before`, which may be a hash.
-    pub(super) prior_bytes: Option<Vec<u8>>,
+    /// The value before the block, if a rule reads it or a condition has matched it. Otherwise execution has only
+    /// `before`, which may be a hash.
+    pub(super) prior_bytes: Option<Cow<'b, [u8]>>,
     /// The value after the last write by an operation. Meaningless while `written` is empty.
     pub(super) after: Option<StoredRef<'b>>,
     pub(super) written: Vec<KeyWrite>,
@@ -19,7 +22,7 @@ pub(super) struct KeyCell<'b> {
     pub(super) computed: Vec<(Version, Option<Vec<u8>>)>,
 }
 
-impl KeyCell<'_> {
+impl<'b> KeyCell<'b> {
     /// Creates a cell for each key, with its value from before the block.
     pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<PriorValue>>) -> Vec<Self> {
         let cell = |(key, before)| Self {
@@ -52,6 +55,19 @@ impl KeyCell<'_> {
         self.last_written().map(CurrentValue::Written)
     }
 
+    /// Checks a condition. Every payment of a block has the same guards, so a value that matches the prior one is
+    /// remembered, and later conditions are compared with it instead of being hashed while the cell is locked.
+    fn satisfies(&mut self, condition: &'b Condition, digest_mode: DigestMode) -> bool {
+        let holds = is_satisfied(condition, self.current(), digest_mode);
+        if holds
+            && self.written.is_empty()
+            && let Condition::Value(value) = condition
+        {
+            self.prior_bytes.get_or_insert(Cow::Borrowed(value));
+        }
+        holds
+    }
+
     /// If the key was written, removes its old value from `difference` and adds its new one.
     pub(super) fn update_state_hash(&self, digest_mode: DigestMode, difference: &mut LtHash) {
         if self.written.is_empty() {
@@ -69,7 +85,7 @@ impl KeyCell<'_> {
 /// The value of a key as a transaction sees it.
 #[derive(Clone, Copy)]
 pub(super) enum CurrentValue<'s> {
-    /// The value from before the block, and its bytes if they were loaded.
+    /// The value from before the block, and its bytes if they are known.
     Before(&'s PriorValue, Option<&'s [u8]>),
     /// A value written in this block. It is compared directly rather than by hash, because otherwise many small
     /// conditions could force one large value to be hashed repeatedly.
@@ -86,13 +102,14 @@ impl CurrentValue<'_> {
     }
 }
 
-pub(super) fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
+fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
     match (condition, current) {
         (Condition::Absent, current) => current.is_none(),
         (Condition::Present, current) => current.is_some(),
         (Condition::Version(version), Some(CurrentValue::Before(current, _))) => current.version == *version,
         (Condition::Version(version), Some(CurrentValue::Written(current))) => current.version == *version,
-        (Condition::Value(value), Some(CurrentValue::Before(current, _))) => {
+        (Condition::Value(value), Some(CurrentValue::Before(_, Some(bytes)))) => bytes == value,
+        (Condition::Value(value), Some(CurrentValue::Before(current, None))) => {
             current.stand_in == *digest_mode.stand_in(value)
         }
         (Condition::Value(value), Some(CurrentValue::Written(current))) => current.value == *value,
@@ -161,6 +178,22 @@ impl<'b> WriteBuffer<'b> {
             ),
             None => cells.visit(cell, |cell| read(cell.current())).unwrap_or_default(),
         }
+    }
+
+    /// Checks a condition on a key's current value, taking the buffered writes into account.
+    pub(super) fn satisfies(
+        &self,
+        cells: &mut impl KeyCells<'b>,
+        cell: usize,
+        condition: &'b Condition,
+        digest_mode: DigestMode,
+    ) -> bool {
+        if self.writes.iter().any(|(written, ..)| *written == cell) {
+            return self.read(cells, cell, |current| is_satisfied(condition, current, digest_mode));
+        }
+        cells
+            .visit(cell, |cell| cell.satisfies(condition, digest_mode))
+            .unwrap_or_default()
     }
 
     pub(super) fn write(&mut self, cell: usize, operation: u32, value: NewValue<'b>) {

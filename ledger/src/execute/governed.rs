@@ -209,10 +209,17 @@ fn load_whole_values<V: GovernedView>(
     let is_wanted =
         |(index, cell): &(usize, &mut KeyCell<'_>)| cell.before.is_some() && read.binary_search(index).is_ok();
     let wanted: Vec<_> = cells.iter_mut().enumerate().filter(is_wanted).collect();
+    if digest_mode == DigestMode::Values {
+        // The first read has already returned the values themselves.
+        for (_, cell) in wanted {
+            cell.prior_bytes = cell.before.as_ref().map(|before| before.stand_in.clone().into());
+        }
+        return Ok(());
+    }
     let keys: Vec<StateKey> = wanted.iter().map(|(_, cell)| cell.key.clone()).collect();
     let mut values = view.whole_values(&keys)?.into_iter();
     for (_, cell) in wanted {
-        cell.prior_bytes = values.next().flatten();
+        cell.prior_bytes = values.next().flatten().map(Into::into);
         let stand_in = cell.prior_bytes.as_deref().map(|value| digest_mode.stand_in(value));
         if stand_in.as_deref() != cell.before.as_ref().map(|before| before.stand_in.as_slice()) {
             return Err(ExecuteError::CorruptValue(cell.key.clone()));

@@ -12,7 +12,7 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::lthash::LtHash;
 
 use super::ReplayKey;
-use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer, is_satisfied};
+use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer};
 use super::locks::{LockRequest, Mode};
 use super::rights::{Failure, permitted_sender};
 use super::rule::Rule;
@@ -321,9 +321,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                 Operation::Put { value, .. } => buffer.write(*cell, index, NewValue::Given(Some(value))),
                 Operation::Delete { .. } => buffer.write(*cell, index, NewValue::Given(None)),
                 Operation::Require { condition, .. } => {
-                    if !buffer.read(cells, *cell, |current| {
-                        is_satisfied(condition, current, self.digest_mode)
-                    }) {
+                    if !buffer.satisfies(cells, *cell, condition, self.digest_mode) {
                         return Err(Reason::RequirementFailed { operation: index }.into());
                     }
                 }
