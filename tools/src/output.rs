@@ -34,11 +34,18 @@ pub(crate) enum OutputFormat {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     format: OutputFormat,
+    /// Whether [`Self::data`] writes a note instead of a result.
+    is_step: bool,
 }
 
 impl Output {
     pub(crate) const fn new(format: OutputFormat) -> Self {
-        Self { format }
+        Self { format, is_step: false }
+    }
+
+    /// The output for a subcommand that runs as a step of another one. Its result becomes a note.
+    pub(crate) const fn as_notes(self) -> Self {
+        Self { is_step: true, ..self }
     }
 
     pub(crate) fn is_json(self) -> bool {
@@ -53,6 +60,10 @@ impl Output {
     /// Writes the result: `json` on one line, or `text`. A closed pipe is ignored, so that the exit code still reports
     /// the subcommand's result.
     pub(crate) fn data(self, json: &Value, text: impl Display) -> Result<(), CliError> {
+        if self.is_step {
+            self.note(text);
+            return Ok(());
+        }
         let written = if self.is_json() {
             self.line(json)
         } else {

@@ -5,12 +5,15 @@
 //! which avoids coordinated omission.
 
 mod accounts;
+mod assets_namespace;
 mod baseline;
 mod calibration;
 mod html;
 mod keys;
 mod load;
+mod payments;
 mod plot;
+mod preload;
 mod presign;
 mod report;
 mod resources;
@@ -21,14 +24,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use assets_namespace::NetworkChanges;
 use clap::{Args, ValueEnum};
 use keys::{KeyDistribution, KeySpace};
 use load::LoadGenerator;
+use payments::{BenchAsset, DEFAULT_HOT_PERCENT, PAYMENT_BYTES};
 use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
-use quipu_client::protocol::{Consistency, RequestBody};
+use quipu_client::Client;
+use quipu_client::protocol::{Consistency, Rejection, RequestBody};
 use quipu_crypto::id::Slot;
-use quipu_ledger::membership::Membership;
+use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::{Name, Owner};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::Value;
 
@@ -46,6 +53,8 @@ const MAX_RATE_PER_CLIENT: u64 = 4_000;
 const MAX_TOTAL_RATE: u64 = 40_000;
 /// The maximum number of operations in one run.
 const MAX_OPERATIONS: u64 = 1_000_000_000;
+const DEFAULT_VALUE_BYTES: u32 = 200;
+const DEFAULT_READ_PERCENT: u32 = 50;
 
 /// What the transactions do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -60,6 +69,10 @@ pub(crate) enum Workload {
     Transfer,
     /// Reads and puts on --key-count preloaded keys; --reads sets the percentage of reads.
     Mixed,
+    /// Each transaction is a payment that the ledger enforces, between two of --key-count Zipf accounts or, for --hot
+    /// percent of them, between such an account and one hot account. Each run defines and issues its own asset first.
+    /// At the end, every balance is checked against the acknowledged payments.
+    Payments,
 }
 
 impl Workload {
@@ -68,6 +81,7 @@ impl Workload {
             Self::Put => "put",
             Self::Transfer => "transfer",
             Self::Mixed => "mixed",
+            Self::Payments => "payments",
         }
     }
 }
@@ -98,7 +112,11 @@ by an earlier run may be written during this one, so bytes written are meaningfu
 
 Signing: transactions are signed before the measurement starts if they all fit in --memory. Otherwise half of it is \
 filled in advance, and one thread signs the rest during the run; each time a sender finds no signed transaction ready \
-counts as an underrun. Transfers are always signed during the run.";
+counts as an underrun. Transfers are always signed during the run.
+
+Payments need a namespace with the assets policy. On a development network, without --namespace, the first run adds \
+the namespace `bench-payments` and upgrades the chain to the protocol level that it needs; neither can be undone. Any \
+other network is never upgraded: add an assets namespace with `quipu namespace add`, and pass it with --namespace.";
 
 /// Measure throughput and latency of signed transactions.
 ///
@@ -127,10 +145,10 @@ pub(crate) struct Bench {
     /// Open loop: schedule this many operations per second, whether or not earlier ones have completed.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Size of each value. Values are random bytes, which do not compress.
-    #[arg(long, value_name = "BYTES", default_value_t = 200)]
+    /// Size of each value (default: 200). Values are random bytes, which do not compress.
+    #[arg(long, value_name = "BYTES")]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=200_000))]
-    value_bytes: u32,
+    value_bytes: Option<u32>,
     /// Memory for transactions signed before the measurement starts. Those that do not fit are signed during the run,
     /// which takes CPU time from nodes on the same machine.
     #[arg(long, value_name = "MIB", default_value_t = DEFAULT_MEMORY_MIB)]
@@ -139,7 +157,7 @@ pub(crate) struct Bench {
     /// What the transactions do.
     #[arg(long, value_enum, default_value_t)]
     workload: Workload,
-    /// Key distribution for writes and reads (default: fresh for put, uniform for the other workloads).
+    /// Key distribution for writes and reads (default: fresh for put, zipf for payments, uniform for the other workloads).
     #[arg(long, value_enum)]
     keys: Option<KeyDistribution>,
     /// Number of keys, or accounts, to choose from.
@@ -153,12 +171,15 @@ pub(crate) struct Bench {
     /// Skew of the Zipf distribution: 0 is uniform, 0.99 is typical.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = parse_exponent)]
     zipf_exponent: f64,
+    /// Percentage of payments in which one hot account is the payer or the payee (default: 50).
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
+    hot: Option<u32>,
     /// Random seed for choosing keys, values and reads; the same seed gives the same sequence.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// Percentage of operations that are reads in the mixed workload.
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
-    reads: u32,
+    /// Percentage of operations that are reads in the mixed workload (default: 50).
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
+    reads: Option<u32>,
     /// Read the queried node's local state, which may be stale, instead of the latest committed state.
     #[arg(long)]
     local_reads: bool,
@@ -169,9 +190,9 @@ pub(crate) struct Bench {
     /// `cargo xtask bench`.
     #[arg(long, value_name = "FILE", requires = "html")]
     render: Option<PathBuf>,
-    /// The namespace to write to.
-    #[arg(long, default_value = "default", value_parser = read_namespace)]
-    namespace: Namespace,
+    /// The namespace to write to (default: `default`, and `bench-payments` for payments).
+    #[arg(long, value_parser = read_namespace)]
+    namespace: Option<Namespace>,
     #[command(flatten)]
     identity: IdentityArgs,
 }
@@ -193,15 +214,17 @@ impl Bench {
         let membership = current_membership(&session)?;
         let plan = Arc::new(self.plan(&session, &membership)?);
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let changes = match self.workload {
+            Workload::Payments => {
+                // Check --through before the network is changed.
+                session.new_client(self.through.as_deref())?;
+                assets_namespace::ensure(global, &self.identity, &session, &plan.namespace, output)?
+            }
+            _ => NetworkChanges::default(),
+        };
         // Preload before signing anything, because writing many keys can take longer than a transaction's lifetime.
         if self.workload != Workload::Put {
-            output.note(format_args!("preloading {} keys", plan.space.count));
-            let client = session.new_client(None)?;
-            block_on(async {
-                let prepared = accounts::preload(&client, &plan, timeout).await;
-                client.close().await;
-                prepared
-            })?;
+            preload(&session, &plan, timeout, output)?;
         }
         output.note(format_args!("preparing {} operations", plan.count));
         let queue = StepQueue::prepare(&plan)?;
@@ -209,7 +232,7 @@ impl Bench {
         let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
         let directory = directory.unwrap_or_else(std::env::temp_dir);
         let voters = membership.voters().count();
-        let limits = calibration::measure(&directory, voters, &self.sample(&plan)?)?;
+        let limits = calibration::measure(&directory, voters, &sample(&plan)?)?;
         let load = self.load(&session, &plan, queue, timeout)?;
         let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
@@ -226,6 +249,10 @@ impl Bench {
             if self.workload == Workload::Transfer {
                 accounts::check_total_balance(&session.client, &plan, timeout).await?;
             }
+            if let Some(asset) = &plan.asset {
+                let paid = (measured.stats.unresolved == 0).then_some(&measured.paid);
+                asset.check_balances(&session.client, paid, timeout).await?;
+            }
             Ok((measured, before, after))
         })?;
         if measured.ran_out_of_steps {
@@ -234,7 +261,11 @@ impl Bench {
         let executed = measured.stats.executed();
         let processes = resources::report(&before, &after, executed, measured.elapsed);
         let report = self.report(&measured, &limits, nodes.len())?;
-        let report = with_fields(report, [("processes", processes)]);
+        let mut report = with_fields(report, [("processes", processes)]);
+        if let Some(asset) = &plan.asset {
+            let payments = report::payments_report(asset, changes, &measured.stats, &membership)?;
+            report = with_fields(report, [("payments", payments)]);
+        }
         output.data(&report, report::text(&report))?;
         self.write_html(&report, output)?;
         measured.stats.check_valid()
@@ -280,7 +311,23 @@ impl Bench {
         self.keys.unwrap_or(match self.workload {
             Workload::Put => KeyDistribution::Fresh,
             Workload::Transfer | Workload::Mixed => KeyDistribution::Uniform,
+            Workload::Payments => KeyDistribution::Zipf,
         })
+    }
+
+    fn value_bytes(&self) -> u32 {
+        match self.workload {
+            Workload::Payments => PAYMENT_BYTES,
+            _ => self.value_bytes.unwrap_or(DEFAULT_VALUE_BYTES),
+        }
+    }
+
+    fn namespace(&self) -> Result<Namespace, CliError> {
+        match (&self.namespace, self.workload) {
+            (Some(namespace), _) => Ok(namespace.clone()),
+            (None, Workload::Payments) => Ok(Namespace::new(assets_namespace::DEFAULT_NAME)?),
+            (None, _) => Ok(Namespace::new("default")?),
+        }
     }
 
     fn check_options(&self) -> Result<(), CliError> {
@@ -296,7 +343,37 @@ impl Bench {
                  runs";
             return Err(CliError::usage(text).hint("leave out --key-space"));
         }
+        if self.workload == Workload::Payments {
+            return self.check_payment_options();
+        }
+        if self.hot.is_some() {
+            return Err(CliError::usage("--hot applies only to payments").hint("add --workload payments"));
+        }
         Ok(())
+    }
+
+    fn check_payment_options(&self) -> Result<(), CliError> {
+        let unused = [
+            (
+                self.key_space.is_some(),
+                "--key-space",
+                "each run checks the balances of its own accounts",
+            ),
+            (
+                self.value_bytes.is_some(),
+                "--value-bytes",
+                "its values are payment instructions",
+            ),
+            (self.reads.is_some(), "--reads", "it does not read"),
+            (self.local_reads, "--local-reads", "it does not read"),
+        ];
+        match unused.into_iter().find(|(is_given, ..)| *is_given) {
+            Some((_, option, reason)) => {
+                let text = format!("--workload payments cannot use {option}, because {reason}");
+                Err(CliError::usage(text).hint(format!("leave out {option}")))
+            }
+            None => Ok(()),
+        }
     }
 
     fn plan(&self, session: &Session, membership: &Membership) -> Result<BenchPlan, CliError> {
@@ -307,13 +384,21 @@ impl Bench {
             Some(name) => name.clone(),
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
         };
+        let space = KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?;
+        let namespace = self.namespace()?;
+        let asset = (self.workload == Workload::Payments).then(|| {
+            let hot_percent = self.hot.unwrap_or(DEFAULT_HOT_PERCENT);
+            let owner = Owner::Member(Name::new(&sender(session, membership)?.name)?);
+            BenchAsset::new(&namespace, owner, space.clone(), hot_percent)
+        });
         Ok(BenchPlan {
             workload: self.workload,
-            space: KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?,
+            asset: asset.transpose()?,
+            space,
             fresh: keys == KeyDistribution::Fresh,
-            namespace: self.namespace.clone(),
-            value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),
-            reads: self.reads,
+            namespace,
+            value_bytes: usize::try_from(self.value_bytes()).unwrap_or(usize::MAX),
+            reads: self.reads.unwrap_or(DEFAULT_READ_PERCENT),
             seed: self.seed,
             signer: TransactionSigner::new(session, Some(lifetime)),
             count: self.operation_count(),
@@ -343,17 +428,40 @@ impl Bench {
             .unwrap_or_else(|| self.rate.map_or_else(by_clients, by_rate))
             .min(MAX_OPERATIONS)
     }
+}
 
-    /// Signs sample transactions like those of the run, for measuring signature verification. They are never sent.
-    fn sample(&self, plan: &BenchPlan) -> Result<Vec<SignedTransaction>, CliError> {
-        let put = |number: u64| Operation::Put {
-            namespace: self.namespace.clone(),
-            key: plan.space.fresh_key(number),
-            value: vec![0x51; plan.value_bytes],
-        };
-        let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
-        (0..calibration::SAMPLE_TRANSACTIONS).map(sign).collect()
-    }
+/// Signs sample transactions for measuring signature verification, which sees only their hashes. They are never sent.
+fn sample(plan: &BenchPlan) -> Result<Vec<SignedTransaction>, CliError> {
+    let put = |number: u64| Operation::Put {
+        namespace: plan.namespace.clone(),
+        key: plan.space.fresh_key(number),
+        value: vec![0x51; plan.value_bytes],
+    };
+    let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
+    (0..calibration::SAMPLE_TRANSACTIONS).map(sign).collect()
+}
+
+/// Builds the workload's initial state.
+fn preload(session: &Session, plan: &BenchPlan, timeout: Duration, output: Output) -> Result<(), CliError> {
+    let count = plan.space.count;
+    with_own_client(session, async |client| {
+        if let Some(asset) = &plan.asset {
+            output.note(format_args!(
+                "opening {count} accounts and a hot one in the new asset {}",
+                asset.name
+            ));
+            asset.create(client, &plan.signer, timeout).await
+        } else {
+            output.note(format_args!("preloading {count} keys"));
+            accounts::preload(client, plan, timeout).await
+        }
+    })
+}
+
+/// The member whose key signs the transactions.
+fn sender<'m>(session: &Session, membership: &'m Membership) -> Result<&'m Member, CliError> {
+    let member = membership.member(&session.key.public());
+    member.ok_or_else(|| Rejection::UnknownMember.into())
 }
 
 fn read_saved_report(path: &Path) -> Result<Value, CliError> {
@@ -362,13 +470,23 @@ fn read_saved_report(path: &Path) -> Result<Value, CliError> {
         .map_err(|error| CliError::usage(format!("{}: not a saved report: {error}", path.display())))
 }
 
-/// Reads the membership with a client of its own, because the session's connections belong to the run.
 fn current_membership(session: &Session) -> Result<Membership, CliError> {
+    let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+    with_own_client(session, async |client| {
+        Ok(FetchedMembership::read(client, timeout).await?.membership)
+    })
+}
+
+/// Runs `work` with a client of its own, because the session's connections belong to the run.
+fn with_own_client<T>(
+    session: &Session,
+    work: impl AsyncFnOnce(&Client) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     let client = session.new_client(None)?;
     block_on(async {
-        let fetched = FetchedMembership::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
+        let result = work(&client).await;
         client.close().await;
-        Ok(fetched?.membership)
+        result
     })
 }
 

@@ -5,9 +5,13 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::run::network::Network;
-use crate::run::text;
+use quipu_ledger::asset::{Account, Amount, AssetAction, Instruction, InstructionId, Payment};
+use quipu_ledger::codec;
+use quipu_ledger::policy::{Name, Owner};
 use serde_json::Value;
+
+use crate::run::network::Network;
+use crate::run::{CommandOutput, text};
 
 impl Network {
     fn bench(&self, words: &[&str]) -> Value {
@@ -31,11 +35,57 @@ impl Network {
         report
     }
 
+    /// Runs 40 payments between two accounts and the hot one. Before the first, and while the benchmark is paused, sends
+    /// an instruction in the run's asset. `interfere` gets the name of that asset, and returns the id and the action.
+    fn pay_with_interference(
+        &self,
+        options: &str,
+        interfere: impl FnOnce(&str) -> (String, AssetAction),
+    ) -> CommandOutput {
+        let line = format!("bench --workload payments --key-count 2 --transactions 40 {options}");
+        let mut bench = self.plain(&words(&line));
+        let mut bench = bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut notes = BufReader::new(bench.stderr.take().unwrap()).lines().map(Result::unwrap);
+        let opening = notes.next().unwrap();
+        let asset = opening.split_once("in the new asset ").expect(&opening).1;
+        assert!(notes.any(|note| note.starts_with("preparing")));
+        // The benchmark now measures the machine for two seconds.
+        let pid = bench.id().to_string();
+        let signal = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        let (id, action) = interfere(asset);
+        let (owner, id, asset) = (client(), Name::new(id).unwrap(), Name::new(asset).unwrap());
+        let key = hex::encode(codec::encode(&InstructionId { owner, id }));
+        let value = hex::encode(codec::encode(&Instruction { asset, action }));
+        signal("-STOP");
+        let put = self.quipu(&["tx", "put", &key, &value, "--hex", "--namespace", "bench-payments"]);
+        signal("-CONT");
+        let err = notes.collect::<Vec<_>>().join("\n");
+        let output = bench.wait_with_output().unwrap();
+        put.expect(0);
+        let (code, out) = (output.status.code(), String::from_utf8(output.stdout).unwrap());
+        CommandOutput { code, out, err }
+    }
+
     /// To the one node, whether it answers or not.
     fn signal(&self, signal: &str) {
         let file = std::fs::read_to_string(self.path("node1/node.pid")).unwrap();
         let pid = file.split_whitespace().next().unwrap();
         assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
+    }
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn client() -> Owner {
+    Owner::Member(Name::new("client").unwrap())
+}
+
+fn account(label: &str) -> Account {
+    Account {
+        owner: client(),
+        label: Some(Name::new(label).unwrap()),
     }
 }
 
@@ -142,6 +192,75 @@ fn each_workload_counts_what_the_ledger_has() {
     assert_eq!(count(&mixed, "committed") + read, 400, "{mixed}");
     assert!((60..=140).contains(&read), "a quarter of 400 are reads: {mixed}");
     assert!(mixed["reads"]["latency_us"]["p50"].as_u64().unwrap() > 0, "{mixed}");
+}
+
+#[test]
+fn payments_add_their_namespace_once_and_every_balance_is_checked() {
+    let network = Network::up(1);
+    // The same network is not a development network to a user who has only its genesis and a member's key.
+    let outsider = "--network genesis.toml --key client.key";
+    for (options, expected) in [
+        (
+            outsider,
+            "quipu namespace add bench-payments --policy assets --writers member:client",
+        ),
+        ("--namespace cash", "quipu namespace add cash --policy assets"),
+        ("--namespace default", "does not have the assets policy"),
+        ("--keys fresh", "--keys fresh"),
+        ("--key-space shared", "leave out --key-space"),
+        ("--value-bytes 9", "leave out --value-bytes"),
+        ("--reads 9", "leave out --reads"),
+        ("--local-reads", "leave out --local-reads"),
+        ("--through node9", "no node 'node9'"),
+    ] {
+        let refused = network
+            .quipu(&words(&format!("bench --workload payments {options}")))
+            .expect(2);
+        assert!(refused.err.contains(expected), "{options}: {}", refused.err);
+    }
+    network.quipu(&["bench", "--hot", "5"]).expect(2);
+
+    // With this little memory, some payments are signed during the run.
+    let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
+    let first = network.bench(&words(first));
+    assert_eq!(
+        (count(&first, "committed"), count(&first, "failed")),
+        (1100, 0),
+        "{first}"
+    );
+    assert_eq!(count(&first["signing"], "ahead"), 1024);
+    // None of the refused commands has upgraded the chain.
+    for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
+        assert_eq!(first["payments"][field], true, "{field}: {first}");
+    }
+    let page = std::fs::read_to_string(network.path("report.html")).unwrap();
+    assert!(
+        page.contains("150 zipf accounts, and one hot account in 50 %"),
+        "{page}"
+    );
+
+    let use_last_id = |asset: &str| (format!("{asset}/00000039"), AssetAction::Open(account("other")));
+    let options = format!("{outsider} --rate 200 --hot 100");
+    let report = network.pay_with_interference(&options, use_last_id).expect(0).out;
+    for expected in [
+        "committed  39 in",
+        "failed     1 id_used",
+        "match the acknowledged payments",
+    ] {
+        assert!(report.contains(expected), "{report}");
+    }
+
+    let move_money = |asset: &str| {
+        let [from, to] = ["0000000000000000", "9e3779b97f4a7c15"].map(|label| account(&format!("{asset}/{label}")));
+        let amount = Amount::new(1).unwrap();
+        ("other".to_owned(), AssetAction::Transfer(Payment { from, to, amount }))
+    };
+    let failed = network.pay_with_interference("--keys uniform", move_money).expect(3);
+    assert!(
+        failed.err.contains("but the acknowledged payments leave"),
+        "{}",
+        failed.err
+    );
 }
 
 #[test]

@@ -3,7 +3,6 @@
 //! A transfer is one transaction that requires both accounts to have the versions that were read, so it moves its
 //! amount exactly once or fails. The sum of all balances therefore never changes, which is checked after the run.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::Entry;
@@ -11,13 +10,12 @@ use quipu_client::{Client, ReadOptions};
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
 use rand::SeedableRng;
-use tokio::task::JoinSet;
 
 use super::Workload;
 use super::keys::BenchRng;
+use super::preload::apply_batches;
 use super::presign::BenchPlan;
 use crate::error::{CliError, ExitKind};
-use crate::rpc::submit::{FinalStatus, submit_until_final};
 
 /// The initial balance of each account.
 const INITIAL_BALANCE: u64 = 1_000_000;
@@ -27,39 +25,20 @@ const AMOUNT: u64 = 1;
 const DIGITS: usize = 20;
 /// The approximate size of one preloading transaction, in bytes.
 const PRELOAD_BATCH_BYTES: usize = 64 * 1024;
-/// The number of preloading transactions in flight.
-const PRELOAD_CONCURRENCY: usize = 16;
 /// The seed of the preloaded values, so that they differ from those that the run writes.
 const PRELOAD_SEED: u64 = 0x5eed;
 
 /// Writes every key of the plan once. Keys go in ascending order, because a node then needs only one seek for a whole
 /// range of new keys.
-pub(super) async fn preload(client: &Client, plan: &Arc<BenchPlan>, timeout: Duration) -> Result<(), CliError> {
+pub(super) async fn preload(client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
     let entry_bytes = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
     let batch_size = PRELOAD_BATCH_BYTES.checked_div(entry_bytes).unwrap_or(1).clamp(1, 256);
-    let mut tasks = JoinSet::new();
-    for ranks in plan.space.ranks_in_key_order().chunks(batch_size) {
-        if tasks.len() >= PRELOAD_CONCURRENCY {
-            join_next(&mut tasks).await?;
-        }
-        let (client, plan, ranks) = (client.clone(), Arc::clone(plan), ranks.to_vec());
-        tasks.spawn(async move { write_keys(&client, &plan, &ranks, timeout).await });
-    }
-    while !tasks.is_empty() {
-        join_next(&mut tasks).await?;
-    }
-    Ok(())
+    let ranks = plan.space.ranks_in_key_order();
+    let batches = ranks.chunks(batch_size).map(|ranks| Ok(initial_puts(plan, ranks)));
+    apply_batches(client, &plan.signer, batches, timeout).await
 }
 
-async fn join_next(tasks: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliError> {
-    match tasks.join_next().await {
-        Some(Ok(result)) => result,
-        Some(Err(error)) => Err(CliError::general("internal", error)),
-        None => Ok(()),
-    }
-}
-
-async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], timeout: Duration) -> Result<(), CliError> {
+fn initial_puts(plan: &BenchPlan, ranks: &[u64]) -> Vec<Operation> {
     let first = ranks.first().copied().unwrap_or_default();
     let mut rng = BenchRng::seed_from_u64(PRELOAD_SEED.wrapping_add(first));
     let put = |rank: &u64| {
@@ -69,24 +48,11 @@ async fn write_keys(client: &Client, plan: &BenchPlan, ranks: &[u64], timeout: D
             key: plan.space.key(*rank),
             value: match plan.workload {
                 Workload::Transfer => value(INITIAL_BALANCE, &filler),
-                Workload::Put | Workload::Mixed => filler,
+                Workload::Put | Workload::Mixed | Workload::Payments => filler,
             },
         }
     };
-    let signed = plan.signer.sign(ranks.iter().map(put).collect(), Vec::new())?;
-    match submit_until_final(client, &signed, timeout).await? {
-        FinalStatus::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
-        FinalStatus::Executed(receipt) => Err(CliError::general(
-            "internal",
-            format!("a transaction that preloads keys failed: {receipt:?}"),
-        )),
-        FinalStatus::Rejected(rejection) => Err(rejection.into()),
-        FinalStatus::Expired => Err(CliError::new(
-            ExitKind::Rejected,
-            "expired",
-            "a preloading transaction expired",
-        )),
-    }
+    ranks.iter().map(put).collect()
 }
 
 /// An account as it was read.

@@ -7,6 +7,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::plot::{Axis, AxisTick, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
+use super::report::describe_workload;
 use super::resources::leader;
 
 const STYLE: &str = include_str!("page.css");
@@ -138,15 +139,8 @@ fn render_run(name: &str, report: &Value) -> String {
     } else {
         escape_html(name)
     };
-    let mut out = format!(
-        "<h2>{title}</h2><p>{} ({} loop), {} nodes, {} clients, values of {} bytes, {} keys</p>",
-        text_at(report, "/workload"),
-        text_at(report, "/loop"),
-        text_at(report, "/nodes"),
-        text_at(report, "/clients"),
-        text_at(report, "/value_bytes"),
-        text_at(report, "/keys/choice"),
-    );
+    let workload = describe_workload(report, |pointer| text_at(report, pointer));
+    let mut out = format!("<h2>{title}</h2><p>{workload}</p>");
     out.push_str("<div class=\"tiles\">");
     let mut tile = |name: &str, value: String| {
         let _ = write!(out, "<div>{}<b>{value}</b></div>", escape_html(name));
@@ -428,6 +422,7 @@ mod tests {
             "latency_curve_us": [[0.0, 10], [0.5, 100], [1.0, 1000]],
             "reads": {"latency_curve_us": [[0.5, 1]]},
             "processes": [process],
+            "payments": {"hot_percent": nasty},
         });
         let document = json!({
             "machine": {nasty: nasty, "cores": 2},

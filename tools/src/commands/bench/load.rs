@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 use super::Workload;
 use super::accounts::{self, Account};
+use super::payments::{NetAmounts, RankedPayment};
 use super::presign::{BenchPlan, BenchStep, NextStep, StepQueue};
 use super::schedule::Schedule;
 use super::stats::{BenchStats, StepOutcome, micros};
@@ -61,6 +62,7 @@ pub(super) struct LoadGenerator {
 /// The measurements of a finished run.
 pub(super) struct RunResult {
     pub(super) stats: BenchStats,
+    pub(super) paid: NetAmounts,
     pub(super) queue: StepQueue,
     /// The start of the run, in milliseconds since the Unix epoch.
     pub(super) started_ms: u64,
@@ -80,6 +82,7 @@ struct RunState {
     throttled: Arc<AtomicBool>,
     started: Instant,
     stats: Mutex<BenchStats>,
+    paid: Mutex<NetAmounts>,
     progress: Progress,
 }
 
@@ -101,6 +104,7 @@ impl LoadGenerator {
             throttled: Arc::default(),
             started: Instant::now(),
             stats,
+            paid: Mutex::default(),
             progress: Progress::spinner(output, "sending"),
         });
         match schedule {
@@ -117,6 +121,7 @@ impl LoadGenerator {
             Arc::into_inner(shared).ok_or_else(|| CliError::general("internal", "a sender task is still running"))?;
         Ok(RunResult {
             stats: shared.stats.into_inner(),
+            paid: shared.paid.into_inner(),
             ran_out_of_steps: rate.is_none() && duration.is_some_and(|duration| elapsed < duration),
             queue: shared.load.queue,
             started_ms,
@@ -177,9 +182,9 @@ impl RunState {
     async fn start_step(self: &Arc<Self>, schedule: Schedule, number: u64, permits: &Arc<Semaphore>) -> Option<()> {
         let client = self.next_connection()?;
         let latency = move |shared: &Self| schedule.latency(number, shared.started.elapsed());
-        // If the client would throttle the put anyway, count it as busy, and keep the signed transaction for the next
-        // step.
-        if let Some(busy) = client.busy().filter(|_| self.load.plan.workload == Workload::Put) {
+        // If the client would throttle the transaction anyway, count it as busy, and keep it for the next step.
+        let only_submits = matches!(self.load.plan.workload, Workload::Put | Workload::Payments);
+        if let Some(busy) = client.busy().filter(|_| only_submits) {
             self.throttled.store(true, Ordering::Relaxed);
             let late = latency(self);
             self.record_lag(late);
@@ -218,12 +223,28 @@ impl RunState {
     async fn perform(&self, client: &Client, step: BenchStep, retry_if_busy: bool) -> StepOutcome {
         match step {
             BenchStep::Put(transaction) => self.send(client, &transaction, retry_if_busy).await,
+            BenchStep::Payment(transaction, payment) => self.pay(client, &transaction, payment, retry_if_busy).await,
             BenchStep::Read(key) => match Box::pin(self.read(client, key)).await {
                 Ok(_) => StepOutcome::Read,
                 Err(error) => StepOutcome::ReadFailed(error),
             },
             BenchStep::Transfer { from, to } => Box::pin(self.transfer(client, from, to, retry_if_busy)).await,
         }
+    }
+
+    /// Sends a payment, and adds it to the accounts' net amounts if it is applied.
+    async fn pay(
+        &self,
+        client: &Client,
+        transaction: &SignedTransaction,
+        payment: RankedPayment,
+        retry_if_busy: bool,
+    ) -> StepOutcome {
+        let outcome = self.send(client, transaction, retry_if_busy).await;
+        if matches!(outcome, StepOutcome::Applied) {
+            self.paid.lock().record(payment);
+        }
+        outcome
     }
 
     /// Reads both accounts, then sends a transfer that applies only if neither has changed.
@@ -279,7 +300,7 @@ impl RunState {
         loop {
             let remaining = self.load.timeout.saturating_sub(started.elapsed());
             let busy = match client.offer(transaction, remaining).await {
-                Ok(ResponseBody::Executed(receipt)) => return outcome_of_executed(&receipt),
+                Ok(ResponseBody::Executed(receipt)) => return self.outcome_of_executed(client, &receipt).await,
                 Ok(ResponseBody::Rejected(Rejection::Busy { retry_after_ms })) => retry_after_ms,
                 Ok(ResponseBody::Rejected(rejection)) if !matches!(rejection, Rejection::Expired { .. }) => {
                     return StepOutcome::Rejected(rejection.into());
@@ -307,7 +328,7 @@ impl RunState {
     ) -> StepOutcome {
         self.update_stats(|stats| stats.resent = stats.resent.saturating_add(1));
         match submit_until_final(client, transaction, timeout).await {
-            Ok(FinalStatus::Executed(receipt)) => outcome_of_executed(&receipt),
+            Ok(FinalStatus::Executed(receipt)) => self.outcome_of_executed(client, &receipt).await,
             Ok(FinalStatus::Rejected(rejection)) => StepOutcome::Rejected(rejection.into()),
             Ok(FinalStatus::Expired) => {
                 let text = format!("transaction {} expired before it was executed", transaction.id());
@@ -315,6 +336,21 @@ impl RunState {
             }
             Err(error) => StepOutcome::Unresolved(error),
         }
+    }
+
+    /// A failed payment is counted under its precise cause if a node gives it, and its latency includes that request.
+    async fn outcome_of_executed(&self, client: &Client, receipt: &TransactionStatus) -> StepOutcome {
+        let Outcome::Failed(reason) = receipt.outcome else {
+            return StepOutcome::Applied;
+        };
+        let (mut code, mut cause) = (reason.code(), reason.to_string());
+        if self.load.plan.workload == Workload::Payments
+            && let Ok(Some(detail)) = Box::pin(client.detail(receipt, self.load.timeout)).await
+        {
+            (code, cause) = (detail.code(), detail.to_string());
+        }
+        let text = format!("transaction {} had no effect: {cause}", receipt.id);
+        StepOutcome::Failed(CliError::new(ExitKind::Rejected, code, text))
     }
 
     fn update_stats(&self, change: impl FnOnce(&mut BenchStats)) {
@@ -330,16 +366,6 @@ impl RunState {
         let elapsed = self.started.elapsed();
         self.update_stats(|stats| stats.record(outcome, elapsed, latency));
         self.progress.advance(1);
-    }
-}
-
-fn outcome_of_executed(receipt: &TransactionStatus) -> StepOutcome {
-    match receipt.outcome {
-        Outcome::Applied => StepOutcome::Applied,
-        Outcome::Failed(reason) => {
-            let text = format!("transaction {} had no effect: {reason}", receipt.id);
-            StepOutcome::Failed(CliError::new(ExitKind::Rejected, reason.code(), text))
-        }
     }
 }
 

@@ -18,6 +18,7 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 
 use super::Workload;
 use super::keys::{BenchRng, KeySpace};
+use super::payments::{BenchAsset, RankedPayment};
 use crate::error::CliError;
 use crate::rpc::signer::TransactionSigner;
 
@@ -33,6 +34,8 @@ const TRANSACTION_OVERHEAD_BYTES: u64 = 600;
 pub(super) enum BenchStep {
     /// Submit this transaction.
     Put(Box<SignedTransaction>),
+    /// Submit this transaction, which makes this payment.
+    Payment(Box<SignedTransaction>, RankedPayment),
     /// Read this key.
     Read(Vec<u8>),
     /// Transfer between the accounts with these ranks. It is signed once their versions have been read.
@@ -40,8 +43,16 @@ pub(super) enum BenchStep {
 }
 
 /// A generated step that may still need signing.
-enum UnsignedStep {
-    Put { key: Vec<u8>, value: Vec<u8> },
+enum UnsignedStep<'p> {
+    Payment {
+        asset: &'p BenchAsset,
+        number: u64,
+        payment: RankedPayment,
+    },
+    Put {
+        key: Vec<u8>,
+        value: Vec<u8>,
+    },
     Ready(BenchStep),
 }
 
@@ -53,6 +64,8 @@ pub(super) struct BenchPlan {
     /// Whether each transaction writes a new key.
     pub(super) fresh: bool,
     pub(super) namespace: Namespace,
+    /// The asset of the `payments` workload, and `None` for the others.
+    pub(super) asset: Option<BenchAsset>,
     pub(super) value_bytes: usize,
     /// The percentage of reads in a mixed workload.
     pub(super) reads: u32,
@@ -80,7 +93,7 @@ impl BenchPlan {
     }
 
     /// Generates the steps of a chunk.
-    fn generate_chunk(&self, chunk: u64) -> Vec<UnsignedStep> {
+    fn generate_chunk(&self, chunk: u64) -> Vec<UnsignedStep<'_>> {
         // Do not add seed and chunk: the next seed would then give the same steps, one chunk earlier.
         let mut rng = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
         let first = chunk.saturating_mul(CHUNK_STEPS);
@@ -90,12 +103,13 @@ impl BenchPlan {
             .collect()
     }
 
-    fn generate_step(&self, number: u64, rng: &mut BenchRng) -> UnsignedStep {
+    fn generate_step(&self, number: u64, rng: &mut BenchRng) -> UnsignedStep<'_> {
+        if let Some(asset) = &self.asset {
+            let payment = asset.sample(rng);
+            return UnsignedStep::Payment { asset, number, payment };
+        }
         if self.workload == Workload::Transfer {
-            let from = self.space.sample_rank(rng);
-            let sampled = self.space.sample_rank(rng);
-            let next = from.saturating_add(1).checked_rem(self.space.count).unwrap_or_default();
-            let to = if sampled == from { next } else { sampled };
+            let (from, to) = self.space.sample_pair(rng);
             return UnsignedStep::Ready(BenchStep::Transfer { from, to });
         }
         let key = if self.fresh {
@@ -117,9 +131,13 @@ impl BenchPlan {
         value
     }
 
-    fn sign(&self, unsigned: UnsignedStep) -> Result<BenchStep, CliError> {
+    fn sign(&self, unsigned: UnsignedStep<'_>) -> Result<BenchStep, CliError> {
         match unsigned {
             UnsignedStep::Ready(step) => Ok(step),
+            UnsignedStep::Payment { asset, number, payment } => {
+                let signed = self.signer.sign(asset.operations(number, payment)?, Vec::new())?;
+                Ok(BenchStep::Payment(Box::new(signed), payment))
+            }
             UnsignedStep::Put { key, value } => {
                 let namespace = self.namespace.clone();
                 let put = Operation::Put { namespace, key, value };
@@ -188,8 +206,8 @@ impl StepQueue {
         });
         let signed = signed.collect::<Result<VecDeque<Vec<BenchStep>>, CliError>>()?;
         let took = started.elapsed();
-        let puts = signed.iter().flatten().filter(|step| matches!(step, BenchStep::Put(_)));
-        let ahead = u64::try_from(puts.count()).unwrap_or(u64::MAX);
+        let is_signed = |step: &&BenchStep| matches!(step, BenchStep::Put(_) | BenchStep::Payment(..));
+        let ahead = u64::try_from(signed.iter().flatten().filter(is_signed).count()).unwrap_or(u64::MAX);
         Ok(Self {
             plan: Arc::clone(plan),
             state: Mutex::new(StepQueueState {
@@ -300,6 +318,7 @@ pub(super) mod tests {
             space: KeySpace::new("bench/".to_owned(), keys, 100, 0.99).unwrap(),
             fresh: workload == Workload::Put,
             namespace: Namespace::new("default").unwrap(),
+            asset: None,
             value_bytes,
             reads: 30,
             seed: 1,
@@ -400,7 +419,7 @@ pub(super) mod tests {
             };
             match plan.generate_chunk(chunk).remove(0) {
                 UnsignedStep::Put { value, .. } => value,
-                UnsignedStep::Ready(step) => panic!("{step:?}"),
+                UnsignedStep::Ready(_) | UnsignedStep::Payment { .. } => panic!("not a put"),
             }
         };
         let values = [(1, 0), (1, 1), (2, 0), (2, 1)].map(first_value);

@@ -6,12 +6,15 @@
 
 use std::time::Duration;
 
+use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
+use super::assets_namespace::NetworkChanges;
 use super::calibration::MachineLimits;
 use super::load::RunResult;
+use super::payments::BenchAsset;
 use super::stats::{BenchStats, curve, micros, percentiles};
-use super::{Bench, per_second};
+use super::{Bench, Workload, per_second};
 use crate::error::CliError;
 use crate::output::format::with_fields;
 
@@ -32,7 +35,7 @@ impl Bench {
             "through": self.through,
             "began_ms": measured.started_ms.to_string(),
             "offered_rate": self.rate,
-            "value_bytes": self.value_bytes.to_string(),
+            "value_bytes": (self.workload != Workload::Payments).then(|| self.value_bytes().to_string()),
             "keys": self.keys_report(),
             "seconds": rounded(measured.elapsed.as_secs_f64(), 1000.0),
             "stolen_s": rounded(measured.stolen.as_secs_f64(), 100.0),
@@ -105,6 +108,39 @@ impl Bench {
     }
 }
 
+/// The `payments` field, for a run whose balances have passed their check.
+pub(super) fn payments_report(
+    asset: &BenchAsset,
+    changes: NetworkChanges,
+    stats: &BenchStats,
+    membership: &Membership,
+) -> Result<Value, CliError> {
+    Ok(json!({
+        "namespace": asset.namespace.as_str(),
+        "asset": asset.name.as_str(),
+        "hot_account": asset.hot_account()?.to_text(membership),
+        "hot_percent": asset.hot_percent,
+        "added_namespace": changes.added_namespace,
+        "upgraded_chain": changes.upgraded_chain,
+        "balances_sum_to_zero": true,
+        // Unknown if the outcome of a payment is.
+        "balances_match_payments": (stats.unresolved == 0).then_some(true),
+    }))
+}
+
+/// Describes the workload in one line. `field` formats the value at a JSON pointer.
+pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) -> String {
+    let [workload, kind, nodes, clients, choice] =
+        ["/workload", "/loop", "/nodes", "/clients", "/keys/choice"].map(&field);
+    let data = if report.get("payments").is_some() {
+        let (accounts, hot) = (field("/keys/count"), field("/payments/hot_percent"));
+        format!("{accounts} {choice} accounts, and one hot account in {hot} % of the payments")
+    } else {
+        format!("values of {} bytes, {choice} keys", field("/value_bytes"))
+    };
+    format!("{workload} ({kind} loop), {nodes} nodes, {clients} clients, {data}")
+}
+
 fn limits_report(limits: &MachineLimits) -> Value {
     json!({
         "verify_per_s": rounded(limits.verify_per_s, 1.0),
@@ -137,15 +173,7 @@ pub(super) fn text(report: &Value) -> String {
         format!("p50 {p50} us, p90 {p90} us, p99 {p99} us, max {max} us")
     };
     let mut lines = vec![
-        format!(
-            "workload   {} ({} loop), {} nodes, {} clients, values of {} bytes, {} keys",
-            number("/workload"),
-            number("/loop"),
-            number("/nodes"),
-            number("/clients"),
-            number("/value_bytes"),
-            number("/keys/choice"),
-        ),
+        format!("workload   {}", describe_workload(report, number)),
         format!(
             "committed  {} in {} s: {} a second; {} failed, {} rejected, {} unresolved",
             number("/committed"),
@@ -159,6 +187,16 @@ pub(super) fn text(report: &Value) -> String {
     ];
     for (name, pointer) in [("failed", "/failed_by_reason"), ("rejected", "/rejected_by_reason")] {
         lines.extend(format_reasons(report.pointer(pointer)).map(|reasons| format!("{name:10} {reasons}")));
+    }
+    if let Some(matched) = report.pointer("/payments/balances_match_payments") {
+        let verdict = match matched {
+            Value::Bool(true) => "and match the acknowledged payments",
+            _ => "but unresolved payments prevent comparing them with the acknowledged ones",
+        };
+        lines.push(format!(
+            "balances   of {} sum to zero, {verdict}",
+            number("/payments/asset")
+        ));
     }
     if report.pointer("/reads").is_some_and(Value::is_object) {
         lines.push(format!(
@@ -250,6 +288,7 @@ mod tests {
         let plan = Arc::new(crate::commands::bench::presign::tests::plan(bench.workload, 1, 8));
         let measured = RunResult {
             stats: tally,
+            paid: Default::default(),
             queue: StepQueue::prepare(&plan).unwrap(),
             started_ms: 1_800_000_000_000,
             elapsed: Duration::from_secs(2),

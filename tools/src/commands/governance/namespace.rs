@@ -162,6 +162,23 @@ impl Add {
     }
 }
 
+/// Does what `quipu namespace add NAME --policy POLICY --writers everyone` does on a development network.
+pub(crate) fn add_for_everyone(
+    global: &GlobalArgs,
+    identity: &IdentityArgs,
+    name: &Name,
+    policy: Policy,
+    output: Output,
+) -> Result<(), CliError> {
+    let definition = NamespaceDefinition {
+        name: name.clone(),
+        writers: vec![write_grant(&Grant::Everyone)],
+        asking: ChangeArgs::development(identity),
+    };
+    let policy = Some(policy);
+    Add { policy, definition }.run(global, output)
+}
+
 fn policy_stays(name: &Name, policy: Policy) -> String {
     let policy = policy.name();
     format!("the policy {policy} of '{name}' stays: it applies to every namespace of this name")

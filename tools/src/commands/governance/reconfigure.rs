@@ -101,6 +101,19 @@ impl ApprovalArgs {
 }
 
 impl ChangeArgs {
+    /// The options with which a development network's administrator approves a change and sends it at once.
+    pub(super) fn development(identity: &IdentityArgs) -> Self {
+        Self {
+            approving: ApprovalArgs {
+                administrators: Vec::new(),
+            },
+            sign: None,
+            expires_in: Duration::from_secs(3_600),
+            identity: identity.clone(),
+            reuse: ReuseArgs::default(),
+        }
+    }
+
     /// These options, with the user's consent to reuse names.
     pub(crate) fn with_reuse(&self, reuse: ReuseArgs) -> Self {
         Self { reuse, ..self.clone() }

@@ -69,7 +69,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "tools/src",
         parent: &["commands"],
-        order: &["data ops devnet", "audit governance bench docs"],
+        order: &["data ops devnet bench", "audit governance docs"],
     },
     Layers {
         source: "ledger/src",
