@@ -7,6 +7,7 @@ mod compare;
 mod host;
 mod interleaved;
 mod network;
+mod payments;
 pub(crate) mod read_load;
 mod report;
 mod standard;
@@ -36,6 +37,8 @@ enum Benchmark {
     ReadLoad(read_load::ReadLoadOptions),
     /// The effect on writes of a node that joins by state sync, and is killed several times on the way.
     StateSync(state_sync::StateSyncOptions),
+    /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
+    Payments(payments::PaymentsOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
     Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
@@ -96,6 +99,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         None => standard::run(root, &options.standard),
         Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
         Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
+        Some(Benchmark::Payments(options)) => payments::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,
