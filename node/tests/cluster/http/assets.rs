@@ -106,7 +106,7 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     let statement = format!("{a}/statement?limit=2");
     let fields = "id kind counterparty hold amount held_change available held balance";
     let postings = pages(&bank, &statement, ("postings", fields), || {
-        drop(bank.apply(pay("3", "a", "b", 1)))
+        bank.apply(pay("3", "a", "b", 1));
     });
     let expected = [
         "issue a transfer client/mint - 10.00 0.00 10.00 0.00 10.00",
@@ -117,7 +117,7 @@ fn balances_holds_and_statements_are_read_at_one_height() {
     assert_eq!(postings.concat(), expected);
     let accounts = format!("{EUR}/accounts?limit=1");
     let accounts = pages(&bank, &accounts, ("accounts", "label available"), || {
-        drop(bank.apply(pay("4", "a", "b", 1)))
+        bank.apply(pay("4", "a", "b", 1));
     });
     assert_eq!(accounts, [["a 6.49"], ["b 13.46"], ["mint -20.07"]]);
 
