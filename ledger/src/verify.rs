@@ -32,7 +32,7 @@ mod upgrades;
 use std::path::Path;
 
 use ancestors::VerifiedAncestors;
-pub use backup::run_backup;
+pub use backup::{audit_backup, run_backup};
 use blocks::StoredBlocks;
 pub use compare::{Comparison, DivergentBlock, OpenedCopy, compare, prove};
 use driver::Audit;
@@ -42,8 +42,8 @@ use raw_store::RawStore;
 pub(crate) use raw_store::{RawOpenError, find_database};
 use replay::Replay;
 pub use report::{
-    AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress,
-    VerifyReport,
+    AuditFinding, ChainAudit, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase,
+    VerifyProgress, VerifyReport,
 };
 use scratch::ScratchDir;
 use snapshot::SnapshotCheck;
@@ -72,6 +72,19 @@ pub fn run(
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_store(dir, genesis, options, progress)?.report)
+}
+
+/// Like [`run()`], and also returns the protocol level.
+///
+/// # Errors
+/// Like [`run()`].
+pub fn audit_store(
+    dir: &Path,
+    genesis: &Block,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     run_with(dir, genesis, options, &mut None, progress)
 }
 
@@ -86,7 +99,7 @@ pub fn verify_snapshot(
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<(VerifyReport, SnapshotVerdict), VerifyError> {
     let mut snapshot_check = Some(SnapshotCheck::new(signed));
-    let report = run_with(dir, genesis, VerifyOptions::default(), &mut snapshot_check, progress)?;
+    let report = run_with(dir, genesis, VerifyOptions::default(), &mut snapshot_check, progress)?.report;
     Ok((
         report,
         snapshot_check.map_or(SnapshotVerdict::Open, SnapshotCheck::verdict),
@@ -99,13 +112,13 @@ fn run_with(
     options: VerifyOptions,
     snapshot_check: &mut Option<SnapshotCheck>,
     progress: &mut dyn FnMut(VerifyProgress),
-) -> Result<VerifyReport, VerifyError> {
+) -> Result<ChainAudit, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
     let scratch = ScratchDir::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
     let copy = match RawStore::open(dir, scratch.path()) {
         Ok(copy) => copy,
         Err(RawOpenError::Error(error)) => return Err(error),
-        Err(RawOpenError::Corrupt(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding])),
+        Err(RawOpenError::Corrupt(finding)) => return Ok(VerifyReport::refused(options.level, vec![finding]).into()),
     };
     let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, snapshot_check, progress);
     copy.check_environment()?;
@@ -119,20 +132,20 @@ fn audit_copy(
     options: VerifyOptions,
     snapshot_check: &mut Option<SnapshotCheck>,
     progress: &mut dyn FnMut(VerifyProgress),
-) -> Result<VerifyReport, VerifyError> {
+) -> Result<ChainAudit, VerifyError> {
     let absent = AbsentBodies::read(copy);
     let mut blocks = match StoredBlocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
         Err(error) => {
             let finding = FindingKind::DamagedDatabase.at(FindingLocation::Copy, error.to_string());
-            return Ok(VerifyReport::refused(options.level, vec![finding]));
+            return Ok(VerifyReport::refused(options.level, vec![finding]).into());
         }
     };
     let first = StoredBlocks::new(copy, Level::Bodies, absent)
         .ok()
         .and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
     if let Some(finding) = first.and_then(|first| check_genesis_network(first, genesis)) {
-        return Ok(VerifyReport::refused(options.level, vec![finding]));
+        return Ok(VerifyReport::refused(options.level, vec![finding]).into());
     }
     let can_replay = absent.is_empty() && options.level == Level::Replay;
     let stored_at = side_data::executed_height(copy);
@@ -175,6 +188,19 @@ pub fn run_source(
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_blocks(source, genesis, options, progress)?.report)
+}
+
+/// Like [`run_source()`], and also returns the protocol level.
+///
+/// # Errors
+/// Like [`run_source()`].
+pub fn audit_blocks(
+    source: &mut dyn BlockSource,
+    genesis: &Block,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let scratch = ScratchDir::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
     let replay = (options.level == Level::Replay).then(|| Replay::scratch(scratch.path(), genesis, None, Height::ZERO));
     let replay = replay.transpose()?;
@@ -191,10 +217,21 @@ pub fn run_source(
 pub fn import(
     source: &mut dyn BlockSource,
     genesis: &Block,
-    (into, incarnation): (&Path, Incarnation),
+    target: (&Path, Incarnation),
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_into(source, genesis, target, options, progress)?.report)
+}
+
+/// Like [`import()`], and also returns the protocol level.
+pub(crate) fn audit_into(
+    source: &mut dyn BlockSource,
+    genesis: &Block,
+    (into, incarnation): (&Path, Incarnation),
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let scratch = ScratchDir::open(None).map_err(scratch_io_error)?;
     let replay = Replay::for_import(into, genesis, incarnation)?;
     let options = VerifyOptions {
@@ -212,7 +249,7 @@ fn audit_source(
     scratch: &Path,
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
-) -> Result<VerifyReport, VerifyError> {
+) -> Result<ChainAudit, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
     let ancestors = VerifiedAncestors::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(source, tip, ancestors, options, progress)?;

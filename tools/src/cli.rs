@@ -15,7 +15,7 @@ use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
-use crate::commands::data::{block, get, history, scan, tx, watch};
+use crate::commands::data::{block, get, history, owner, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
 use crate::commands::{bench, devnet, docs};
@@ -23,7 +23,7 @@ use crate::error::CliError;
 use crate::output::{Output, OutputFormat};
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
-    5 unavailable or timed out, 6 rejected by the ledger.";
+    5 unavailable or timed out, 6 rejected by the ledger, 7 the chain needs a later version of quipu.";
 
 /// Command-line client for Quipu, a permissioned append-only ledger.
 ///
@@ -71,7 +71,7 @@ pub(crate) enum Command {
     /// Manage namespaces and who may write to them: list, add, set writers, remove.
     ///
     /// A namespace is a separate key space with its own write permissions. All members can read all namespaces. Every
-    /// subcommand except `list` is a membership change, which administrators must approve.
+    /// subcommand except `list` and `show` is a membership change, which administrators must approve.
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
     /// Show and set the network's parameters, such as the number of approvals that a change needs.
@@ -106,6 +106,12 @@ pub(crate) enum Command {
     /// If a condition does not hold, the transaction is recorded in the chain but has no effect.
     #[command(subcommand)]
     Tx(tx::TxCommand),
+    /// Show and transfer the ownership of keys.
+    ///
+    /// In a namespace with the policy `owned`, only a key's owner can change it. The owner is a member or an
+    /// organisation. The first put of a key makes its sender the owner.
+    #[command(subcommand)]
+    Owner(owner::OwnerCommand),
     /// Get and verify receipts, which prove a transaction to third parties offline.
     ///
     /// A receipt is a file with a transaction, its outcome and the voters' signatures. A member fetches it from the
@@ -168,7 +174,7 @@ pub(crate) enum Command {
     /// The source can be a stopped node's directory, a copy of it or an export, which are verified offline and not
     /// modified, or a running node, which needs a member's key. Only the genesis is trusted. By default, checks all
     /// hashes and signatures and re-executes every transaction. Prints what was verified and any findings, and exits
-    /// with code 3 if verification fails.
+    /// with code 3 if verification fails, or with code 7 if the chain has a protocol level that this program lacks.
     Verify(verify::Verify),
     /// Export the whole chain of a stopped node, a copy or a backup to one file.
     ///
@@ -216,6 +222,7 @@ impl Command {
             Self::Key(command) => command.run(*output),
             Self::Genesis(command) => command.run(*output),
             Self::Tx(command) => command.run(global, *output),
+            Self::Owner(command) => command.run(global, *output),
             Self::Receipt(command) => command.run(global, *output),
             Self::Evidence(command) => command.run(*output),
             Self::Proof(command) => command.run(*output),

@@ -28,6 +28,9 @@ pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not 
                                            open files (`ulimit -n`), free memory and disk space, file permissions and \
                                            the disk, then try again";
 
+/// The hint for a chain above this program's protocol level.
+pub(crate) const UPGRADE_HINT: &str = "install a later version of Quipu; this is no sign of damage";
+
 /// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExitKind {
@@ -45,6 +48,8 @@ pub(crate) enum ExitKind {
     Unavailable,
     /// The ledger rejected a transaction or request, or a transaction failed during execution.
     Rejected,
+    /// The chain has a protocol level that this program does not implement.
+    UpgradeNeeded,
 }
 
 /// How hints name the option for the sender's key file.
@@ -99,6 +104,11 @@ impl CliError {
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
+    /// The error for a chain above this program's protocol level, which says nothing about its validity.
+    pub(crate) fn upgrade_needed(message: impl Display) -> Self {
+        Self::new(ExitKind::UpgradeNeeded, "upgrade_needed", message).hint(UPGRADE_HINT)
+    }
+
     /// An operating system error that prevented reading a store, as opposed to corruption.
     pub(crate) fn environment(message: impl Display) -> Self {
         Self::general("environment", message).hint(ENVIRONMENT_HINT)
@@ -150,9 +160,8 @@ impl From<RequestFileError> for CliError {
     fn from(error: RequestFileError) -> Self {
         match error {
             RequestFileError::File { path, action, source } => Self::file(&path, action, &source),
-            RequestFileError::NoRequest { .. } => Self::general("not_a_request", error).hint(
-                "`quipu node` and `quipu member` write such files with --sign, `quipu-node recover` with --request",
-            ),
+            RequestFileError::NoRequest { .. } => Self::general("not_a_request", error)
+                .hint("commands that need approval write such files with --sign, `quipu-node recover` with --request"),
         }
     }
 }

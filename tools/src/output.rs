@@ -137,6 +137,7 @@ const fn exit_code(exit: ExitKind) -> u8 {
         ExitKind::NotFound => 4,
         ExitKind::Unavailable => 5,
         ExitKind::Rejected => 6,
+        ExitKind::UpgradeNeeded => 7,
     }
 }
 

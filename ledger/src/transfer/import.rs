@@ -13,8 +13,8 @@ use crate::block::Block;
 use crate::export::{ExportError, ExportReader, ExportedBlock};
 use crate::store::{OpenError, Store};
 use crate::verify::{
-    self, AuditFinding, BlockSource, FindingKind, FindingLocation, Level, RawBlock, VerifyError, VerifyOptions,
-    VerifyPhase, VerifyProgress, VerifyReport,
+    self, AuditFinding, BlockSource, ChainAudit, FindingKind, FindingLocation, Level, RawBlock, VerifyError,
+    VerifyOptions, VerifyPhase, VerifyProgress, VerifyReport,
 };
 
 /// Verifies an export against the genesis block. `length` is the input's size in bytes, or 0 if unknown, and is used
@@ -23,17 +23,30 @@ use crate::verify::{
 /// # Errors
 /// If the input is not an export or cannot be read, or if [`verify::run_source`] fails.
 pub fn verify(
-    (input, length): (impl Read, u64),
+    export: (impl Read, u64),
     genesis: &Block,
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_export(export, genesis, options, progress)?.report)
+}
+
+/// Like [`verify()`], and also returns the protocol level.
+///
+/// # Errors
+/// Like [`verify()`].
+pub fn audit_export(
+    (input, length): (impl Read, u64),
+    genesis: &Block,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let level = options.level;
     match read((input, length), genesis, |blocks| {
-        verify::run_source(blocks, genesis, options, progress)
+        verify::audit_blocks(blocks, genesis, options, progress)
     })? {
-        Ok(report) => report,
-        Err(finding) => Ok(VerifyReport::refused(level, vec![finding])),
+        Ok(audit) => audit,
+        Err(finding) => Ok(VerifyReport::refused(level, vec![finding]).into()),
     }
 }
 
@@ -63,24 +76,38 @@ pub fn read<T>(
 /// # Errors
 /// The errors of [`verify()`], or if the backup cannot be written.
 pub fn import(
-    (input, length): (impl Read, u64),
+    export: (impl Read, u64),
     genesis: &Block,
     dir: &Path,
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_import(export, genesis, dir, options, progress)?.report)
+}
+
+/// Like [`import()`], and also returns the protocol level.
+///
+/// # Errors
+/// Like [`import()`].
+pub fn audit_import(
+    (input, length): (impl Read, u64),
+    genesis: &Block,
+    dir: &Path,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let mut blocks = match ExportBlockSource::begin(input, length, genesis)? {
         Ok(blocks) => blocks,
-        Err(finding) => return Ok(VerifyReport::refused(Level::Replay, vec![finding])),
+        Err(finding) => return Ok(VerifyReport::refused(Level::Replay, vec![finding]).into()),
     };
     let staging = dir.join("made");
     let target = (staging.as_path(), Incarnation::default());
-    let report = verify::import(&mut blocks, genesis, target, options, progress)?;
-    let report = blocks.finish(report)?;
-    if report.ok() {
+    let audit = verify::audit_into(&mut blocks, genesis, target, options, progress)?;
+    let audit = blocks.finish(audit)?;
+    if audit.report.ok() {
         write_backup(&staging, dir, progress).map_err(VerifyError::Backup)?;
     }
-    Ok(report)
+    Ok(audit)
 }
 
 /// Turns the store in `staging` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.

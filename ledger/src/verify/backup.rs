@@ -5,32 +5,43 @@
 
 use std::path::Path;
 
+use super::audit_store;
 use super::report::{
-    AuditFinding, FindingKind, FindingLocation, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress, VerifyReport,
+    AuditFinding, ChainAudit, FindingKind, FindingLocation, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress,
+    VerifyReport,
 };
-use super::run;
 use crate::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
 use crate::block::Block;
 use crate::store::StoreSummary;
 
 /// Verifies the backup in `dir` against the block `genesis`. Compares every file with the manifest and, only if they
-/// all match, continues with [`run`].
+/// all match, continues with [`run`](super::run).
 ///
 /// # Errors
-/// Like [`run`], or if a file cannot be read.
+/// Like [`run`](super::run), or if a file cannot be read.
 pub fn run_backup(
     dir: &Path,
     genesis: &Block,
     options: VerifyOptions,
     progress: &mut dyn FnMut(VerifyProgress),
 ) -> Result<VerifyReport, VerifyError> {
+    Ok(audit_backup(dir, genesis, options, progress)?.report)
+}
+
+/// Like [`run_backup()`], and also returns the protocol level.
+///
+/// # Errors
+/// Like [`run_backup()`].
+pub fn audit_backup(
+    dir: &Path,
+    genesis: &Block,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let manifest = match BackupManifest::read(dir) {
         Ok(manifest) => manifest,
         Err(error @ (BackupError::NoManifest { .. } | BackupError::Manifest { .. })) => {
-            return Ok(VerifyReport::refused(
-                options.level,
-                vec![manifest_finding(error.to_string())],
-            ));
+            return Ok(VerifyReport::refused(options.level, vec![manifest_finding(error.to_string())]).into());
         }
         Err(error) => return Err(VerifyError::Backup(error)),
     };
@@ -45,22 +56,22 @@ pub fn run_backup(
     if !mismatches.is_empty() {
         let findings = mismatches.into_iter().take(options.max_findings);
         let findings = findings.map(|(name, mismatch)| file_finding(name, mismatch)).collect();
-        return Ok(VerifyReport::refused(options.level, findings));
+        return Ok(VerifyReport::refused(options.level, findings).into());
     }
     let data = dir.join(STORE_DIR);
-    let mut report = run(&data, genesis, options, progress)?;
+    let mut audit = audit_store(&data, genesis, options, progress)?;
     match backup::read_store_summary(&data) {
         Ok(summary) => {
             let differs = differences(&manifest.standing, &summary)
                 .into_iter()
                 .map(manifest_finding);
-            report.findings.extend(differs);
+            audit.report.findings.extend(differs);
         }
-        // `run` has already reported a store that does not open.
+        // `audit_store` has already reported a store that does not open.
         Err(BackupError::Store(error)) if !error.is_environmental() => {}
         Err(error) => return Err(VerifyError::Backup(error)),
     }
-    Ok(report)
+    Ok(audit)
 }
 
 fn manifest_finding(detail: String) -> AuditFinding {

@@ -14,8 +14,8 @@ use super::raw_store::RawStore;
 use super::records::Findings;
 use super::replay::Replay;
 use super::report::{
-    AuditFinding, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyProgress,
-    VerifyReport,
+    AuditFinding, ChainAudit, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase,
+    VerifyProgress, VerifyReport,
 };
 use super::scratch::SavedProgress;
 use super::snapshot::SnapshotCheck;
@@ -413,7 +413,7 @@ impl<'a> Audit<'a> {
         }
     }
 
-    pub(super) fn finish(mut self) -> Result<VerifyReport, VerifyError> {
+    pub(super) fn finish(mut self) -> Result<ChainAudit, VerifyError> {
         self.ancestors.check().map_err(scratch_io_error)?;
         // Report corruption that was seen when opening the copy, even if no read ran into it.
         let no_findings = self.chain_findings.is_empty() && self.record_findings.is_empty();
@@ -428,6 +428,11 @@ impl<'a> Audit<'a> {
             .unchecked
             .extend(self.options.level.unchecked_note().map(str::to_owned));
         self.report.findings = self.chain_findings.into_list();
-        Ok(self.report)
+        // Without transactions, only a copy's own records lead to its upgrades.
+        let is_known = self.copy.is_some() || self.options.level != Level::Headers;
+        Ok(ChainAudit {
+            report: self.report,
+            protocol_level: is_known.then_some(self.upgrades.level()),
+        })
     }
 }

@@ -134,6 +134,23 @@ pub struct VerifyReport {
     pub unchecked: Vec<String>,
 }
 
+/// A [`VerifyReport`] together with the chain's protocol level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChainAudit {
+    /// What was verified and found.
+    pub report: VerifyReport,
+    /// The level after the last valid block. `None` if the transactions that would show it were not read.
+    pub protocol_level: Option<crate::governance::Level>,
+}
+
+impl From<VerifyReport> for ChainAudit {
+    fn from(report: VerifyReport) -> Self {
+        let protocol_level = None;
+        Self { report, protocol_level }
+    }
+}
+
 impl VerifyReport {
     /// The report before any block is verified.
     pub(super) const fn empty(level: Level) -> Self {

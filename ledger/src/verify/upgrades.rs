@@ -52,6 +52,11 @@ impl UpgradeTracker {
         self.claimed.sort_by_key(|claim| claim.level);
     }
 
+    /// The level after the blocks so far.
+    pub(super) const fn level(&self) -> Level {
+        self.governance.level()
+    }
+
     /// Whether the chain was upgraded, or the copy says so.
     pub(super) fn is_involved(&self) -> bool {
         !self.found.is_empty() || !self.claimed.is_empty()

@@ -197,3 +197,41 @@ fn prepend_claims(owner: &Owner, keys: &[(&Namespace, &[u8])], given: &[Operatio
     }
     Ok(Claimed { operations, added })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(namespace: &str, key: usize) -> Operation {
+        Operation::Put {
+            namespace: Namespace::new(namespace).unwrap(),
+            key: key.to_string().into_bytes(),
+            value: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_key_is_claimed_once_and_not_after_the_transaction_has_set_its_owner() {
+        let operations = [
+            put("a", 1),
+            put("a", 1),
+            put("a.owner", 2),
+            put("a", 2),
+            put("a", 3),
+            put("a.owner", 3),
+        ];
+        let keys = keys_to_claim(&operations);
+        assert_eq!(keys[&Namespace::new("a").unwrap()], [b"1", b"3"]);
+    }
+
+    #[test]
+    fn claims_count_towards_the_limit_of_operations() {
+        let claim = |count| {
+            let operations = Vec::from_iter((0..count).map(|key| put("a", key)));
+            let keys = Vec::from_iter(operations.iter().map(|put| (put.namespace(), put.key())));
+            prepend_claims(&Owner::Member(Name::new("alice").unwrap()), &keys, &operations)
+        };
+        assert_eq!(claim(341).unwrap().added, 682);
+        assert!(claim(342).unwrap_err().hint.contains("at most 341 new keys"));
+    }
+}

@@ -6,12 +6,14 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::protocol::{ChangeRejection, Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_client::{Client, ClientError};
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 
 use crate::error::{CliError, ExitKind};
+use crate::rpc::levels::nodes_not_ready_error;
 use crate::session::unexpected_response;
 
 /// Delay before retrying after a node was busy or did not know the outcome.
@@ -77,6 +79,13 @@ pub(crate) async fn submit_until_final_with(
                 .await;
             }
             Ok(ResponseBody::Rejected(rejection)) => return Ok(FinalStatus::Rejected(rejection)),
+            // The leader holds back an upgrade that some nodes are not ready for.
+            Ok(ResponseBody::Refused(refusal)) => {
+                return Err(match refusal {
+                    ChangeRejection::Invalid(reason) => nodes_not_ready_error(escape_inline(reason.as_bytes())),
+                    other => other.into(),
+                });
+            }
             Ok(other) => return Err(unexpected_response(&other)),
             // The reachable nodes reject it, but a node may have accepted it earlier, so look it up in the ledger.
             Err(ClientError::Unresolved {

@@ -28,6 +28,7 @@ error is an object with a stable `code`. Exit codes are stable too; the wording 
 | 4 | not found |
 | 5 | the network is unavailable, or the command timed out |
 | 6 | the ledger rejected the transaction, or executed it without effect |
+| 7 | the chain has a protocol level that this version of `quipu` does not implement |
 ";
 
 /// A subcommand, argument or option: how it is written, and its description.

@@ -175,3 +175,83 @@ impl RequestFile<RequestBundle> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use quipu_crypto::id::Incarnation;
+    use quipu_genesis::{NodeFile, ceremony, development};
+    use quipu_ledger::governance::{GovernanceAction, Level};
+    use quipu_ledger::operation::Namespace;
+    use quipu_ledger::policy::Policy;
+
+    use super::*;
+
+    fn file() -> RequestFile<RequestBundle> {
+        let [node, administrator, client] = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]));
+        let node = NodeFile {
+            name: "node1".to_owned(),
+            key: node.public(),
+            incarnation: Incarnation([1; 16]),
+            address: "127.0.0.1:7001".to_owned(),
+        };
+        let document = development::genesis("test", TimeMs(1), &[node], &administrator, client.public()).unwrap();
+        let block = ceremony::require_complete(&document).unwrap().block();
+        let (network, expires_at) = (block.header().network, TimeMs(5));
+        let upgrade = Upgrade {
+            network,
+            level: Level::POLICIES,
+            expires_at,
+        };
+        let action = GovernanceAction::SetPolicy(Namespace::new("a").unwrap(), Policy::Owned);
+        let policy = GovernanceRequest {
+            network,
+            sequence: 0,
+            expires_at,
+            action,
+        };
+        let mut bundle = RequestBundle {
+            upgrade: Some(Approved {
+                request: upgrade,
+                approvals: Vec::new(),
+            }),
+            policy: Some(Approved {
+                request: policy,
+                approvals: Vec::new(),
+            }),
+            ..RequestBundle::default()
+        };
+        bundle.approve("development", &administrator);
+        RequestFile::new_bundle(block, bundle).unwrap()
+    }
+
+    #[test]
+    fn a_file_cannot_hide_a_second_network_or_expiry() {
+        let is_read = |edit: fn(&mut RequestBundle)| {
+            let mut file = file();
+            edit(&mut file.signed);
+            RequestFile::parse_bundle(&file.bundle_text(&[])).is_ok()
+        };
+        assert!(is_read(|_| ()));
+        assert!(!is_read(
+            |bundle| bundle.upgrade.as_mut().unwrap().request.expires_at = TimeMs(6)
+        ));
+        assert!(!is_read(
+            |bundle| bundle.policy.as_mut().unwrap().request.network = NetworkId::default()
+        ));
+        assert!(!is_read(|bundle| *bundle = RequestBundle::default()));
+    }
+
+    proptest! {
+        #[test]
+        fn a_changed_file_is_refused_or_read_as_it_is_written(from_end in 2_usize..600, digits in "[0-9a-f]{0,6}") {
+            let mut text = file().bundle_text(&[]);
+            let start = text.len() - from_end;
+            text.replace_range(start..(start + 2), &digits);
+            if let Ok(read) = RequestFile::parse_bundle(&text) {
+                let written = read.bundle_text(&[]);
+                prop_assert_eq!(written.trim_end(), text.trim_end());
+            }
+        }
+    }
+}

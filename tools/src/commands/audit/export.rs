@@ -143,12 +143,16 @@ fn open_error(error: ExportSourceError) -> CliError {
         ExportSourceError::Scratch(_) | ExportSourceError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
             CliError::general("not_opened", error)
         }
+        ExportSourceError::Open(error) if error.is_upgrade_needed() => CliError::upgrade_needed(error),
         ExportSourceError::Open(error) if error.is_environmental() => CliError::environment(error),
         _ => corruption_error(error),
     }
 }
 
 fn read_error(error: StoreError) -> CliError {
+    if error.is_upgrade_needed() {
+        return CliError::upgrade_needed(error);
+    }
     if error.is_environmental() {
         return CliError::environment(error);
     }

@@ -44,29 +44,29 @@ impl Import {
         if !staging.is_vacant(&[]).map_err(create_error)? {
             return Err(exists_error());
         }
-        let report = self.against.verify(output, |genesis, progress| {
+        let audit = self.against.verify(output, |genesis, progress| {
             let export = open_export(&self.file)?;
-            quipu_ledger::transfer::import(export, genesis, staging.path(), self.against.options(), progress)
+            quipu_ledger::transfer::audit_import(export, genesis, staging.path(), self.against.options(), progress)
         });
-        let report = report.map_err(|failure| match failure.code.as_ref() {
+        let audit = audit.map_err(|failure| match failure.code.as_ref() {
             // The replayed state becomes the copy, so the scratch space is in the target directory.
             "scratch" if failure.hint != ENVIRONMENT_HINT => {
                 failure.hint("check that the target directory's disk has enough free space")
             }
             _ => failure,
         })?;
-        if !report.ok() {
+        if !audit.report.ok() {
             drop(staging);
-            output.data(&report_json(&report), report_text(&report))?;
-            return require_no_findings(&report).map_err(|failure| CliError {
+            output.data(&report_json(&audit), report_text(&audit))?;
+            return require_no_findings(&audit.report).map_err(|failure| CliError {
                 hint: "nothing was imported; get an export from another organisation".to_owned(),
                 ..failure
             });
         }
         staging.publish(MANIFEST_FILE).map_err(create_error)?;
         let dir = self.dir.display();
-        let json = with_fields(report_json(&report), [("dir", json!(self.dir))]);
-        let text = format!("imported      into {dir}\n{}", report_text(&report));
+        let json = with_fields(report_json(&audit), [("dir", json!(self.dir))]);
+        let text = format!("imported      into {dir}\n{}", report_text(&audit));
         output.done(&json, text, format_args!("the copy {dir} was created"))
     }
 }

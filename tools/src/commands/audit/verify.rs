@@ -15,7 +15,10 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::export::ExportError;
-use quipu_ledger::verify::{self, AuditFinding, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyReport};
+use quipu_ledger::governance;
+use quipu_ledger::verify::{
+    self, AuditFinding, ChainAudit, Level, VerifyError, VerifyOptions, VerifyPhase, VerifyReport,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
@@ -111,31 +114,31 @@ impl Verify {
         let comparison =
             other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
         let comparison = comparison.transpose()?;
-        let report = self
+        let audit = self
             .check
             .verify(output, |genesis, options, progress| match &location {
-                ChainLocation::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
-                ChainLocation::Export(file) => Ok(quipu_ledger::transfer::verify(
+                ChainLocation::Copy(dir) => Ok(verify::audit_store(dir, genesis, options, progress)?),
+                ChainLocation::Export(file) => Ok(quipu_ledger::transfer::audit_export(
                     open_export(file)?,
                     genesis,
                     options,
                     progress,
                 )?),
                 ChainLocation::Node(_) => location.read(genesis, &remote_access, options.level, |blocks| {
-                    Ok(verify::run_source(blocks, genesis, options, progress)?)
+                    Ok(verify::audit_blocks(blocks, genesis, options, progress)?)
                 }),
             })?;
-        let (json, text) = (report_json(&report), report_text(&report));
+        let (json, text) = (report_json(&audit), report_text(&audit));
         let Some(comparison) = comparison else {
             output.data(&json, text)?;
-            return self.check.check_report(&report);
+            return self.check.check_report(&audit.report);
         };
-        let comparison = ComparisonReport::new(comparison, &report, &genesis.block(), self.evidence.as_deref())?;
+        let comparison = ComparisonReport::new(comparison, &audit.report, &genesis.block(), self.evidence.as_deref())?;
         output.data(
             &with_fields(json, [("against", comparison.json())]),
-            text + &comparison.text(&report),
+            text + &comparison.text(&audit.report),
         )?;
-        self.check.check_report(&report)?;
+        self.check.check_report(&audit.report)?;
         comparison.check()
     }
 
@@ -187,16 +190,16 @@ pub(crate) fn open_export(path: &Path) -> Result<(File, u64), VerifyError> {
 
 /// The function that verifies one kind of copy.
 type VerifyFn =
-    fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, VerifyError>;
+    fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<ChainAudit, VerifyError>;
 
 impl VerifyOptionArgs {
     /// Verifies the copy at `path` and prints the report.
     pub(crate) fn run(&self, path: &Path, verifier: VerifyFn, output: Output) -> Result<(), CliError> {
-        let report = self.verify(output, |genesis, options, progress| {
+        let audit = self.verify(output, |genesis, options, progress| {
             verifier(path, genesis, options, progress)
         })?;
-        output.data(&report_json(&report), report_text(&report))?;
-        self.check_report(&report)
+        output.data(&report_json(&audit), report_text(&audit))?;
+        self.check_report(&audit.report)
     }
 
     /// Fails if the report has findings, or if it proves less than the options require.
@@ -222,8 +225,8 @@ impl VerifyOptionArgs {
     fn verify<E: Into<CliError>>(
         &self,
         output: Output,
-        verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, E>,
-    ) -> Result<VerifyReport, CliError> {
+        verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::VerifyProgress)) -> Result<ChainAudit, E>,
+    ) -> Result<ChainAudit, CliError> {
         let options = VerifyOptions {
             level: self.level.into(),
             scratch: self.scratch.clone(),
@@ -248,8 +251,8 @@ impl TrustArgs {
     pub(crate) fn verify<E: Into<CliError>>(
         &self,
         output: Output,
-        verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::VerifyProgress)) -> Result<VerifyReport, E>,
-    ) -> Result<VerifyReport, CliError> {
+        verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::VerifyProgress)) -> Result<ChainAudit, E>,
+    ) -> Result<ChainAudit, CliError> {
         let genesis = read_genesis(&self.genesis)?;
         with_progress(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
     }
@@ -280,6 +283,7 @@ fn raise_open_file_limit() {
 impl From<VerifyError> for CliError {
     fn from(error: VerifyError) -> Self {
         let (code, hint) = match &error {
+            _ if error.is_upgrade_needed() => return Self::upgrade_needed(error),
             VerifyError::Export(ExportError::Input(_)) => ("file", "verify as a user who may read the export"),
             VerifyError::Export(_) => {
                 return Self::new(ExitKind::Verification, "not_an_export", error)
@@ -332,10 +336,12 @@ pub(crate) fn require_no_findings(report: &VerifyReport) -> Result<(), CliError>
 }
 
 /// The JSON form of a report.
-pub(crate) fn report_json(report: &VerifyReport) -> Value {
+pub(crate) fn report_json(audit: &ChainAudit) -> Value {
+    let report = &audit.report;
     json!({
         "ok": report.ok(),
         "level": report.level.name(),
+        "protocol_level": audit.protocol_level.map(|level| level.to_string()),
         "resumed": report.resumed.to_string(),
         "height": report.height.to_string(),
         "transactions": report.transactions.to_string(),
@@ -365,7 +371,8 @@ fn finding_json(finding: &AuditFinding) -> Value {
 }
 
 /// The text form of a report.
-pub(crate) fn report_text(report: &VerifyReport) -> String {
+pub(crate) fn report_text(audit: &ChainAudit) -> String {
+    let report = &audit.report;
     let certified = report
         .certified
         .map_or_else(|| "none".to_owned(), |height| height.to_string());
@@ -388,6 +395,9 @@ pub(crate) fn report_text(report: &VerifyReport) -> String {
             "\non trust      {} of these have transactions, and only their proposers have signed them so far",
             report.on_trust
         ));
+    }
+    if let Some(level) = audit.protocol_level.filter(|level| *level > governance::Level::INITIAL) {
+        text.push_str(&format!("\nprotocol      level {level}"));
     }
     text.push_str(&recoveries::lines(&report.recoveries));
     if report.level != Level::Replay {

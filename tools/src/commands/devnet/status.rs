@@ -11,6 +11,7 @@ use quipu_client::protocol::{
     ClockStatus, DiskStatus, MisbehavingNode, NodeStatus, RequestBody, ResponseBody, SyncProgress,
 };
 use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
 use quipu_ledger::recovery::RecoverySummary;
 use quipu_node::config::ConfigFile;
@@ -47,6 +48,16 @@ pub(super) struct NodeOverview {
     local: Option<DevnetNode>,
     pid: Option<u32>,
     status: Option<NodeStatus>,
+    levels: Option<Levels>,
+}
+
+/// The protocol levels that a node reports. A node of a release without levels has level 0 for both.
+#[derive(Clone, Copy)]
+struct Levels {
+    /// The highest level that its program implements.
+    highest: Level,
+    /// The level of the chain, as far as the node has executed it.
+    chain: Level,
 }
 
 /// `network status` for a directory or a genesis file.
@@ -57,7 +68,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
             let key = Some(dir.join(CLIENT_KEY_FILE));
             overview
                 .query_membership(&Session::open(global, &IdentityArgs { key })?, output)?
-                .write(output)
+                .write_with_levels(output)
         }
         _ => {
             let session = Session::open(global, identity)?;
@@ -66,7 +77,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
                 nodes: Vec::new(),
                 recoveries: Vec::new(),
             };
-            overview.query_membership(&session, output)?.write(output)
+            overview.query_membership(&session, output)?.write_with_levels(output)
         }
     }
 }
@@ -105,6 +116,7 @@ impl NetworkOverview {
                 local: Some(node.clone()),
                 pid: node.process()?.map(|process| process.pid()),
                 status: None,
+                levels: None,
             });
         }
         Ok(Self {
@@ -155,13 +167,24 @@ impl NetworkOverview {
             } else {
                 STATUS_TIMEOUT
             });
-            tokio::spawn(async move { client.call_node(slot, RequestBody::Status, wait).await.ok() })
+            tokio::spawn(async move {
+                tokio::join!(
+                    client.call_node(slot, RequestBody::Status, wait),
+                    client.node_levels(slot, wait)
+                )
+            })
         });
         let requests: Vec<_> = requests.collect();
         for (node, response) in self.nodes.iter_mut().zip(requests) {
-            node.status = match response.await {
-                Ok(Some(ResponseBody::Status(status))) => Some(*status),
-                _ => None,
+            (node.status, node.levels) = match response.await {
+                Ok((Ok(ResponseBody::Status(status)), levels)) => {
+                    let levels = levels.ok().map(|levels| Levels {
+                        highest: levels.as_ref().map_or(Level::INITIAL, |levels| levels.highest),
+                        chain: levels.map_or(Level::INITIAL, |levels| levels.chain),
+                    });
+                    (Some(*status), levels)
+                }
+                _ => (None, None),
             };
         }
         Ok(())
@@ -201,12 +224,34 @@ impl NetworkOverview {
     }
 
     pub(super) fn write(&self, output: Output) -> Result<(), CliError> {
+        self.write_with("", output)
+    }
+
+    /// Like [`Self::write`], with the protocol levels in the text too.
+    fn write_with_levels(&self, output: Output) -> Result<(), CliError> {
+        let text = |level: Option<Level>| level.map_or_else(|| "unknown".to_owned(), |level| level.to_string());
+        let nodes = self.nodes.iter();
+        let nodes = nodes.map(|node| format!("{} {}", node.name, text(node.levels.map(|levels| levels.highest))));
+        let (chain, nodes) = (text(self.level()), Vec::from_iter(nodes).join(", "));
+        self.write_with(
+            &format!("\nprotocol level {chain}; highest level of each node: {nodes}"),
+            output,
+        )
+    }
+
+    /// The chain's level. It only rises, so the node that is furthest ahead knows it best.
+    fn level(&self) -> Option<Level> {
+        self.nodes.iter().filter_map(|node| Some(node.levels?.chain)).max()
+    }
+
+    fn write_with(&self, levels_line: &str, output: Output) -> Result<(), CliError> {
         let nodes: Vec<Value> = self.nodes.iter().map(NodeOverview::json).collect();
         let recoveries = recoveries::to_json(&self.recoveries);
-        let json = json!({"network": self.network, "nodes": nodes, "recoveries": recoveries});
+        let level = self.level().map(|level| level.to_string());
+        let json = json!({"network": self.network, "level": level, "nodes": nodes, "recoveries": recoveries});
         output.data(
             &json,
-            self.text() + &recoveries::lines(&self.recoveries) + &self.misbehaviour_lines(),
+            self.text() + levels_line + &recoveries::lines(&self.recoveries) + &self.misbehaviour_lines(),
         )
     }
 
@@ -263,6 +308,7 @@ impl NodeOverview {
             local: None,
             pid: None,
             status: None,
+            levels: None,
         }
     }
 
@@ -301,6 +347,7 @@ impl NodeOverview {
             "name": self.name,
             "slot": self.slot.to_string(),
             "role": self.role(),
+            "level": self.levels.map(|levels| levels.highest.to_string()),
             "pid": self.pid,
             "term": of(|status| status.term.to_string()),
             "height": of(|status| status.tip.height.to_string()),
@@ -403,6 +450,7 @@ mod tests {
             local: None,
             pid: None,
             status: Some(status),
+            levels: None,
         }
     }
 

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quipu_genesis::{GenesisDiagnostic, GenesisDocument, ceremony};
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use serde_json::{Value, json};
 
 use crate::error::{CliError, ExitKind};
@@ -75,6 +76,12 @@ impl GenesisCommand {
 impl Sign {
     fn run(&self, output: Output) -> Result<(), CliError> {
         let mut document = GenesisDocument::read(&self.file)?;
+        let mut namespaces = document.membership.namespaces.iter();
+        if namespaces.any(|listed| listed.name.as_str() == SYSTEM_NAMESPACE) {
+            let text =
+                format!("not signed: a chain that lists the namespace '{SYSTEM_NAMESPACE}' can never be upgraded");
+            return Err(CliError::general("not_signed", text).hint("create the genesis again without that namespace"));
+        }
         let key = passphrase::load_secret_key(&self.key)?;
         let organisations = &document.membership.organisations;
         let key_owner = || organisations.iter().find(|entry| entry.key == key.public());

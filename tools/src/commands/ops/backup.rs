@@ -48,7 +48,7 @@ impl BackupCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Create(args) => args.run(global, output),
-            Self::Verify(args) => args.check.run(&args.backup, verification::run_backup, output),
+            Self::Verify(args) => args.check.run(&args.backup, verification::audit_backup, output),
             Self::Restore(args) => args.run(output),
         }
     }

@@ -14,7 +14,7 @@ use quipu_node::start;
 use serde_json::{Value, json};
 
 use crate::args::path_parser;
-use crate::error::CliError;
+use crate::error::{CliError, UPGRADE_HINT};
 use crate::output::Output;
 
 /// Check a node's configuration, disk, limits, clock and peers, and suggest fixes.
@@ -109,6 +109,9 @@ impl Doctor {
         output.data(&json!({"ok": failed == 0, "checks": checks}), lines.join("\n"))?;
         if failed == 0 {
             return Ok(());
+        }
+        if let Some(store) = diagnoses.iter().find(|diagnosis| diagnosis.advice == UPGRADE_HINT) {
+            return Err(CliError::upgrade_needed(&store.detail));
         }
         let text = format!("{failed} of {} checks failed", diagnoses.len());
         Err(CliError::general("not_well", text).hint("each failed check suggests a fix"))

@@ -3,6 +3,7 @@
 //! The whole input is checked before anything is sent. The `--save` file holds a transaction for each record from the
 //! first on, so `--resume` continues an interrupted import without signing a record twice.
 
+mod claiming;
 pub(crate) mod entries;
 pub(crate) mod survey;
 
@@ -11,8 +12,10 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
+use self::claiming::Claiming;
 use self::entries::ImportEntries;
 use self::survey::ImportReport;
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
@@ -25,8 +28,13 @@ use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
+use crate::rpc::claims::ClaimArgs;
+use crate::rpc::refusal::ASSETS_HINT;
 use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, Session};
+
+/// The transactions of an import, in the order of its records.
+type Source = Box<dyn Iterator<Item = Result<BulkItem, CliError>> + Send>;
 
 /// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
 #[derive(Args, Debug)]
@@ -47,6 +55,8 @@ pub(crate) struct Import {
     /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
+    #[command(flatten)]
+    claims: ClaimArgs,
     /// Save the signed transactions to this file; each is on disk before it is sent. `tx submit` can resend them.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -87,9 +97,24 @@ impl Import {
         let mut signer = TransactionSigner::new(&session, self.expires_in);
         let input = RecordInput::open(&self.file)?;
         let report = self.check_input(&input, output)?;
-        let (save, saved_count) = self.open_save_file(&session)?;
-        let source = self.source(&input, &session, saved_count)?;
+        let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
         let (summary, result, certification) = session.run(async {
+            let policy = session.client.policy(&self.namespace, timeout).await;
+            let owner = match policy {
+                Ok(policy) => self.check_policy(policy, &session, &input, &report, timeout).await?,
+                Err(_) => None,
+            };
+            let (save, saved_count) = self.open_save_file(&session)?;
+            let source = self.source(&input, &session, saved_count)?;
+            let source: Source = match (policy, owner) {
+                // This ends like any other import that cannot reach the network: with totals, and ready to be resumed.
+                (Err(error), _) => Box::new(std::iter::once(Err(error.into()))),
+                (Ok(_), None) => source,
+                (Ok(_), Some(owner)) => {
+                    let (client, namespace) = (session.client.clone(), self.namespace.clone());
+                    Box::new(Claiming::new(source, client, timeout, namespace, owner))
+                }
+            };
             let before = if saved_count > 0 {
                 Some(current_executed_height(&session, global.timeout).await?)
             } else {
@@ -98,7 +123,7 @@ impl Import {
             signer.follow_chain_time(&session, output).await;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
-                timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
+                timeout,
                 signer,
                 save,
                 start_height: before,
@@ -115,6 +140,37 @@ impl Import {
         result.map_err(|failure| self.add_resume_hint(failure))?;
         summary.check()?;
         certification.check()
+    }
+
+    /// Fails if the namespace's policy rules the input out. For an owned namespace, returns the owner of new keys.
+    async fn check_policy(
+        &self,
+        policy: Option<Policy>,
+        session: &Session,
+        input: &RecordInput,
+        report: &ImportReport,
+        timeout: Duration,
+    ) -> Result<Option<Owner>, CliError> {
+        let namespace = &self.namespace;
+        match (policy, &report.first_conflict) {
+            (Some(Policy::Owned), _) => {
+                let owner = self.claims.owner(session, timeout).await?;
+                report.check_size_with_claim(input, namespace, &owner)?;
+                Ok(Some(owner))
+            }
+            (Some(Policy::Assets), _) => {
+                let text = format!("records cannot be imported into namespace '{namespace}'; nothing was sent");
+                Err(CliError::refused(Detail::Malformed, text).hint(ASSETS_HINT))
+            }
+            (Some(Policy::WriteOnce), Some(conflict)) => {
+                let file = input.name().display();
+                let text =
+                    format!("{file}: the key {conflict} has a second value, but namespace '{namespace}' is write-once");
+                Err(CliError::refused(Detail::AlreadyWritten, text)
+                    .hint("nothing was sent; keep one record for each key"))
+            }
+            _ => self.claims.require_absent().map(|()| None),
+        }
     }
 
     fn entries(&self, input: &RecordInput) -> Result<ImportEntries, CliError> {
@@ -145,12 +201,7 @@ impl Import {
 
     /// The transactions to send: the first `saved_count` come from the `--save` file and are checked against the input,
     /// and the rest are the remaining records.
-    fn source(
-        &self,
-        input: &RecordInput,
-        session: &Session,
-        saved_count: u64,
-    ) -> Result<Box<dyn Iterator<Item = Result<BulkItem, CliError>> + Send>, CliError> {
+    fn source(&self, input: &RecordInput, session: &Session, saved_count: u64) -> Result<Source, CliError> {
         let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
         let mut saved = match &self.save {
             Some(path) if saved_count > 0 => Some(SignedFileReader::open(path, session.genesis.network_id())?),
@@ -176,7 +227,8 @@ impl Import {
                 ))
             };
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
-            if transaction.body().operations != operations {
+            // A claim may precede the put.
+            if !transaction.body().operations.ends_with(&operations) {
                 let text = format!(
                     "{}: line {line} differs from the transaction that was saved for it",
                     file.display()

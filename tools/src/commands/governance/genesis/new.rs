@@ -9,6 +9,7 @@ use clap::Args;
 use jiff::Timestamp;
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::{OrganisationFile, ceremony, text};
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::membership::NamespaceRights;
 use serde_json::json;
 
@@ -96,6 +97,11 @@ fn parse_namespace_option(option: &str) -> Result<NamespaceRights, CliError> {
         .split_once('=')
         .ok_or_else(|| usage_error(&"expected NAME=GRANT,GRANT"))?;
     let grants = grants.split(',').filter(|grant| !grant.is_empty());
+    if name == SYSTEM_NAMESPACE {
+        return Err(usage_error(
+            &"this name is reserved; a chain that lists it can never be upgraded",
+        ));
+    }
     Ok(NamespaceRights {
         name: read_namespace(name).map_err(|problem| usage_error(&problem))?,
         writers: grants

@@ -35,6 +35,10 @@ pub(super) async fn submit_bundle(
     output: Output,
     timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
+    if let Some(part) = bundle.parts().find(|part| part.network != session.genesis.network_id()) {
+        let text = format!("the request is for the network {}", part.network);
+        return Err(CliError::refused(Detail::WrongNetwork, text).hint("choose that network with --network"));
+    }
     let current = await_stable_membership(&session.client, timeout).await?;
     let governance = read_governance(&session.client, &current, timeout).await?;
     let pending = goal::pending(bundle, &governance);
@@ -112,7 +116,7 @@ async fn applied_at(
     Ok(None)
 }
 
-/// Fails unless every request is for this network, has not expired, and has enough valid approvals.
+/// Fails unless every request is unexpired and has enough valid approvals.
 async fn check_approved(
     session: &Session,
     pending: &RequestBundle,
@@ -122,10 +126,6 @@ async fn check_approved(
     let now = chain_time::if_ahead(session, output).await.unwrap_or_else(clock::wall);
     let needed = membership.parameters.approvals;
     for part in pending.parts() {
-        if part.network != session.genesis.network_id() {
-            let text = format!("the request is for the network {}", part.network);
-            return Err(CliError::refused(Detail::WrongNetwork, text).hint("choose that network with --network"));
-        }
         if part.expires_at <= now {
             let text = format!("the request expired at {}", time_text(part.expires_at));
             return Err(CliError::refused(Detail::RequestExpired, text).hint("request the change again"));
@@ -190,7 +190,8 @@ async fn submit_put(
         Ok(FinalStatus::Expired) => {
             CliError::new(ExitKind::Unavailable, "expired", "the request was not executed in time").hint(REPEAT_HINT)
         }
-        Err(failure) => return Err(failure.hint(REPEAT_HINT)),
+        Err(failure) if failure.exit == ExitKind::Unavailable => return Err(failure.hint(REPEAT_HINT)),
+        Err(failure) => return Err(failure),
     };
     if is_in_force().await == Ok(true) {
         Ok(None)

@@ -57,7 +57,8 @@ pub(crate) async fn check_names(
     after: &Membership,
     timeout: Duration,
 ) -> Result<Vec<Owner>, CliError> {
-    let mut added = &owners(after) - &owners(&before.membership);
+    let (mut added, current) = (owners(after), owners(&before.membership));
+    added.retain(|owner| !current.contains(owner));
     let mut reused = reassigned_members(&before.membership, after);
     let is_like_companion = |namespace| Policy::base_of(namespace).is_some();
     let lists_companion = after.namespaces.iter().any(|listed| is_like_companion(&listed.name));
@@ -117,4 +118,37 @@ fn refuse_companions(governance: &ChainGovernance, before: &Membership, after: &
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_ledger::membership::Member;
+
+    use super::super::fixture::{key, membership};
+    use super::super::validation::normalise;
+    use super::*;
+
+    #[test]
+    fn a_name_that_passes_to_another_member_is_reused_and_a_rotated_one_is_not() {
+        let mut before = membership();
+        let clerk = Member {
+            name: "clerk".to_owned(),
+            key: key(4),
+            ..before.members[0].clone()
+        };
+        before.members.push(clerk.clone());
+        normalise(&mut before);
+        let is_reused = |number, organisation: &str| {
+            let mut after = before.clone();
+            after.members = vec![Member {
+                key: key(number),
+                organisation: organisation.to_owned(),
+                ..clerk.clone()
+            }];
+            !reassigned_members(&before, &after).is_empty()
+        };
+        assert!(!is_reused(5, "development") && !is_reused(4, "other"));
+        assert!(is_reused(3, "development"), "the member 'client' is renamed");
+        assert!(is_reused(5, "other"));
+    }
 }

@@ -9,7 +9,8 @@ use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 
 use super::printable;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
+use crate::rpc::levels::nodes_not_ready_error;
 
 /// How long to wait for each node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,8 +58,5 @@ pub(super) async fn require_level(
         "the chain cannot be upgraded to protocol level {level}: {}",
         problems.join("; ")
     );
-    Err(CliError::new(ExitKind::Rejected, "nodes_not_ready", text).hint(
-        "nothing was changed; run the current quipu-node on these nodes, or remove them with `quipu node remove`, then \
-         repeat the command",
-    ))
+    Err(nodes_not_ready_error(text))
 }

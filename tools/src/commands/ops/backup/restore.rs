@@ -102,6 +102,9 @@ impl Restore {
 
 fn restore_error(error: RestoreError) -> CliError {
     match &error {
+        RestoreError::Store(cause) | RestoreError::Backup(BackupError::Store(cause)) if cause.is_upgrade_needed() => {
+            CliError::upgrade_needed(error)
+        }
         RestoreError::WrongNetwork { .. }
         | RestoreError::Backup(
             BackupError::NoManifest { .. }

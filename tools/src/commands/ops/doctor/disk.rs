@@ -12,7 +12,7 @@ use quipu_node::start::PreparedNode;
 use rustix::fs::{statfs, statvfs};
 
 use super::Diagnosis;
-use crate::error::ENVIRONMENT_HINT;
+use crate::error::{ENVIRONMENT_HINT, UPGRADE_HINT};
 
 /// Number of synced writes to measure.
 const WRITES: usize = 21;
@@ -63,6 +63,7 @@ fn check_store(data: &Path, running: bool) -> Diagnosis {
         Ok(Err(OpenError::NoStore { .. })) => {
             Diagnosis::passed(CHECK, "does not exist yet; the node creates it on its first start")
         }
+        Ok(Err(error)) if error.is_upgrade_needed() => Diagnosis::failed(CHECK, error.to_string(), UPGRADE_HINT),
         Ok(Err(error)) if error.is_environmental() => Diagnosis::failed(CHECK, error.to_string(), ENVIRONMENT_HINT),
         Ok(Err(error)) => Diagnosis::failed(
             CHECK,

@@ -1,6 +1,6 @@
 //! The pass that checks every record before anything is sent, and its report, which `--dry-run` prints.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Owner;
 use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
 use quipu_ledger::{codec, display};
 use serde_json::{Value, json};
@@ -18,6 +19,7 @@ use crate::error::CliError;
 use crate::output::format::{bytes_json, with_fields};
 use crate::records::{InputDiagnostics, InputError, RecordInput, quoted};
 use crate::rpc::chain_time;
+use crate::rpc::claims::owners_of;
 
 /// Bytes that the signature adds to a transaction's body.
 const SIGNATURE_BYTES: usize = 64;
@@ -30,6 +32,10 @@ const SHOWN_CHARS: usize = 200;
 pub(crate) struct ImportReport {
     pub(super) records: u64,
     distinct_keys: usize,
+    /// The first key that is repeated with another value, and its line.
+    pub(super) first_conflict: Option<String>,
+    /// The entry whose transaction would be the largest with a claim.
+    largest: Option<ImportEntry>,
     first: Vec<ImportEntry>,
     last: VecDeque<ImportEntry>,
     detected: Vec<(&'static str, Value)>,
@@ -45,11 +51,14 @@ impl ImportReport {
     ) -> Result<Self, CliError> {
         let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
-        let (hasher, mut keys) = (RandomState::new(), HashSet::new());
+        let (hasher, mut keys) = (RandomState::new(), HashMap::new());
         let (mut first_repeat, mut first_rounded) = (None, None);
+        let (mut first_conflict, mut largest) = (None, None::<ImportEntry>);
+        // A claim repeats the key twice.
+        let size = |entry: &ImportEntry| entry.key.len().saturating_mul(3).saturating_add(entry.value.len());
         for entry in entries.by_ref() {
             let entry = entry?;
-            check_size(&entry, namespace).map_err(|problem| input.to_cli_error(problem))?;
+            check_size(&entry, namespace, &[]).map_err(|problem| input.to_cli_error(problem))?;
             records = records.saturating_add(1);
             let example = || {
                 format!(
@@ -58,8 +67,15 @@ impl ImportReport {
                     entry.line
                 )
             };
-            if !keys.insert([0_u8, 1].map(|half| hasher.hash_one((half, &entry.key)))) {
+            let value = hasher.hash_one(&entry.value);
+            if let Some(earlier) = keys.insert([0_u8, 1].map(|half| hasher.hash_one((half, &entry.key))), value) {
                 first_repeat.get_or_insert_with(example);
+                if earlier != value {
+                    first_conflict.get_or_insert_with(example);
+                }
+            }
+            if largest.as_ref().is_none_or(|largest| size(largest) < size(&entry)) {
+                largest = Some(entry.clone());
             }
             if looks_rounded(&entry.key) {
                 first_rounded.get_or_insert_with(example);
@@ -92,11 +108,25 @@ impl ImportReport {
         Ok(Self {
             records,
             distinct_keys,
+            first_conflict,
+            largest,
             first,
             last,
             detected: entries.rows.detected(),
             findings,
         })
+    }
+
+    /// Fails if a record does not fit in a transaction that also claims its key for `owner`.
+    pub(super) fn check_size_with_claim(
+        &self,
+        input: &RecordInput,
+        namespace: &Namespace,
+        owner: &Owner,
+    ) -> Result<(), CliError> {
+        let Some(entry) = &self.largest else { return Ok(()) };
+        let claim = owner.claim(&owners_of(namespace)?, &entry.key);
+        check_size(entry, namespace, &claim).map_err(|problem| input.to_cli_error(problem))
     }
 
     /// Adds the counts and findings to a JSON object.
@@ -163,7 +193,7 @@ fn shortened(bytes: &[u8]) -> String {
 }
 
 /// Checks the size of the entry's transaction. The network, sender and nonce have fixed sizes, so none is needed.
-fn check_size(entry: &ImportEntry, namespace: &Namespace) -> Result<(), InputError> {
+fn check_size(entry: &ImportEntry, namespace: &Namespace, claim: &[Operation]) -> Result<(), InputError> {
     if entry.value.len() < MAX_TRANSACTION_BYTES / 2 {
         return Ok(());
     }
@@ -173,7 +203,7 @@ fn check_size(entry: &ImportEntry, namespace: &Namespace) -> Result<(), InputErr
         sender: PublicKey::from_bytes(Default::default()),
         nonce: Default::default(),
         expires_at: chain_time::expiry(None, Duration::ZERO),
-        operations: entry.clone().into_operations(namespace),
+        operations: [claim, &entry.clone().into_operations(namespace)].concat(),
         memo: Vec::new(),
     };
     let length = codec::encode(&body).len().saturating_add(SIGNATURE_BYTES);

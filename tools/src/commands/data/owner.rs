@@ -1,0 +1,170 @@
+//! `owner`: shows and hands over the ownership of keys in a namespace with the policy `owned`.
+
+use clap::{Args, Subcommand};
+use quipu_client::ReadError;
+use quipu_client::protocol::Unavailable;
+use quipu_crypto::id::Height;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Owner, Policy};
+use serde_json::json;
+
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::data::tx::send::SendArgs;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::describe::quoted;
+use crate::output::format::{bytes_json, read_bytes, read_namespace};
+use crate::rpc::claims::{owners_of, parse_owner};
+use crate::rpc::membership::FetchedMembership;
+use crate::session::{READ_TIMEOUT, Session};
+
+const NO_OWNER_HINT: &str = "a key gets its owner with its first `quipu tx put`";
+
+/// Show and transfer the ownership of keys.
+#[derive(Debug, Subcommand)]
+pub(crate) enum OwnerCommand {
+    /// Show the owner of a key.
+    ///
+    /// A key keeps its owner when it is deleted. Exits with code 4 if the key has no owner.
+    Show(Show),
+    /// Hand a key over to another member or an organisation.
+    ///
+    /// Only the key's owner can do this, and the new owner does not have to agree. Sends one transaction and waits until
+    /// it is executed. Exits with code 6 if the ledger refuses it.
+    Transfer(Transfer),
+}
+
+/// A key in an owned namespace.
+#[derive(Args, Debug)]
+struct OwnedKey {
+    /// The key.
+    key: String,
+    /// The key's namespace, which has the policy `owned`.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    /// Interpret the key as hex instead of text.
+    #[arg(long)]
+    hex: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    #[command(flatten)]
+    target: OwnedKey,
+    /// Show the owner after the block at this height (default: the current owner).
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Transfer {
+    #[command(flatten)]
+    target: OwnedKey,
+    /// The new owner: NAME, member:NAME or organisation:NAME.
+    #[arg(long, value_name = "OWNER")]
+    to: String,
+    #[command(flatten)]
+    sending: SendArgs,
+}
+
+impl OwnerCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Show(show) => show.run(global, output),
+            Self::Transfer(transfer) => transfer.run(global, output),
+        }
+    }
+}
+
+impl OwnedKey {
+    /// Reads the key's owner and the current membership. Fails if the namespace is not an owned one.
+    async fn read(&self, session: &Session, at: Option<Height>) -> Result<(Option<Owner>, Membership), CliError> {
+        let (client, namespace) = (&session.client, &self.namespace);
+        let (key, timeout) = (
+            read_bytes(&self.key, self.hex)?,
+            session.timeout.unwrap_or(READ_TIMEOUT),
+        );
+        if client.policy(namespace, timeout).await? != Some(Policy::Owned) {
+            let text = format!("namespace '{namespace}' does not have the policy `owned`, so its keys have no owners");
+            return Err(
+                CliError::usage(text).hint("choose one with --namespace; `quipu namespace list` shows the policies")
+            );
+        }
+        let owner = match client.owner(namespace, &key, at, timeout).await {
+            // The node has not executed that block.
+            Err(ReadError::Unavailable(Unavailable::Invalid(problem))) if at.is_some() => {
+                return Err(CliError::new(ExitKind::NotFound, "not_found", problem)
+                    .hint("`quipu block show` shows the last executed height"));
+            }
+            owner => owner?,
+        };
+        Ok((owner, FetchedMembership::read(client, timeout).await?.membership))
+    }
+
+    fn no_owner_text(&self) -> String {
+        format!(
+            "the key {} in namespace '{}' has no owner",
+            quoted(self.key.as_bytes()),
+            self.namespace
+        )
+    }
+}
+
+impl Show {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let session = Session::open(global, &self.identity)?;
+        let (owner, membership) = session.run(self.target.read(&session, self.at))?;
+        let Some(owner) = owner else {
+            let at = self.at.map(|height| format!(" at height {height}")).unwrap_or_default();
+            let text = self.target.no_owner_text() + &at;
+            return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint(NO_OWNER_HINT));
+        };
+        let (text, is_listed) = (owner.to_text(&membership), owner.is_listed_in(&membership));
+        let kind = match owner {
+            Owner::Member(_) => "member",
+            Owner::Organisation(_) => "organisation",
+        };
+        let json = json!({
+            "namespace": self.target.namespace.as_str(),
+            "key": bytes_json(&read_bytes(&self.target.key, self.target.hex)?),
+            "owner": text,
+            "kind": kind,
+            "in_membership": is_listed,
+        });
+        output.data(&json, quipu_ledger::display::escape_inline(text.as_bytes()))?;
+        if !is_listed {
+            output.note(format_args!("this {kind} is no longer in the network"));
+        }
+        Ok(())
+    }
+}
+
+impl Transfer {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let session = self.sending.open(global)?;
+        let hand_over = |membership: &Membership| {
+            let (owners, key) = (
+                owners_of(&self.target.namespace)?,
+                read_bytes(&self.target.key, self.target.hex)?,
+            );
+            Ok::<_, CliError>(parse_owner("--to", &self.to, membership)?.hand_over(&owners, &key))
+        };
+        if let Some(path) = self.sending.offline_file() {
+            let operations = hand_over(session.genesis.membership())?;
+            return self.sending.sign_offline(&session, output, &operations, path);
+        }
+        let executed = session.run(async {
+            let (owner, membership) = self.target.read(&session, None).await?;
+            if owner.is_none() {
+                return Err(CliError::refused(Detail::NoOwner, self.target.no_owner_text()).hint(NO_OWNER_HINT));
+            }
+            self.sending
+                .execute(&session, global, output, &hand_over(&membership)?, None)
+                .await
+        })?;
+        executed.report(output)
+    }
+}

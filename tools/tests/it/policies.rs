@@ -1,0 +1,302 @@
+//! End to end: namespaces with policies on a development network, their owners, and imports into them.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::run::network::Network;
+use crate::run::{CommandOutput, said, text};
+
+/// Runs a command whose arguments are separated by spaces.
+#[track_caller]
+fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
+    network.quipu(&Vec::from_iter(line.split(' '))).expect(code)
+}
+
+/// The error object of a failed command.
+#[track_caller]
+pub(crate) fn error_of(output: &CommandOutput) -> Value {
+    serde_json::from_str::<Value>(output.err.lines().last().unwrap()).unwrap()["error"].take()
+}
+
+/// Runs a command that must exit with code 6 because of `detail`, and returns its error.
+#[track_caller]
+fn refused(network: &Network, detail: &str, line: &str) -> Value {
+    let error = error_of(&run(network, 6, line));
+    assert_eq!(error["detail"], detail, "{error}");
+    error
+}
+
+#[track_caller]
+pub(crate) fn assert_mentions(value: &Value, part: &str) {
+    assert!(value.to_string().contains(part), "no '{part}' in {value}");
+}
+
+fn level(network: &Network) -> Value {
+    run(network, 0, "network status").json()["level"].take()
+}
+
+fn owner(network: &Network, key: &str) -> String {
+    text(&run(network, 0, &format!("owner show {key} --namespace deeds")).json()["owner"])
+}
+
+#[test]
+fn policies_are_added_enforced_and_explained() {
+    let network = Network::up(1);
+    for name in ["alice", "bob", "eve"] {
+        run(&network, 0, &format!("key generate {name}.key"));
+    }
+    // Without policies, a name can be reused as before.
+    for line in [
+        "add bob eve.key",
+        "revoke bob",
+        "add bob bob.key",
+        "add alice alice.key",
+    ] {
+        run(&network, 0, &format!("member {line}"));
+    }
+    refuse_before_the_upgrade(&network);
+    add_namespaces(&network);
+    own_and_hand_over(&network);
+    sign_offline(&network);
+    import_into_owned(&network);
+    write_once(&network);
+    reuse_names(&network);
+
+    network.down();
+    assert_eq!(level(&network), Value::Null);
+    run(&network, 0, "export node1 --out chain");
+    for (source, depth, level) in [
+        ("node1", "replay", json!("1")),
+        ("node1", "headers", json!("1")),
+        ("chain", "bodies", json!("1")),
+    ] {
+        let report = run(
+            &network,
+            0,
+            &format!("verify {source} --genesis genesis.toml --level {depth}"),
+        );
+        assert_eq!(report.json()["protocol_level"], level, "{source} {depth}");
+    }
+}
+
+fn refuse_before_the_upgrade(network: &Network) {
+    let add = |name: &str| format!("namespace add {name} --policy owned --writers everyone");
+    for name in ["quipu.system", "a.owner", "a.balance", &"n".repeat(57)] {
+        refused(network, "reserved_name", &add(name));
+    }
+    run(network, 0, "namespace add old.owner --writers everyone");
+    refused(network, "namespace_in_use", &add("old"));
+    run(network, 0, "tx put k v --namespace old.owner");
+    run(network, 0, "namespace remove old.owner");
+    assert_mentions(&refused(network, "namespace_in_use", &add("old")), "holds keys");
+    run(network, 1, &add("default"));
+    run(network, 2, "namespace add deeds --policy owned --writers member:nobody");
+    refused(
+        network,
+        "request_expired",
+        &format!("{} --expires-in 1ms", add("deeds")),
+    );
+    let no_member = run(network, 6, &format!("{} --key administrator.key", add("deeds")));
+    assert_mentions(&error_of(&no_member)["hint"], "any member");
+    let system = run(network, 1, "namespace add quipu.system --writers everyone");
+    assert_mentions(&error_of(&system), "never be upgraded");
+    assert_eq!(level(network), "0");
+}
+
+fn add_namespaces(network: &Network) {
+    let deeds = "namespace add deeds --policy owned --writers everyone";
+    let added = run(network, 0, deeds).json();
+    assert_eq!(added["changes"][0], "upgrades the chain to protocol level 1");
+    assert_mentions(&added["warnings"], "cannot be rolled back");
+    assert_eq!(run(network, 0, deeds).json()["already"], true);
+    assert_eq!(run(network, 0, "network upgrade").json()["already"], true);
+    let status = said(&mut network.plain(&["network", "status"])).expect(0).out;
+    assert!(
+        status.contains("protocol level 1; highest level of each node: node1 1"),
+        "{status}"
+    );
+
+    let notary = run(
+        network,
+        0,
+        "namespace add notary --policy write-once --writers everyone",
+    )
+    .json();
+    assert_eq!(notary["changes"].as_array().unwrap().len(), 2, "{notary}");
+    run(network, 0, "namespace add cash --policy assets --writers everyone");
+    assert_mentions(
+        &refused(network, "malformed", "tx put k v --namespace cash")["hint"],
+        "quipu asset",
+    );
+    run(network, 1, "namespace add cash.balance --writers everyone");
+
+    assert_mentions(
+        &run(network, 0, "namespace remove cash").json()["warnings"],
+        "policy assets of 'cash' stays",
+    );
+    assert_eq!(run(network, 0, "namespace list").json()["unlisted"][0]["name"], "cash");
+    refused(
+        network,
+        "policy_exists",
+        "namespace add cash --policy owned --writers everyone",
+    );
+    assert_mentions(
+        &run(network, 0, "namespace add cash --writers everyone").json()["warnings"],
+        "stays",
+    );
+    let listed = run(network, 0, "namespace list").json();
+    let policies = listed["namespaces"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|listed| listed["policy"].clone());
+    assert_eq!(
+        Value::from_iter(policies),
+        json!(["assets", "owned", null, "write-once"])
+    );
+    assert_eq!(run(network, 0, "namespace show deeds").json()["policy"], "owned");
+    run(network, 4, "namespace show absent");
+}
+
+fn own_and_hand_over(network: &Network) {
+    let by = |member: &str, line: &str| format!("{line} --namespace deeds --key {member}.key");
+    let first = run(network, 0, &by("alice", "tx put plot house")).json();
+    assert_eq!(owner(network, "plot"), "alice");
+    let theft = run(network, 6, &by("bob", "tx put plot stolen --save theft"));
+    assert_eq!(
+        (&theft.json()["reason"], &theft.json()["detail"]),
+        (&json!("not_permitted"), &json!("not_owner"))
+    );
+    assert_mentions(&error_of(&theft)["message"], "not the owner (put 'plot' in deeds)");
+    refused(network, "not_owner", "tx submit theft");
+    refused(network, "not_owner", &by("bob", "tx delete plot"));
+    refused(network, "not_owner", &by("bob", "owner transfer plot --to bob"));
+    refused(
+        network,
+        "unknown_owner",
+        &by("alice", "owner transfer plot --to nobody"),
+    );
+    refused(network, "no_owner", &by("alice", "owner transfer free --to bob"));
+
+    run(network, 0, &by("alice", "owner transfer plot --to bob"));
+    refused(network, "not_owner", &by("alice", "tx put plot back"));
+    run(network, 0, &by("bob", "tx delete plot"));
+    refused(network, "not_owner", &by("alice", "tx put plot back"));
+    assert_eq!(owner(network, "plot"), "bob");
+    assert_eq!(
+        owner(network, &format!("plot --at {}", text(&first["height"]))),
+        "alice"
+    );
+    run(network, 4, "owner show plot --namespace deeds --at 1");
+    run(network, 4, "owner show plot --namespace deeds --at 99999");
+    run(network, 2, "owner show plot");
+
+    // A member who writes to its organisation's key does not take it.
+    run(
+        network,
+        0,
+        &by("alice", "tx put shared 1 --owner organisation:development"),
+    );
+    run(network, 0, &by("bob", "tx put shared 2"));
+    assert_eq!(owner(network, "shared"), "development");
+    run(network, 2, &by("alice", "tx put gift 1 --owner bob"));
+    run(network, 2, "tx put k v --owner client");
+    let unmet = run(network, 6, &by("alice", "tx put gift 1 --if-present"));
+    assert_mentions(&error_of(&unmet)["message"], "operation 0 as given");
+    run(network, 4, "owner show gift --namespace deeds");
+}
+
+fn sign_offline(network: &Network) {
+    let put = "tx put cold 1 --namespace deeds --key alice.key --offline --save";
+    run(network, 0, &format!("{put} unclaimed"));
+    assert_mentions(&refused(network, "no_owner", "tx submit unclaimed")["hint"], "--owner");
+    run(network, 0, &format!("{put} claimed --owner alice"));
+    run(network, 0, "tx submit claimed");
+    run(
+        network,
+        0,
+        "owner transfer cold --to bob --namespace deeds --key alice.key --offline --save gift",
+    );
+    run(network, 0, "tx submit gift");
+    assert_eq!(owner(network, "cold"), "bob");
+}
+
+fn import_into_owned(network: &Network) {
+    // The repeated keys are in the same batch of reads as their first record, and in a later one.
+    let rows = String::from_iter((0..200).map(|row| format!("lot{row},first\n")));
+    fs::write(
+        network.path("lots.csv"),
+        format!("id,value\nlot1,zeroth\n{rows}lot0,last\n"),
+    )
+    .unwrap();
+    let import = "tx import lots.csv --key id --value value --namespace deeds --identity";
+    for more in [" --save lots", ""] {
+        assert_eq!(
+            run(network, 0, &format!("{import} alice.key{more}")).json()["applied"],
+            "202"
+        );
+    }
+    let resumed = run(network, 0, &format!("{import} alice.key --save lots --resume")).json();
+    assert_eq!(resumed["already"], "202");
+    assert_eq!(run(network, 0, "get lot0 --namespace deeds").json()["value"], "last");
+    assert_eq!(owner(network, "lot199"), "alice");
+    let theft = run(network, 6, &format!("{import} bob.key")).json();
+    assert_eq!(theft["details"], json!({"not_owner": "202"}));
+    assert_mentions(&theft["reasons"][0], "not the owner");
+
+    // This record fits in a transaction only without its claim.
+    let large = json!({"id": "k".repeat(1000), "value": "v".repeat(260_000)});
+    fs::write(
+        network.path("large.ndjson"),
+        format!("{{\"id\":\"small\",\"value\":\"v\"}}\n{large}\n"),
+    )
+    .unwrap();
+    let import = "tx import large.ndjson --key id --value value";
+    run(network, 0, import);
+    assert_mentions(
+        &error_of(&run(network, 1, &format!("{import} --namespace deeds"))),
+        "line 2",
+    );
+    run(network, 4, "get small --namespace deeds");
+}
+
+fn write_once(network: &Network) {
+    let import = |code, rows: &str| {
+        fs::write(network.path("hashes.csv"), format!("id,value\n{rows}")).unwrap();
+        run(
+            network,
+            code,
+            "tx import hashes.csv --key id --value value --namespace notary",
+        )
+    };
+    assert_eq!(error_of(&import(6, "a,1\nb,2\na,3\n"))["detail"], "already_written");
+    run(network, 4, "get a --namespace notary");
+    let counts = |output: CommandOutput| ["applied", "already", "failed"].map(|name| text(&output.json()[name]));
+    assert_eq!(counts(import(0, "a,1\nb,2\na,1\n")), ["2", "1", "0"]);
+    assert_eq!(counts(import(6, "a,1\nb,changed\nc,3\n")), ["1", "1", "1"]);
+    refused(network, "already_written", "tx put a 1 --namespace notary");
+    refused(network, "read_only", "tx delete a --namespace notary");
+    let assets = refused(network, "malformed", "tx import hashes.csv --key id --namespace cash");
+    assert_mentions(&assets["hint"], "quipu asset");
+}
+
+fn reuse_names(network: &Network) {
+    run(network, 0, "key generate bob-2.key");
+    run(network, 0, "member rotate bob bob-2.key");
+    run(network, 0, "tx put plot barn --namespace deeds --key bob-2.key");
+    run(network, 0, "member revoke bob");
+    run(network, 0, "member add carol bob.key");
+    assert_eq!(
+        run(network, 0, "owner show plot --namespace deeds").json()["in_membership"],
+        false
+    );
+    let eve = text(&run(network, 0, "key generate mallory.key").json()["public"]);
+    fs::write(network.path("members.csv"), format!("name,key\nbob,{eve}\n")).unwrap();
+    for line in ["member add bob eve.key", "member add --file members.csv"] {
+        assert_eq!(run(network, 1, line).error().0, "name_reused");
+    }
+    let added = run(network, 0, "member add bob eve.key --reuse-name").json();
+    assert_mentions(&added["changes"], "reuses the name of the former member 'bob'");
+    run(network, 0, "tx put plot mine --namespace deeds --key eve.key");
+}

@@ -1,0 +1,264 @@
+//! End to end: upgrades and policies that several organisations approve through request files, and chains above the
+//! program's level.
+
+use std::fs::{self, File};
+
+use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_crypto::hash::{Context, Hasher};
+use quipu_crypto::key_file;
+use quipu_ledger::backup::{BackupManifest, FileRecord, MANIFEST_FILE};
+use quipu_ledger::block::{Block, Body, Items};
+use quipu_ledger::export::{ExportReader, ExportWriter};
+use quipu_ledger::governance::{Approved, Level, Upgrade};
+use quipu_ledger::membership::SignedRequest;
+use quipu_ledger::rules::{self, ChainTip};
+use quipu_ledger::store::{LogChange, Store};
+use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use serde_json::{Value, json};
+
+use crate::organisations::Network;
+use crate::policies::{assert_mentions, error_of};
+use crate::run::{self, CommandOutput, text};
+
+const BOTH: &str = "--administrator acme.key --administrator bank.key";
+
+/// Runs a command whose arguments are separated by spaces.
+#[track_caller]
+fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
+    network.quipu(&Vec::from_iter(line.split(' '))).expect(code)
+}
+
+/// Runs `request show` without a network.
+fn show_offline(network: &Network, file: &str) -> Value {
+    run::quipu_json(network.dir.path(), &["request", "show", file])
+        .expect(0)
+        .json()
+}
+
+/// Writes an edited copy of a request file.
+fn edit(network: &Network, from: &str, to: &str, edit: impl FnOnce(&mut RequestBundle)) {
+    let mut file = RequestFile::read_bundle(&network.path(from)).unwrap();
+    edit(&mut file.signed);
+    file.create_bundle(&network.path(to), &[]).unwrap();
+}
+
+/// The chain's level and each node's.
+fn levels(network: &Network) -> Value {
+    let status = run(network, 0, "network status").json();
+    let nodes = status["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|node| node["level"].clone());
+    json!([status["level"], Value::from_iter(nodes)])
+}
+
+#[test]
+fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
+    let mut network = Network::found(&["acme", "bank"]);
+    network.until(&["tx", "put", "first", "value"]);
+    let add = "namespace add deeds --policy owned --writers everyone";
+    run(&network, 0, &format!("{add} {BOTH} --sign stale"));
+
+    // A learner that is not running holds the upgrade back.
+    network.init("dune");
+    network.change(&["node", "add", "dune/node.pub.toml"]);
+    let (code, message) = run(&network, 6, &format!("network upgrade {BOTH} --timeout 3s")).error();
+    assert!(
+        code == "nodes_not_ready" && message.contains("dune does not respond"),
+        "{message}"
+    );
+    assert_eq!(levels(&network), json!(["0", ["1", "1", null]]));
+    network.change(&["node", "remove", "dune"]);
+    assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
+
+    run(&network, 0, &format!("{add} --administrator acme.key --sign deeds"));
+    assert!(RequestFile::<SignedRequest>::read(&network.path("deeds")).is_err());
+    let expected = json!([
+        "upgrades the chain to protocol level 1",
+        "gives namespace deeds the policy owned, for ever (governance request 0)",
+        "adds namespace deeds for everyone",
+    ]);
+    assert_eq!(show_offline(&network, "deeds")["changes"], expected);
+    assert_eq!(
+        error_of(&run(&network, 6, "request send deeds"))["detail"],
+        "not_approved"
+    );
+    let signed = run(&network, 0, "request sign deeds --administrator bank.key").json();
+    assert_eq!(signed["approvals"], json!(["acme", "bank"]));
+
+    // A fault in the last request stops the first.
+    edit(&network, "deeds", "short", |bundle| {
+        drop(bundle.change.as_mut().unwrap().approvals.pop())
+    });
+    assert_eq!(show_offline(&network, "short")["approvals"], json!(["acme"]));
+    run(&network, 6, "request send short");
+    edit(&network, "deeds", "altered", |bundle| {
+        bundle.change.as_mut().unwrap().request.membership.namespaces[0]
+            .writers
+            .clear();
+    });
+    assert_mentions(&show_offline(&network, "altered")["warnings"], "is not valid");
+    run(&network, 6, "request send altered");
+    assert_eq!(
+        run(&network, 6, "request send deeds --key bank.key").error().0,
+        "unknown_member"
+    );
+    assert_eq!(levels(&network), json!(["0", ["1", "1"]]));
+
+    // These leave what an interruption after the first and after the second step would.
+    run(&network, 0, &format!("network upgrade {BOTH} --sign upgrade"));
+    run(&network, 0, "request send upgrade");
+    run(&network, 0, "request send upgrade");
+    assert_eq!(levels(&network), json!(["1", ["1", "1"]]));
+    run(
+        &network,
+        0,
+        &format!("namespace add late --policy assets --writers everyone {BOTH} --sign late"),
+    );
+    edit(&network, "deeds", "partial", |bundle| bundle.change = None);
+    run(&network, 0, "request send partial");
+    assert_eq!(
+        error_of(&run(&network, 6, "request send late"))["detail"],
+        "wrong_sequence"
+    );
+    let height = run(&network, 0, "request send deeds").json()["height"].take();
+    run(&network, 0, "tx put plot house --namespace deeds");
+
+    reuse_the_names_of_an_organisation(&network);
+    assert_eq!(run(&network, 0, "request send deeds").json()["height"], height);
+    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "1");
+}
+
+fn reuse_the_names_of_an_organisation(network: &Network) {
+    for key in ["city.key", "carl.key"] {
+        run(network, 0, &format!("key generate {key}"));
+    }
+    run(
+        network,
+        0,
+        "genesis organisation city --administrator city.key --member carl=carl.key --out city.toml",
+    );
+    let add = format!("organisation add city.toml {BOTH}");
+    run(network, 0, &format!("{add} --sign plain"));
+    RequestFile::<SignedRequest>::read(&network.path("plain")).unwrap();
+    run(network, 0, "request send plain");
+    run(network, 0, &format!("organisation remove city {BOTH}"));
+    assert_eq!(run(network, 1, &add).error().0, "name_reused");
+    run(network, 0, &format!("{add} --reuse-name --sign reuse"));
+    for former in ["former member 'carl'", "former organisation 'city'"] {
+        assert_mentions(&show_offline(network, "reuse")["changes"], former);
+    }
+    // An earlier release writes the same request without the names.
+    edit(network, "reuse", "silent", |bundle| bundle.reused_names.clear());
+    assert_mentions(
+        &run(network, 0, "request show silent").json()["changes"],
+        "former member 'carl'",
+    );
+    assert_eq!(run(network, 1, "request send silent").error().0, "name_reused");
+    run(network, 0, "request send reuse");
+    run(network, 0, "request send silent --reuse-name");
+
+    let system = run(
+        network,
+        2,
+        "genesis new --name x --namespace quipu.system=everyone --out x.toml acme.toml",
+    );
+    assert_mentions(&error_of(&system), "never be upgraded");
+    let genesis = fs::read_to_string(network.path("genesis.toml")).unwrap();
+    fs::write(
+        network.path("x.toml"),
+        genesis.replace("\"default\"", "\"quipu.system\""),
+    )
+    .unwrap();
+    assert_mentions(
+        &error_of(&run(network, 1, "genesis sign x.toml --key acme.key")),
+        "never be upgraded",
+    );
+}
+
+/// The block after `blocks`, with an approved upgrade to a level that does not exist yet.
+fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
+    let key = |file: &str| key_file::read(&network.path(file), None).unwrap();
+    let genesis = ChainTip::genesis(&blocks[0]).unwrap();
+    let tip = blocks[1..]
+        .iter()
+        .fold(genesis, |tip, block| tip.extend(block).unwrap());
+    let (last, sender) = (tip.header(), key("client.key"));
+    let request = Upgrade {
+        network: last.network,
+        level: Level(Level::HIGHEST.0 + 1),
+        expires_at: last.time.plus(60_000),
+    };
+    let approvals = vec![("development".to_owned(), key("administrator.key").sign(&request.hash()))];
+    let body = TransactionBody {
+        version: TRANSACTION_VERSION,
+        network: last.network,
+        sender: sender.public(),
+        nonce: Default::default(),
+        expires_at: request.expires_at,
+        operations: vec![Approved { request, approvals }.to_put()],
+        memo: Vec::new(),
+    };
+    let body = Body {
+        items: Items::Transactions(vec![SignedTransaction::sign(body, &sender).unwrap()]),
+        certificate: None,
+    };
+    let header = tip.next(last.term, last.time, last.proposer, last.executed, &body);
+    rules::seal(header, body, &key("node1/node.key")).unwrap()
+}
+
+#[test]
+fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
+    let network = run::network::Network::up(1);
+    let run = |code, line: &str| network.quipu(&Vec::from_iter(line.split(' '))).expect(code);
+    network.down();
+    run(0, "export node1 --out chain");
+    let imported = run(0, "import chain --genesis genesis.toml --dir backup").json();
+    assert_eq!(text(&imported["protocol_level"]), "0");
+    let export = ExportReader::begin(File::open(network.path("chain")).unwrap()).unwrap();
+    let blocks = Vec::from_iter(export.map(|block| block.unwrap().open().unwrap()));
+    let upgrade = later_upgrade(&network, &blocks);
+
+    let mut export = ExportWriter::begin(File::create(network.path("later")).unwrap()).unwrap();
+    for block in blocks.iter().chain([&upgrade]) {
+        export.put(block, None).unwrap();
+    }
+    export.end().unwrap();
+    for data in ["node1/data", "backup/data"] {
+        let store = Store::open(&network.path(data)).unwrap();
+        store.write_log(&[LogChange::Append(upgrade.clone())], true).unwrap();
+    }
+    let mut manifest = BackupManifest::read(&network.path("backup")).unwrap();
+    manifest.files.clear();
+    for file in fs::read_dir(network.path("backup/data")).unwrap().map(Result::unwrap) {
+        let bytes = fs::read(file.path()).unwrap();
+        let hash = Hasher::new(Context::BackupFile).update(&bytes).finish();
+        let length = u64::try_from(bytes.len()).unwrap();
+        manifest
+            .files
+            .insert(file.file_name().into_string().unwrap(), FileRecord { length, hash });
+    }
+    fs::write(network.path("backup").join(MANIFEST_FILE), manifest.encode()).unwrap();
+
+    for line in [
+        "verify later --genesis genesis.toml",
+        "verify node1 --genesis genesis.toml",
+        "import later --genesis genesis.toml --dir copy",
+        "export node1 --out again",
+        "backup verify backup --genesis genesis.toml",
+        "backup restore backup spare --genesis genesis.toml --address 127.0.0.1:1",
+        "doctor node1",
+    ] {
+        let (code, message) = run(7, line).error();
+        assert!(
+            code == "upgrade_needed" && message.contains("protocol level"),
+            "{line}: {message}"
+        );
+    }
+    assert!(
+        ["copy", "again", "spare"]
+            .iter()
+            .all(|name| !network.path(name).exists())
+    );
+}
