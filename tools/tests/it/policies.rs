@@ -92,11 +92,8 @@ fn refuse_before_the_upgrade(network: &Network) {
     assert_mentions(&refused(network, "namespace_in_use", &add("old")), "holds keys");
     run(network, 1, &add("default"));
     run(network, 2, "namespace add deeds --policy owned --writers member:nobody");
-    refused(
-        network,
-        "request_expired",
-        &format!("{} --expires-in 1ms", add("deeds")),
-    );
+    run(network, 0, &format!("{} --expires-in 1ms --sign expired", add("deeds")));
+    refused(network, "request_expired", "request send expired");
     let no_member = run(network, 6, &format!("{} --key administrator.key", add("deeds")));
     assert_mentions(&error_of(&no_member)["hint"], "any member");
     let system = run(network, 1, "namespace add quipu.system --writers everyone");
@@ -255,7 +252,7 @@ fn import_into_owned(network: &Network) {
     let import = "tx import large.ndjson --key id --value value";
     run(network, 0, import);
     assert_mentions(
-        &error_of(&run(network, 1, &format!("{import} --namespace deeds"))),
+        &error_of(&run(network, 2, &format!("{import} --namespace deeds"))),
         "line 2",
     );
     run(network, 4, "get small --namespace deeds");
