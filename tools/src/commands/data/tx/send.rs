@@ -126,8 +126,8 @@ impl SendArgs {
             })
         };
         let mut executed = attempt().await?;
-        // Another transaction claimed a key after its owner was read. This one failed for good, so a new one is safe.
-        if executed.has_lost_claim() {
+        // The transaction has failed for good, so a new one is safe.
+        if claims.is_some() && executed.has_wrong_claims() {
             self.remove_saved()?;
             executed = attempt().await?;
         }
@@ -285,8 +285,12 @@ impl Executed {
         usize::try_from(describe::failed_operation(self.status.outcome)?).ok()
     }
 
-    fn has_lost_claim(&self) -> bool {
-        matches!(self.status.outcome, Outcome::Failed(Reason::RequirementFailed { .. }))
-            && self.failed_index().is_some_and(|index| index < self.claimed.added)
+    /// Whether another transaction claimed a key after its owner was read, or a put lacked its claim because the owner
+    /// could not be read in time.
+    fn has_wrong_claims(&self) -> bool {
+        let Some(index) = self.failed_index() else { return false };
+        let is_put = matches!(self.claimed.operations.get(index), Some(Operation::Put { .. }));
+        let is_unmet = matches!(self.status.outcome, Outcome::Failed(Reason::RequirementFailed { .. }));
+        is_unmet && index < self.claimed.added || is_put && self.detail == Some(Detail::NoOwner)
     }
 }
