@@ -89,7 +89,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
 
     // A fault in the last request stops the first.
     edit(&network, "deeds", "short", |bundle| {
-        drop(bundle.change.as_mut().unwrap().approvals.pop())
+        bundle.change.as_mut().unwrap().approvals.pop();
     });
     assert_eq!(show_offline(&network, "short")["approvals"], json!(["acme"]));
     run(&network, 6, "request send short");

@@ -246,8 +246,8 @@ mod tests {
         #[test]
         fn a_changed_file_is_refused_or_read_as_it_is_written(from_end in 2_usize..600, digits in "[0-9a-f]{0,6}") {
             let mut text = file().bundle_text(&[]);
-            let start = text.len() - from_end;
-            text.replace_range(start..(start + 2), &digits);
+            let start = text.len().saturating_sub(from_end);
+            text.replace_range(start..start.saturating_add(2), &digits);
             if let Ok(read) = RequestFile::parse_bundle(&text) {
                 let written = read.bundle_text(&[]);
                 prop_assert_eq!(written.trim_end(), text.trim_end());
