@@ -30,8 +30,8 @@ pub(crate) enum OwnerCommand {
     Show(Show),
     /// Hand a key over to another member or an organisation.
     ///
-    /// Only the key's owner can do this, and the new owner does not have to agree. Sends one transaction and waits until
-    /// it is executed. Exits with code 6 if the ledger refuses it.
+    /// Only the key's owner can do this, and the new owner does not have to agree. Sends one transaction and waits
+    /// until it is executed. Exits with code 6 if the ledger refuses it.
     Transfer(Transfer),
 }
 

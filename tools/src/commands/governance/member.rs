@@ -38,7 +38,8 @@ pub(crate) enum MemberCommand {
     SetRoles(SetRoles),
     /// Revoke members, so that they can no longer send transactions.
     ///
-    /// Their earlier transactions and data stay in the ledger, and what they own stays under their name. Needs the administrators' approval.
+    /// Their earlier transactions and data stay in the ledger, and what they own stays under their name. Needs the
+    /// administrators' approval.
     Revoke(Revoke),
     /// Replace the key of a member.
     ///

@@ -36,8 +36,8 @@ pub(crate) enum NamespaceCommand {
     /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
     ///
     /// With --policy, the ledger also enforces rules on every write. This first upgrades the chain's protocol level if
-    /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted command
-    /// can be repeated.
+    /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted
+    /// command can be repeated.
     Add(Add),
     /// Replace the write permissions of a namespace.
     ///

@@ -2,8 +2,8 @@
 //! the request to the leader and wait for it to take effect.
 //!
 //! Every signed change is also shown as text. A request is resent until its outcome is known, and takes effect at most
-//! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid. An upgrade and a policy take
-//! the same path, bundled with the change that needs them.
+//! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid. An upgrade and a policy
+//! take the same path, bundled with the change that needs them.
 
 mod bundle;
 mod diff;

@@ -257,7 +257,8 @@ impl SendArgs {
 }
 
 impl Executed {
-    /// Prints the outcome. Fails with exit code 6 if the transaction failed, and with code 5 if its certificate is late.
+    /// Prints the outcome. Fails with exit code 6 if the transaction failed, and with code 5 if its certificate is
+    /// late.
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
         let (status, Claimed { operations, added }) = (&self.status, &self.claimed);
         let mut json = with_detail(status_json(status), self.detail);

@@ -151,7 +151,8 @@ fn require_member(session: &Session, membership: &Membership) -> Result<(), CliE
         return Ok(());
     }
     let text = format!(
-        "an upgrade or a policy travels in a transaction, which only a member can send; {key} is no member's key"
+        "an upgrade or a policy travels in a transaction, which only a member can send; {key} is not the key \
+         of a member"
     );
     Err(CliError::new(ExitKind::Rejected, Rejection::UnknownMember.code(), text)
         .hint("nothing was changed; pass the key file of any member with --key or QUIPU_KEY; it needs no write permission"))

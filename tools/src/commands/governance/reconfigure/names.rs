@@ -44,13 +44,14 @@ pub(super) fn reuse_text(owner: &Owner) -> String {
         Owner::Organisation(_) => "organisation",
     };
     format!(
-        "reuses the name of the former {kind} '{}': its new holder gets every key and account that the former one owned",
+        "reuses the name of the former {kind} '{}': its new holder gets every key and account that the former one \
+         owned",
         owner.name()
     )
 }
 
-/// Returns the names that the change from `before` to `after` gives to a new holder, if the chain has a policy. Fails if
-/// the change lists the companion of a namespace with a policy.
+/// Returns the names that the change from `before` to `after` gives to a new holder, if the chain has a policy. Fails
+/// if the change lists the companion of a namespace with a policy.
 pub(crate) async fn check_names(
     client: &Client,
     before: &FetchedMembership,
