@@ -83,8 +83,9 @@ const LAYERS: &[Layers] = &[
             "evidence proof",
             "journal receipt",
             "execute export",
+            "asset",
             "governance",
-            "asset rules",
+            "rules",
             "policy",
             // These types contain one another.
             "block+certificate+membership+quorum+recovery+voter_set range",
