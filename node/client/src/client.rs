@@ -1,7 +1,7 @@
 //! Asynchronous client for a Quipu network.
 //!
 //! A [`Client`] holds at most one QUIC connection to each node and multiplexes any number of requests on it. It runs on
-//! Tokio. It does not build or sign transactions: the caller passes a [`SignedTransaction`].
+//! Tokio. The caller passes it a [`SignedTransaction`], or lets a [`Writer`] sign.
 //!
 //! # Retries and timeouts
 //!
@@ -37,6 +37,7 @@ mod retry;
 mod router;
 mod seed_node;
 mod throttle;
+mod writer;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,7 +52,7 @@ use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::assets::{Assets, Found};
+pub use self::assets::{Asset, Assets, Found};
 use self::dial::Dialler;
 pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
@@ -59,6 +60,7 @@ use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
 pub use self::seed_node::SeedNode;
+pub use self::writer::{Applied, WriteError, Writer};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::TlsIdentity;

@@ -9,10 +9,11 @@
 //! | Task | Use |
 //! | --- | --- |
 //! | Connect | [`Client::for_network`], with a [`KnownNetwork`] and [`ClientSettings`] |
-//! | Sign and submit | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
+//! | Sign and submit in one call | [`Client::writer`], [`Writer::apply`] |
+//! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
 //! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
-//! | Pay | [`ledger::asset::Instruction::to_put`], [`ledger::asset::guards`] |
+//! | Pay | [`Assets::asset`], [`Writer::instruct`] |
 //! | Read assets, balances and statements | [`Client::assets`] |
 //! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
 //! | Learn why a policy refused a transaction | [`Client::detail`] |
@@ -89,7 +90,7 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Assets, Client, ClientError, ClientSettings, Endpoint, Found, KnownNetwork, Listing, ReadError, ReadOptions,
-    SeedNode,
+    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, Found, KnownNetwork, Listing, ReadError,
+    ReadOptions, SeedNode, WriteError, Writer,
 };
 pub use self::file_hash::file_hash;

@@ -42,6 +42,9 @@ if "__path__" in globals():  # installed as quipu/__init__.py
 else:
     import verify
 
+    # In a clone, this makes `quipu.assets` and `quipu.policies` importable. A copy of this file works without them.
+    __path__ = [os.path.join(os.path.dirname(os.path.abspath(__file__)), "src", "quipu")]
+
 Error = verify.Error  # the base class of all exceptions below
 Wrong = verify.Wrong  # what `verify_receipt` and `verify_proof` raise: the text says why
 
@@ -86,7 +89,9 @@ class Failed(Error):
     """A transaction stands in the chain and had no effect. `result` says where, and its `reason`.
 
     `failed_operation` is the index of the operation that failed, and `operation` is that operation. Both are None if
-    the transaction failed as a whole, or if the node is too old to report the index."""
+    the transaction failed as a whole, or if the node is too old to report the index.
+
+    If a policy refused it, `detail` is the stable code of the cause and `detail_message` explains it; else None."""
 
     def __init__(self, result, operations=()):
         self.result = result
@@ -94,7 +99,12 @@ class Failed(Error):
         self.failed_operation = int(index) if re.fullmatch("[0-9]{1,4}", index) else None
         self.operation = dict(enumerate(operations)).get(self.failed_operation)
         where = "" if self.operation is None else f" at operation {index} ({_describe(self.operation)})"
-        super().__init__(f"transaction {result['id']} had no effect: {result['reason']}{where}")
+        self.detail, self.detail_message = result.get("detail"), result.get("detail_message")
+        for instruction in result.get("instructions", ()):
+            if instruction["operation"] == index:
+                where = f" at operation {index}, {instruction['text']}"
+        why = f": {self.detail_message}" if self.detail_message else ""
+        super().__init__(f"transaction {result['id']} had no effect: {result['reason']}{where}{why}")
 
 
 class NotSent(Error):
@@ -671,12 +681,13 @@ class Client:
         """Each value that the key has had, the oldest first."""
         return self.history_pages(f"/v1/history/{in_url(checked_namespace(namespace))}/{in_url(key)}")
 
-    def watch(self, since=None, namespace=None, member=None):
+    def watch(self, since=None, namespace=None, member=None, *, asset=None, account=None):
         """Yields what happens, without end: `("transaction", {...})` for those of the namespace or member, and after
         those of a block `("block", {...})`. Begins with the block of height `since`, or with the next one. Where the
-        connection ends, it goes on with another, without loss or duplicate."""
+        connection ends, it goes on with another, without loss or duplicate. In an assets namespace, `asset` and
+        `account` select the transactions with an instruction on them."""
         since = _checked_height(since, "since")
-        for name, value in [("namespace", namespace), ("member", member)]:
+        for name, value in [("namespace", namespace), ("member", member), ("asset", asset), ("account", account)]:
             if not isinstance(value, str | bytes | None):
                 raise _wrong_type(name, "str", value)
         last = None
@@ -686,6 +697,7 @@ class Client:
             node = self.nodes[0]
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last} if last else {})
             query = {"from": None if last else since, "namespace": namespace, "member": member}
+            query |= {"asset": asset, "account": account}
             try:
                 with self.open("/v1/events", query, None, headers, self.timeout + KEEP_ALIVE) as stream:
                     for fields in read_events(stream):

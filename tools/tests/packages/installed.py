@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, assert_type
 
 import quipu
-from quipu import responses
+from quipu import assets, policies, responses
 
 
 def misuse(client: quipu.Client) -> None:
@@ -18,10 +18,12 @@ def misuse(client: quipu.Client) -> None:
     client.get("key")["value"]  # type: ignore[index]
     next(client.history("key"))["author"]  # type: ignore[typeddict-item]
     client.submit_many([])[0]["height"]  # type: ignore[index]
+    assets.Asset(client, "cash", "EUR").transfer(12.5, payee="bob", id="1")  # type: ignore[arg-type]
 
 
 def expect_fields(response: Mapping[str, object] | None, declared: Any) -> None:
-    missing = declared.__annotations__.keys() - (response or {}).keys()
+    policy_fields = {"detail", "detail_message", "instructions"}  # a plain put has none
+    missing = declared.__annotations__.keys() - (response or {}).keys() - policy_fields
     assert not missing, f"{declared.__name__} declares {missing}, but the node sent {response}"
 
 
@@ -44,6 +46,8 @@ for event in client.watch(since=result["height"]):
         expect_fields(assert_type(event[1], responses.BlockSummary), responses.BlockSummary)
         break
     assert_type(event[1], responses.TransactionRecord)
+assert policies.read_governance(client) == (0, {})
+assert assets.parse_amount("12.5", 2) == 1250
 network = client.network()
 expect_fields(result, responses.Result)
 expect_fields(client.transaction(result["id"]), responses.TransactionRecord)

@@ -1,10 +1,12 @@
 /** Is compiled against the installed TypeScript package. tsc fails if an expected error does not occur. */
 
-import { type Client, type Event, type OperationRecord, put } from "quipu-client";
+import { Asset, type Client, type Event, type OperationRecord, put } from "quipu-client";
 
 export async function useTypes(client: Client): Promise<void> {
   // @ts-expect-error: a value is a string or bytes
   put("key", 100);
+  // @ts-expect-error: an amount is not a number
+  await new Asset(client, "cash", "EUR").transfer(12.5, { payee: "bob", id: "1" });
   for await (const event of client.watch()) {
     // Programs written for untyped events still compile.
     const untyped: Event = event;

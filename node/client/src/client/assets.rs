@@ -1,14 +1,13 @@
-//! Reads of assets, accounts, holds and statements. Instructions are ordinary operations: see
-//! [`Instruction::to_put`] and [`asset::guards`].
+//! Reads of assets, accounts, holds and statements, and what an instruction needs to know about its asset.
 
 use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{
-    self, Account, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, Posting, RecordKey,
+    self, Account, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, Posting, RecordKey,
 };
 use quipu_ledger::codec;
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::policy::{Name, Policy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,6 +22,63 @@ pub struct Assets {
     namespace: Namespace,
     balances: Namespace,
     timeout: Duration,
+}
+
+/// An asset with the definition that its instructions rely on. See [`Writer::instruct`](crate::Writer::instruct).
+///
+/// Convert amounts with the decimal places of [`Self::definition`]. The guards make a transaction fail if the chain has
+/// another definition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Asset {
+    namespace: Namespace,
+    name: Name,
+    definition: AssetDefinition,
+    guards: [Operation; 2],
+}
+
+impl Asset {
+    /// Describes an asset that is about to be defined, or whose definition is known. [`Assets::asset`] reads one from
+    /// the chain. `None` if `namespace` is too long to have a policy.
+    #[must_use]
+    pub fn new(namespace: Namespace, name: Name, definition: AssetDefinition) -> Option<Self> {
+        Some(Self {
+            guards: asset::guards(&namespace, &name, &definition)?,
+            namespace,
+            name,
+            definition,
+        })
+    }
+
+    /// The namespace that holds the instructions.
+    #[must_use]
+    pub const fn namespace(&self) -> &Namespace {
+        &self.namespace
+    }
+
+    /// The asset's name.
+    #[must_use]
+    pub const fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// The issuer, the decimal places and the cap.
+    #[must_use]
+    pub const fn definition(&self) -> &AssetDefinition {
+        &self.definition
+    }
+
+    /// An instruction on this asset. [`Instruction::to_put`] turns it into an operation.
+    #[must_use]
+    pub fn instruction(&self, action: AssetAction) -> Instruction {
+        let asset = self.name.clone();
+        Instruction { asset, action }
+    }
+
+    /// The operations that go once into a transaction, after all its instructions on this asset.
+    #[must_use]
+    pub const fn guards(&self) -> &[Operation] {
+        &self.guards
+    }
 }
 
 /// A record as it was after the block at `height`.
@@ -73,6 +129,12 @@ impl Assets {
     pub async fn definition(&self, asset: &Name) -> Result<Option<AssetDefinition>, ReadError> {
         let key = RecordKey::Asset(asset.clone());
         Ok(self.read(&self.balances, &key, None).await?.map(|found| found.value))
+    }
+
+    /// Reads an asset, to give instructions on it. `None` if it is not defined.
+    pub async fn asset(&self, name: &Name) -> Result<Option<Asset>, ReadError> {
+        let definition = self.definition(name).await?;
+        Ok(definition.and_then(|definition| Asset::new(self.namespace.clone(), name.clone(), definition)))
     }
 
     /// Reads an account's balance, now or after the block `at`. `None` if the account is not open.

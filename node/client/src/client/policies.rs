@@ -1,9 +1,11 @@
-//! Reads of protocol levels, policies, owners, and the precise causes of refusals.
+//! Reads of protocol levels, policies, owners and their names, and the precise causes of refusals.
 
 use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::block::Block;
 use quipu_ledger::governance::{policy_key, system_namespace};
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
@@ -64,6 +66,21 @@ impl Client {
             Ok(governance) => Ok(governance.policy(namespace)),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the current membership, which [`Owner::parse`] needs. The read is linearizable.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn membership(&self, timeout: Duration) -> Result<Membership, ReadError> {
+        match self.call(RequestBody::Membership, timeout).await? {
+            ResponseBody::Block { block: Some(bytes), .. } => {
+                let block = Block::decode(&bytes).map_err(|_| ReadError::Mismatch)?;
+                block.membership().cloned().ok_or(ReadError::Mismatch)
+            }
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            _ => Err(ReadError::Mismatch),
         }
     }
 

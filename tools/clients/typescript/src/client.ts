@@ -37,6 +37,9 @@ export class Failed extends Error {
   /** The index of the operation that failed. Null if the transaction failed as a whole, or the node is too old. */
   readonly failedOperation: number | null;
   readonly operation: Operation | null;
+  /** If a policy refused the transaction, the stable code of the cause and its explanation. Otherwise null. */
+  readonly detail: string | null;
+  readonly detailMessage: string | null;
   constructor(
     readonly result: Result,
     operations: Operation[] = [],
@@ -44,7 +47,11 @@ export class Failed extends Error {
     const index = /^\d{1,4}$/.test(String(result.failed_operation)) ? Number(result.failed_operation) : null;
     const operation = operations[index ?? -1] ?? null;
     const where = operation === null ? "" : ` at operation ${index} (${describe(operation)})`;
-    super(`transaction ${result.id} had no effect: ${result.reason}${where}`);
+    const instruction = result.instructions?.find((found) => found.operation === String(index));
+    const what = instruction ? ` at operation ${index}, ${instruction.text}` : where;
+    const why = result.detail_message ? `: ${result.detail_message}` : "";
+    super(`transaction ${result.id} had no effect: ${result.reason}${what}${why}`);
+    [this.detail, this.detailMessage] = [result.detail ?? null, result.detail_message ?? null];
     [this.failedOperation, this.operation] = [index, operation];
   }
 }
@@ -144,6 +151,21 @@ export class Client {
     this.#key = key;
     this.#network = network;
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
+  }
+
+  /** The public key that transactions are signed with, in hex. */
+  get publicKey(): string | undefined {
+    return this.#key && toHex((this.#sender ??= ed25519.getPublicKey(this.#key)));
+  }
+
+  /** Reads any route of the HTTP API, with the client's retries. */
+  ask<T>(path: string, query: Query = {}): Promise<T> {
+    return this.#json(path, query);
+  }
+
+  /** Like `ask`, but resolves to null for `not_found`. */
+  find<T>(path: string, query: Query = {}): Promise<T | null> {
+    return this.#find(path, query);
   }
 
   /** Who takes part: organisations, nodes, members, namespaces. */
@@ -317,8 +339,11 @@ export class Client {
   /**
    * What happens, without end: transactions of the namespace or member, and every block. Begins with the block of
    * height `from`, or with the next one. Where the connection ends, it goes on with another, without loss or duplicate.
+   * In an assets namespace, `asset` and `account` select the transactions with an instruction on them.
    */
-  async *watch(filter: { from?: string; namespace?: string; member?: string } = {}): AsyncGenerator<ChainEvent> {
+  async *watch(
+    filter: { from?: string; namespace?: string; member?: string; asset?: string; account?: string } = {},
+  ): AsyncGenerator<ChainEvent> {
     const untrusted = new Set<string>();
     const lacking = new Set<string>();
     const timeoutMs = this.#timeoutMs + KEEP_ALIVE_MS;

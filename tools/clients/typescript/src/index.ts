@@ -1,7 +1,18 @@
 /** A client of Quipu networks: keys, signed transactions, reads, events, and proofs that are verified offline. */
 
+export { type Amount, formatAmount, parseAmount } from "./amounts.js";
+export {
+  type AssetOperations,
+  type DefineOptions,
+  type HoldOptions,
+  type PaymentOptions,
+  type SettleOptions,
+  UnknownRecord,
+} from "./asset-operations.js";
+export { Asset, type ProvenBalance, listAssets } from "./assets.js";
 export * from "./client.js";
 export { Wrong, fromHex, toHex } from "./encoding.js";
+export { type ProvenPayments, combine, instructionsIn, verifyPayments } from "./instructions.js";
 export * from "./keys.js";
 export {
   type MembershipBlock,
@@ -13,6 +24,7 @@ export {
   signTransaction,
 } from "./ledger.js";
 export { NotSent } from "./pipeline.js";
+export { type Governance, OwnedKeys, type OwnedOperations, readGovernance } from "./policies.js";
 export {
   type ProofOptions,
   type ProvenScan,
@@ -22,3 +34,4 @@ export {
   verifyScanProof,
 } from "./proof.js";
 export { type Proven, type Trusted, verifyReceipt } from "./receipt.js";
+export { type SubmitOptions, submitInstructions } from "./submit.js";

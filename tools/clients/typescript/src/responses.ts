@@ -61,6 +61,107 @@ export interface Result {
   position: string;
   block: string;
   certified: boolean;
+  /** If a policy refused the transaction, the stable code of the cause. */
+  detail?: string;
+  detail_message?: string;
+  /** A failed transaction has them too. */
+  instructions?: Instruction[];
+}
+
+export type Policy = "write-once" | "owned" | "assets";
+
+/** What a put asks of an asset. A field that does not apply to its `kind` is null. */
+export interface Instruction {
+  operation: string;
+  namespace: string;
+  owner: string;
+  id: string;
+  kind: "define" | "open" | "transfer" | "hold" | "post" | "void";
+  asset: string;
+  /** The account that is opened, or the issuer's in a `define`. */
+  account: string | null;
+  from: string | null;
+  to: string | null;
+  /** Null if the decimal places are unknown. */
+  amount: string | null;
+  /** The amount in the smallest unit. */
+  units: string | null;
+  deadline: string | null;
+  /** The id of the hold that is posted or voided. */
+  hold: string | null;
+  decimals: string | null;
+  issuer: string | null;
+  cap: string | null;
+  /** In words, with control characters escaped. */
+  text: string;
+}
+
+/** An applied instruction. `transaction` and `time` are null if the node has pruned the block. */
+export interface StoredInstruction extends Omit<Instruction, "operation"> {
+  /** Its encoding, in hex. */
+  value: string;
+  version: Version;
+  transaction: string | null;
+  time: string | null;
+}
+
+/** The transaction that applied some instructions. */
+export interface Applied extends Version {
+  /** Null only if `repeated`, and the node has pruned the block. */
+  id: string | null;
+  /** Whether it is an earlier transaction, so that this call changed nothing. */
+  repeated: boolean;
+}
+
+export interface AssetRecord {
+  namespace: string;
+  asset: string;
+  decimals: string;
+  issuer: string;
+  cap: string | null;
+  issued: string;
+  version: Version;
+}
+
+export interface AccountRecord {
+  namespace: string;
+  asset: string;
+  account: string;
+  owner: string;
+  label: string | null;
+  available: string;
+  held: string;
+  version: Version;
+}
+
+/** An open hold. */
+export interface Hold {
+  owner: string;
+  id: string;
+  from: string;
+  to: string;
+  amount: string;
+  deadline: string;
+  version: Version;
+}
+
+/** The effect of an instruction on an account. */
+export interface Posting {
+  time: string;
+  transaction: string;
+  version: Version;
+  owner: string;
+  id: string;
+  kind: "transfer" | "hold" | "post" | "void";
+  counterparty: string;
+  hold: string | null;
+  /** The change of `balance`. */
+  amount: string;
+  held_change: string;
+  available: string;
+  held: string;
+  /** The sum of `available` and `held` after the instruction. */
+  balance: string;
 }
 
 /** An executed transaction. */

@@ -1,4 +1,4 @@
-"""Types of the dictionaries that `quipu.Client` returns.
+"""Types of the dictionaries that `quipu.Client` and `quipu.assets` return.
 
 Numbers are decimal strings, and times are milliseconds since the Unix epoch. Older nodes omit the `NotRequired` fields.
 """
@@ -83,7 +83,113 @@ class Change(TypedDict):
     operation_count: NotRequired[str | None]
 
 
-class Result(TypedDict):
+Policy: TypeAlias = Literal["write-once", "owned", "assets"]
+
+# `from` is a keyword, so a class cannot declare it.
+_Parties = TypedDict("_Parties", {"from": str | None, "to": str | None})
+_HoldParties = TypedDict("_HoldParties", {"from": str, "to": str})
+
+
+class _InstructionFields(_Parties):
+    namespace: str
+    owner: str
+    id: str
+    kind: Literal["define", "open", "transfer", "hold", "post", "void"]
+    asset: str
+    account: str | None  # the account that is opened, or the issuer's in a `define`
+    amount: str | None  # None if the decimal places are unknown
+    units: str | None  # the amount in the smallest unit
+    deadline: str | None
+    hold: str | None  # the id of the hold that is posted or voided
+    decimals: str | None
+    issuer: str | None
+    cap: str | None
+    text: str  # in words, with control characters escaped
+
+
+class Instruction(_InstructionFields):
+    """What a put asks of an asset. It has `from` and `to`, and a field that does not apply to its `kind` is None."""
+
+    operation: str
+
+
+class StoredInstruction(_InstructionFields):
+    """An applied instruction. `transaction` and `time` are None if the node has pruned the block."""
+
+    value: str  # its encoding, in hex
+    version: Version
+    transaction: str | None
+    time: str | None
+
+
+class Applied(TypedDict):
+    """The transaction that applied some instructions."""
+
+    id: str | None  # None only if `repeated`, and the node has pruned the block
+    height: str
+    position: str
+    repeated: bool  # whether it is an earlier transaction, so that this call changed nothing
+
+
+class AssetRecord(TypedDict):
+    namespace: str
+    asset: str
+    decimals: str
+    issuer: str
+    cap: str | None
+    issued: str
+    version: Version
+
+
+class AccountRecord(TypedDict):
+    namespace: str
+    asset: str
+    account: str
+    owner: str
+    label: str | None
+    available: str
+    held: str
+    version: Version
+
+
+class Hold(_HoldParties):
+    """An open hold, with its accounts as `from` and `to`."""
+
+    owner: str
+    id: str
+    amount: str
+    deadline: str
+    version: Version
+
+
+class Posting(TypedDict):
+    """The effect of an instruction on an account. `amount` is the change of `balance`, the sum of `available` and
+    `held` after it."""
+
+    time: str
+    transaction: str
+    version: Version
+    owner: str
+    id: str
+    kind: Literal["transfer", "hold", "post", "void"]
+    counterparty: str
+    hold: str | None
+    amount: str
+    held_change: str
+    available: str
+    held: str
+    balance: str
+
+
+class _PolicyFields(TypedDict, total=False):
+    """Fields of a result that only policies add. A failed transaction has `instructions` too."""
+
+    detail: str
+    detail_message: str
+    instructions: list[Instruction]
+
+
+class Result(_PolicyFields):
     """The outcome of a transaction. With `wait="none"`, a pending one has only `id` and `status`."""
 
     id: str
@@ -159,6 +265,7 @@ class Member(TypedDict):
 class Namespace(TypedDict):
     name: str
     writers: list[str]
+    policy: NotRequired[Policy | None]
 
 
 class Network(TypedDict):
@@ -167,6 +274,7 @@ class Network(TypedDict):
     engine: str
     membership: str
     max_lifetime_ms: NotRequired[str]
+    level: NotRequired[str]
     organisations: list[Organisation]
     nodes: list[Node]
     members: list[Member]

@@ -1,0 +1,230 @@
+//! Signs and submits operations in one call, explains refusals, and recognises a payment that was already made.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::random;
+use quipu_ledger::asset::{AssetAction, InstructionId, instructions_in};
+use quipu_ledger::block::Block;
+use quipu_ledger::operation::{Operation, Version};
+use quipu_ledger::policy::{Detail, Name};
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+
+use crate::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
+use crate::{Asset, Client, ClientError, ReadError};
+
+/// How long a transaction stays valid, unless the network's limit is lower.
+const LIFETIME_MS: u64 = 60_000;
+
+/// A client together with the member's key that signs its transactions.
+#[derive(Clone, Debug)]
+pub struct Writer {
+    client: Client,
+    key: SecretKey,
+    network: NetworkId,
+    timeout: Duration,
+}
+
+/// The transaction that applied the operations, as a node reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// The transaction's id. `None` only if the operations were repeated and the original block has been pruned.
+    pub id: Option<TransactionId>,
+    /// The transaction's height and position.
+    pub version: Version,
+    /// Whether an earlier transaction had applied the same instructions, so that this call changed nothing.
+    pub repeated: bool,
+}
+
+/// Why a [`Writer`] could not report its operations as applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriteError {
+    /// The transaction is in the chain and had no effect.
+    #[error("transaction {id} had no effect: {}", explain(*reason, *detail))]
+    Failed {
+        /// The id of the transaction.
+        id: TransactionId,
+        /// What the chain records.
+        reason: Reason,
+        /// The precise cause, if a policy refused the transaction and a node knows why.
+        detail: Option<Detail>,
+    },
+    /// The transaction may still be executed. Instructions can be sent again under the same ids. For other operations,
+    /// pass this transaction to [`Client::submit`], because a newly signed one could be applied as well.
+    #[error("the outcome is unknown; check `quipu tx show {}`", .0.id())]
+    Unsettled(SignedTransaction),
+    /// The operations exceed a limit of a transaction, or the system has no random numbers. Nothing was sent.
+    #[error("cannot sign the transaction: {0}")]
+    Unsigned(String),
+    /// A node did not admit the transaction.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// A request failed. This call changed nothing, but an earlier one with the same instructions may have.
+    #[error(transparent)]
+    Request(#[from] ReadError),
+}
+
+fn explain(reason: Reason, detail: Option<Detail>) -> String {
+    match detail {
+        Some(Detail::IdUsed) => format!("{} for something else; choose another id", Detail::IdUsed),
+        Some(detail) => detail.to_string(),
+        None => reason.to_string(),
+    }
+}
+
+impl Client {
+    /// Returns a writer that signs with `key` for `network`. `timeout` applies to each request.
+    #[must_use]
+    pub fn writer(&self, key: &SecretKey, network: NetworkId, timeout: Duration) -> Writer {
+        Writer {
+            client: self.clone(),
+            key: key.clone(),
+            network,
+            timeout,
+        }
+    }
+}
+
+impl Writer {
+    /// Submits one instruction with its guards. `id` is among the ids of the acting owner, which for a void is the
+    /// payee's. It is safe to repeat the call after any error: an id pays at most once.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
+        let instruction = asset.instruction(action);
+        let owner = match &instruction.action {
+            AssetAction::Void { to, .. } => Some(&to.owner),
+            _ => instruction.acting_owner(),
+        };
+        let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
+        let owner = owner.clone();
+        let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id });
+        self.apply(&[&[put][..], asset.guards()].concat()).await
+    }
+
+    /// Submits `operations` as one atomic transaction, and waits for its outcome.
+    ///
+    /// If they contain instructions, and one earlier transaction has applied all their puts and deletes, the call
+    /// succeeds with that transaction.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn apply(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
+        let status = self.execute(operations).await?;
+        let Outcome::Failed(reason) = status.outcome else {
+            return Ok(Applied {
+                id: Some(status.id),
+                version: status.version,
+                repeated: false,
+            });
+        };
+        // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
+        if let Reason::RequirementFailed { .. } = reason
+            && let Some(earlier) = self.find_earlier(operations).await?
+        {
+            return Ok(earlier);
+        }
+        let detail = self.client.detail(&status, self.timeout).await.ok().flatten();
+        let id = status.id;
+        Err(WriteError::Failed { id, reason, detail })
+    }
+
+    /// Signs and submits. If a node rejects the expiry, no node has accepted the transaction, so signing again is safe.
+    async fn execute(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut start = u64::try_from(since_epoch.as_millis()).unwrap_or_default();
+        let mut expires_at = start.saturating_add(LIFETIME_MS);
+        // The chain's time can be ahead, and the network's limit can be lower: each needs one correction.
+        for _ in 0..2 {
+            match self.submit(operations, TimeMs(expires_at)).await {
+                Err(WriteError::Rejected(Rejection::Expired { now, .. })) => {
+                    (start, expires_at) = (now.0, now.0.saturating_add(LIFETIME_MS));
+                }
+                Err(WriteError::Rejected(Rejection::ExpiryTooFar { latest, .. })) => {
+                    expires_at = start.midpoint(latest.0);
+                }
+                result => return result,
+            }
+        }
+        self.submit(operations, TimeMs(expires_at)).await
+    }
+
+    async fn submit(&self, operations: &[Operation], expires_at: TimeMs) -> Result<TransactionStatus, WriteError> {
+        let body = TransactionBody {
+            version: TRANSACTION_VERSION,
+            network: self.network,
+            sender: self.key.public(),
+            nonce: random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?,
+            expires_at,
+            operations: operations.to_vec(),
+            memo: Vec::new(),
+        };
+        let signed = SignedTransaction::sign(body, &self.key);
+        let signed = signed.map_err(|error| WriteError::Unsigned(error.to_string()))?;
+        match self.client.submit(&signed, self.timeout).await {
+            Ok(ResponseBody::Executed(status)) => Ok(status),
+            Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
+            Ok(ResponseBody::Unavailable(cause)) => Err(ReadError::from(cause).into()),
+            Ok(_) | Err(ClientError::Unresolved { .. }) => Err(WriteError::Unsettled(signed)),
+            Err(error) => Err(ReadError::from(error).into()),
+        }
+    }
+
+    /// Finds the transaction that stored the instructions among `operations`, if it also made all their other writes.
+    async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
+        let (mut version, mut instructions) = (None, 0_usize);
+        for sent in instructions_in(operations) {
+            let Some(assets) = self.client.assets(&sent.namespace, self.timeout).await? else {
+                continue;
+            };
+            match assets.instruction(&sent.id).await? {
+                Some(stored) if stored.value == sent.instruction => {
+                    if *version.get_or_insert(stored.version) != stored.version {
+                        return Ok(None);
+                    }
+                }
+                _ => return Ok(None),
+            }
+            instructions = instructions.saturating_add(1);
+        }
+        let Some(version) = version else { return Ok(None) };
+        let earlier = self.transaction_at(version).await?;
+        let mut writes = operations
+            .iter()
+            .filter(|operation| !matches!(operation, Operation::Require { .. }));
+        let is_same = match &earlier {
+            Some(earlier) => writes.all(|write| earlier.body().operations.contains(write)),
+            None => writes.count() == instructions,
+        };
+        Ok(is_same.then_some(Applied {
+            id: earlier.as_ref().map(SignedTransaction::id),
+            version,
+            repeated: true,
+        }))
+    }
+
+    /// Reads an executed transaction. `None` if its block has been pruned.
+    async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
+        let height = Some(version.height);
+        match self.client.call(RequestBody::Block { height }, self.timeout).await? {
+            ResponseBody::Block { block: Some(bytes), .. } => {
+                let block = Block::decode(&bytes).map_err(|_| ReadError::Mismatch)?;
+                let position = usize::try_from(version.position).map_err(|_| ReadError::Mismatch)?;
+                let transaction = block.transactions().get(position).ok_or(ReadError::Mismatch)?;
+                Ok(Some(transaction.clone()))
+            }
+            ResponseBody::Block { height: executed, .. } => Err(ReadError::NotExecuted {
+                wanted: version.height,
+                executed,
+            }),
+            ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }) => Ok(None),
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+}

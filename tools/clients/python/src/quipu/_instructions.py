@@ -1,0 +1,184 @@
+"""Asset instructions as operations, their guards, and what a receipt proves about them. Nothing here needs a node.
+
+An instruction has its amount in the smallest unit, and the same bytes could be put into an ordinary namespace. Two
+`require` operations, the guards, therefore state the namespace's policy and the asset's definition.
+"""
+
+import os
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple, TypeAlias
+
+import quipu
+from quipu import verify
+from quipu._amounts import format_amount
+from quipu._owners import Account, account_text, owner_text
+from quipu.responses import Instruction, Operation
+
+Operations: TypeAlias = Operation | Iterable[Operation]
+
+SYSTEM_NAMESPACE = "quipu.system"
+ASSETS_POLICY: bytes = verify.encode(verify.Policy, "assets")
+# Control characters, line separators and bidirectional controls would let a name imitate the text around it.
+_UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+
+
+def asset_key(asset: str) -> bytes:
+    """The key of an asset's definition in the companion namespace."""
+    return bytes(verify.encode(verify.RecordKey, ("asset", asset)))
+
+
+def guards(namespace: str, asset: str, definition: bytes) -> list[Operation]:
+    return [_policy_guard(namespace), quipu.require(asset_key(asset), {"value": definition}, f"{namespace}.balance")]
+
+
+def _policy_guard(namespace: str) -> Operation:
+    return quipu.require(f"policy/{namespace}", {"value": ASSETS_POLICY}, SYSTEM_NAMESPACE)
+
+
+def combine(*parts: Operations) -> list[Operation]:
+    """Joins operations, and lists of them, into one transaction. Each guard comes once, at the end, so that a refusal
+    names the instruction that caused it."""
+    operations: list[Operation] = quipu._flattened(parts)
+    found = [
+        guard
+        for put in decode_puts(operations)
+        if (definition := _guarded_definition(operations, put)) is not None
+        for guard in guards(put.namespace, put.asset, verify.encode(verify.Definition, definition))
+    ]
+    found = list(dict.fromkeys(found))
+    return [operation for operation in operations if operation not in found] + found
+
+
+class InstructionPut(NamedTuple):
+    """A put that decodes as an instruction. `content` has the fields of the action."""
+
+    operation: int
+    namespace: str
+    id: Any
+    asset: str
+    kind: Any
+    content: Any
+
+    def payment(self) -> tuple[Account | None, Account | None, int | None]:
+        """The payer, the payee and the amount, as far as the action has them."""
+        fields = getattr(self.content, "payment", self.content)
+        return getattr(fields, "payer", None), getattr(fields, "payee", None), getattr(fields, "amount", None)
+
+
+def decode_puts(operations: Sequence[Operation]) -> list[InstructionPut]:
+    puts = []
+    for index, (kind, (namespace, key, *rest)) in enumerate(operations):
+        if kind == "put" and (id := _decoded(verify.InstructionId, key)):
+            if instruction := _decoded(verify.Instruction, rest[0]):
+                puts.append(InstructionPut(index, namespace, id, instruction.asset, *instruction.action))
+    return puts
+
+
+def _decoded(kind: Any, data: bytes) -> Any:
+    try:
+        return verify.decode(kind, data)
+    except quipu.Wrong:
+        return None
+
+
+def _guarded_definition(operations: Sequence[Operation], put: InstructionPut) -> Any:
+    """The asset's definition, if the transaction has both guards."""
+    if _policy_guard(put.namespace) not in operations:
+        return None
+    record = f"{put.namespace}.balance", asset_key(put.asset)
+    for kind, (namespace, key, *rest) in operations:
+        if kind == "require" and (namespace, key) == record and rest[0][0] == "value":
+            if definition := _decoded(verify.Definition, rest[0][1]):
+                return definition
+    return None
+
+
+def instructions_in(operations: Sequence[Operation]) -> list[Instruction]:
+    """The puts that decode as instructions. This says what they ask for, not that they took effect.
+
+    Without both guards, `amount`, `decimals` and `issuer` are None: the put may be ordinary data."""
+    return [_describe(put, _guarded_definition(operations, put)) for put in decode_puts(operations)]
+
+
+def _describe(put: InstructionPut, definition: Any) -> Instruction:
+    payer, payee, units = put.payment()
+    is_define = put.kind == "define"
+    account = put.content.issuer if is_define else put.content if put.kind == "open" else None
+    cap = put.content.cap if is_define else None
+    described: Instruction = {
+        "operation": str(put.operation),
+        "namespace": put.namespace,
+        "owner": owner_text(put.id.owner),
+        "id": put.id.id,
+        "kind": put.kind,
+        "asset": put.asset,
+        "account": None if account is None else account_text(account),
+        "from": None if payer is None else account_text(payer),
+        "to": None if payee is None else account_text(payee),
+        "amount": format_amount(units, definition.decimals) if units and definition else None,
+        "units": None if units is None else str(units),
+        "deadline": str(put.content.deadline) if put.kind == "hold" else None,
+        "hold": getattr(put.content, "hold", None),
+        "decimals": str(definition.decimals) if definition else None,
+        "issuer": account_text(definition.issuer) if definition else None,
+        "cap": None if cap is None else format_amount(cap, put.content.decimals),
+        "text": "",
+    }
+    described["text"] = _UNSAFE.sub(lambda found: f"\\u{{{ord(found[0]):x}}}", _words(put, described))
+    return described
+
+
+def _words(put: InstructionPut, fields: Instruction) -> str:
+    amount = fields["amount"] or f"{fields['units']} of the smallest unit of"
+    route = f"{put.asset} from {fields['from']} to {fields['to']}"
+    match put.kind:
+        case "define":
+            cap = f" and a cap of {fields['cap']}" if fields["cap"] else ""
+            action = f"definition of {put.asset} with {put.content.decimals} decimal places{cap}"
+        case "open":
+            action = f"opening of the account {fields['account']} in {put.asset}"
+        case "transfer":
+            action = f"{'issue' if fields['from'] == fields['issuer'] else 'payment'} of {amount} {route}"
+        case "hold":
+            action = f"hold of {amount} {route}, not yet paid"
+        case "post":
+            action = f"payment of {amount} {route} out of the hold {fields['hold']}"
+        case _:
+            action = f"release of the hold {fields['hold']} in {route}, without payment"
+    unguarded = "; the transaction does not show that this namespace enforces assets"
+    basis = f", issuer {fields['issuer']}" if fields["issuer"] else unguarded
+    return f"{action} (id {fields['id']}, namespace {put.namespace}{basis})"
+
+
+class ProvenPayments(NamedTuple):
+    """What a receipt proves about assets. `str()` says it in words, with one line for each instruction."""
+
+    id: str
+    height: int
+    applied: bool
+    payments: list[Instruction]  # the transfers and posts that are proven to have paid
+    instructions: list[Instruction]  # all that the transaction asked for, proven or not
+
+    def __str__(self) -> str:
+        def verdict(instruction: Instruction) -> str:
+            if not self.applied:
+                return "refused, without effect"
+            return "proven" if instruction["issuer"] else "not proven"
+
+        lines = [f"{verdict(instruction)}: {instruction['text']}" for instruction in self.instructions]
+        return "\n".join(lines) or "the transaction has no asset instruction"
+
+
+def verify_payments(
+    receipt: bytes, genesis: str | os.PathLike[str], trust: tuple[int | str, str] | None = None
+) -> ProvenPayments:
+    """Verifies a receipt like `quipu.verify_receipt`, and says what it proves to have been paid.
+
+    Any writer can define an asset, so check the `namespace`, `asset` and `issuer` of a payment, besides `to`."""
+    proven = quipu.verify_receipt(receipt, genesis, trust)
+    applied = proven.outcome[0] == "applied"
+    instructions = instructions_in(proven.transaction.body.operations)
+    effective = [found for found in instructions if applied and found["issuer"]]
+    payments = [found for found in effective if found["kind"] in ("transfer", "post")]
+    return ProvenPayments(proven.transaction.id.hex(), proven.place[0], applied, payments, instructions)

@@ -1,0 +1,98 @@
+"""Owners and accounts, and their text form: `NAME`, `member:NAME` or `organisation:NAME`, then `/LABEL`."""
+
+import time
+from typing import TypeAlias
+
+from quipu import Client, InvalidType, InvalidValue, as_bytes, in_url, public_key
+from quipu.responses import Network
+
+Owner: TypeAlias = tuple[str, str]  # "member" or "organisation", and a name
+Account: TypeAlias = tuple[Owner, str | None]  # with its label
+
+_MEMBERSHIP_MAX_AGE = 5  # seconds
+
+
+def checked_name(name: str, what: str) -> str:
+    """Checks the name of an owner or an asset, a label or an id."""
+    if not isinstance(name, str):
+        raise InvalidType(f"{what} must be str, not {type(name).__name__}")
+    if not 1 <= (length := len(as_bytes(name, what))) <= 64:
+        raise InvalidValue(f"{what} must have 1 to 64 bytes, not {length}")
+    return name
+
+
+def segment(name: str | bytes) -> str:
+    """A segment of a URL's path. Proxies remove `.` and `..`, so the API takes them with a leading `=`."""
+    encoded = in_url(name)
+    return f"={encoded}" if encoded in (".", "..") else encoded
+
+
+def owner_text(owner: Owner) -> str:
+    """Writes an owner without the membership: a member as `NAME`, and an organisation with its prefix."""
+    kind, name = owner
+    return name if kind == "member" and ":" not in name else f"{kind}:{name}"
+
+
+def account_text(account: Account) -> str:
+    owner, label = account
+    return owner_text(owner) if label is None else f"{owner_text(owner)}/{label}"
+
+
+def explicit_text(account: Account) -> str:
+    """Writes an account with its prefix, which every membership reads in the same way."""
+    (kind, name), label = account
+    return f"{kind}:{name}" if label is None else f"{kind}:{name}/{label}"
+
+
+class Directory:
+    """Resolves names by the network's membership, which it caches for a few seconds."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._cached: tuple[float, Network] | None = None
+
+    def signer(self) -> tuple[Owner, Owner]:
+        """The member whose key the client signs with, and its organisation."""
+        if self._client.key is None:
+            raise InvalidValue("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
+        key = public_key(self._client.key)
+        for is_fresh in (False, True):
+            for member in self._network(is_fresh)["members"]:
+                if member["key"] == key:
+                    return ("member", member["name"]), ("organisation", member["organisation"])
+        raise InvalidValue(f"the client's key {key} is not a member's; add it with: quipu member add")
+
+    def owner(self, text: str) -> Owner:
+        """A bare name is an organisation if there is such an organisation and no such member. Otherwise it is a member,
+        who may have been revoked."""
+        if not isinstance(text, str):
+            raise InvalidType(f"an owner must be str, not {type(text).__name__}")
+        kind, colon, name = text.partition(":")
+        if colon:
+            if kind not in ("member", "organisation"):
+                raise InvalidValue(f"{text[:80]!r} is not an owner; write NAME, member:NAME or organisation:NAME")
+            return kind, checked_name(name, "an owner's name")
+        checked_name(text, "an owner's name")
+        return _resolve(text, self._network(False)) or _resolve(text, self._network(True)) or ("member", text)
+
+    def account(self, text: str) -> Account:
+        if not isinstance(text, str):
+            raise InvalidType(f"an account must be str, not {type(text).__name__}")
+        owner, slash, label = text.partition("/")
+        return self.owner(owner), checked_name(label, "an account's label") if slash else None
+
+    def _network(self, is_fresh: bool) -> Network:
+        if is_fresh or self._cached is None or time.monotonic() - self._cached[0] > _MEMBERSHIP_MAX_AGE:
+            self._cached = time.monotonic(), self._client.network()
+        return self._cached[1]
+
+
+def _resolve(name: str, network: Network) -> Owner | None:
+    member = next((member for member in network["members"] if member["name"] == name), None)
+    is_organisation = any(organisation["name"] == name for organisation in network["organisations"])
+    if member is None:
+        return ("organisation", name) if is_organisation else None
+    if is_organisation and member["organisation"] != name:
+        forms = f"member:{name} or organisation:{name}"
+        raise InvalidValue(f"{name!r} is both a member and another organisation; write {forms}")
+    return "member", name

@@ -1,0 +1,75 @@
+"""Submits transactions with asset instructions so that repeating one has no further effect."""
+
+from typing import Any, Literal, TypedDict, Unpack
+
+import quipu
+from quipu._instructions import Operations, combine, decode_puts
+from quipu._owners import Owner, explicit_text, segment
+from quipu.responses import Applied, Operation
+
+
+class Options(TypedDict, total=False):
+    """The options of `Client.submit`. The outcome is always awaited."""
+
+    memo: str | bytes
+    lifetime: float | None
+    wait: Literal["committed", "certified"]
+
+
+def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options]) -> Applied:
+    """Submits `combine(*parts)` as one atomic transaction. A refusal raises `quipu.Failed`, which has the `detail`.
+
+    If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
+    transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again."""
+    if options.get("wait", "committed") not in ("committed", "certified"):
+        raise quipu.InvalidValue('wait must be "committed" or "certified"; use Client.submit to not wait')
+    operations = combine(*parts)
+    try:
+        result = client.submit(operations, **options)
+    except quipu.Failed as failed:
+        # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
+        if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
+            return earlier
+        if failed.detail != "id_used":
+            raise
+        result = failed.result.copy()
+        result["detail_message"] = "the owner has already used this id for something else; choose another id"
+        raise quipu.Failed(result, operations) from None
+    return {"id": result["id"], "height": result["height"], "position": result["position"], "repeated": False}
+
+
+def read_instruction(client: quipu.Client, namespace: str, owner: Owner, id: str) -> Any:
+    """The stored instruction with this id, or None."""
+    return client.find(f"/v1/instructions/{segment(namespace)}/{segment(explicit_text((owner, None)))}/{segment(id)}")
+
+
+def _find_earlier(client: quipu.Client, operations: list[Operation]) -> Applied | None:
+    """Finds the transaction that stored the instructions among `operations`, if it also made all their other writes."""
+    first = None
+    others = {index: operation for index, operation in enumerate(operations) if operation[0] != "require"}
+    for put in decode_puts(operations):
+        try:
+            stored = read_instruction(client, put.namespace, *put.id)
+        except quipu.Refused as refused:
+            if refused.code in ("wrong_policy", "no_route"):
+                continue  # ordinary data
+            raise
+        first, (_, (_, _, value)) = first or stored, others.pop(put.operation)
+        if stored is None or stored["value"] != value.hex() or stored["version"] != first["version"]:
+            return None
+    if first is None or others and not _has_written(client, first["transaction"], list(others.values())):
+        return None
+    height, position = first["version"]["height"], first["version"]["position"]
+    return {"id": first["transaction"], "height": height, "position": position, "repeated": True}
+
+
+def _has_written(client: quipu.Client, id: str | None, writes: list[Operation]) -> bool:
+    record = None if id is None else client.transaction(id)
+    done = [
+        quipu.put(write["key"], write["value"], write["namespace"])
+        if write["kind"] == "put"
+        else quipu.delete(write["key"], write["namespace"])
+        for write in (record["operations"] if record else [])
+        if write["kind"] != "require"
+    ]
+    return all(write in done for write in writes)

@@ -1,0 +1,240 @@
+"""Assets: accounts that only their owners can debit, in a namespace with the policy `assets`.
+
+    euro = Asset(client, "cash", "EUR")
+    euro.transfer("12.50", payee="bob", id="invoice-17")
+    euro.balance("bob")["available"]  # "12.50"
+
+An account is `OWNER` or `OWNER/LABEL`, and an owner is `NAME`, `member:NAME` or `organisation:NAME`. Amounts are given
+in whole units of the asset, as `str`, `Decimal` or `int`, and are returned as decimal strings.
+"""
+
+import os
+from collections.abc import Generator, Iterator
+from datetime import datetime
+from typing import Any, NamedTuple, Unpack
+
+import quipu
+from quipu import verify
+from quipu._amounts import Amount, format_amount, parse_amount
+from quipu._asset_operations import AssetOperations, UnknownRecord
+from quipu._instructions import (
+    ASSETS_POLICY,
+    SYSTEM_NAMESPACE,
+    ProvenPayments,
+    asset_key,
+    combine,
+    decode_puts,
+    instructions_in,
+    verify_payments,
+)
+from quipu._owners import Directory, account_text, checked_name, explicit_text, segment
+from quipu._submit import Options, read_instruction, submit
+from quipu.responses import (
+    AccountRecord,
+    Applied,
+    AssetRecord,
+    Hold,
+    Instruction,
+    Posting,
+    StoredInstruction,
+    TransactionRecord,
+)
+
+__all__ = [
+    "Amount",
+    "Asset",
+    "AssetOperations",
+    "ProvenBalance",
+    "ProvenPayments",
+    "UnknownRecord",
+    "combine",
+    "format_amount",
+    "instructions_in",
+    "list_assets",
+    "parse_amount",
+    "submit",
+    "verify_payments",
+]
+
+
+class ProvenBalance(NamedTuple):
+    """An account after the block at `height`. `available` and `held` are None if it was not open."""
+
+    available: str | None
+    held: str | None
+    issuer: str
+    height: int
+    time: int | None  # as in `quipu.ProvenValue`
+    proofs: list[bytes]  # of the policy, the definition and the account, for `quipu proof verify`
+
+
+def list_assets(client: quipu.Client, namespace: str, at: int | str | None = None) -> Iterator[AssetRecord]:
+    """The assets of a namespace, now or after the block `at`."""
+    return _pages(client, f"/v1/assets/{segment(quipu.checked_namespace(namespace))}", "assets", at)
+
+
+class Asset:
+    """One asset, which need not be defined yet.
+
+    A method that writes submits one instruction through `submit`, so it is safe to repeat with the same arguments. An
+    account that is left out is the signing member's. `operations` builds the same instructions without sending them."""
+
+    def __init__(self, client: quipu.Client, namespace: str, name: str) -> None:
+        self.client = client
+        self.namespace, self.name = quipu.checked_namespace(namespace), checked_name(name, "an asset's name")
+        self._directory = Directory(client)
+        self._path = f"/v1/assets/{segment(namespace)}/{segment(name)}"
+        self.operations = AssetOperations(client, self._directory, namespace, name)
+
+    def define(
+        self,
+        *,
+        decimals: int,
+        issuer: str | None = None,
+        cap: Amount | None = None,
+        id: str | None = None,
+        **options: Unpack[Options],
+    ) -> Applied:
+        """Creates the asset and the issuer's account. `cap` is the most that can be issued."""
+        return submit(self.client, self.operations.define(decimals=decimals, issuer=issuer, cap=cap, id=id), **options)
+
+    def open(self, account: str | None = None, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
+        """Opens an account. Only its owner can."""
+        return submit(self.client, self.operations.open(account, id=id), **options)
+
+    def issue(self, amount: Amount, *, payee: str, id: str, **options: Unpack[Options]) -> Applied:
+        """Pays from the issuer's account, which may be negative."""
+        return submit(self.client, self.operations.issue(amount, payee=payee, id=id), **options)
+
+    def transfer(
+        self, amount: Amount, *, payee: str, id: str, payer: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Pays at once. The payer's owner can use `id`, such as an invoice's number, once in the namespace."""
+        return submit(self.client, self.operations.transfer(amount, payee=payee, id=id, payer=payer), **options)
+
+    def hold(
+        self,
+        amount: Amount,
+        *,
+        payee: str,
+        id: str,
+        deadline: datetime | int,
+        payer: str | None = None,
+        **options: Unpack[Options],
+    ) -> Applied:
+        """Reserves an amount until `deadline`, a datetime or milliseconds since 1970. `id` names the hold. A retry must
+        have the same deadline."""
+        operations = self.operations.hold(amount, payee=payee, id=id, deadline=deadline, payer=payer)
+        return submit(self.client, operations, **options)
+
+    def post(
+        self, hold: str, *, payer: str, amount: Amount | None = None, id: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Pays out a hold, or `amount` of it, and releases the rest. Only the payee's owner can."""
+        return submit(self.client, self.operations.post(hold, payer=payer, amount=amount, id=id), **options)
+
+    def void(self, hold: str, *, payer: str, id: str | None = None, **options: Unpack[Options]) -> Applied:
+        """Releases a hold. Before its deadline, only the payee's owner can."""
+        return submit(self.client, self.operations.void(hold, payer=payer, id=id), **options)
+
+    def definition(self, at: int | str | None = None) -> AssetRecord | None:
+        """The issuer, the decimal places, the cap and the amount issued. None if the asset is not defined."""
+        record: AssetRecord | None = self.client.find(self._path, at=quipu._checked_height(at, "at"))
+        return record
+
+    def balance(self, account: str, at: int | str | None = None) -> AccountRecord | None:
+        """An account, now or after the block `at`. None if it is not open."""
+        path = self._account_path(account)
+        record: AccountRecord | None = self.client.find(path, at=quipu._checked_height(at, "at"))
+        return record
+
+    def statement(self, account: str, at: int | str | None = None) -> Iterator[Posting]:
+        """An account's postings up to one height, oldest first. Raises `quipu.Refused` if it is not open."""
+        return _pages(self.client, f"{self._account_path(account)}/statement", "postings", at)
+
+    def accounts(self, owner: str | None = None, at: int | str | None = None) -> Iterator[AccountRecord]:
+        """All accounts, or those of one owner, at one height."""
+        named = None if owner is None else explicit_text((self._directory.owner(owner), None))
+        return _pages(self.client, f"{self._path}/accounts", "accounts", at, owner=named)
+
+    def holds(self, account: str | None = None, at: int | str | None = None) -> Iterator[Hold]:
+        """All open holds, or those from or to one account."""
+        named = None if account is None else explicit_text(self._directory.account(account))
+        return _pages(self.client, f"{self._path}/holds", "holds", at, account=named)
+
+    def instruction(self, owner: str, id: str) -> StoredInstruction | None:
+        """The instruction for which an owner has used `id`, in any asset of the namespace. None if the id is unused."""
+        parsed, id = self._directory.owner(owner), checked_name(id, "an id")
+        stored: StoredInstruction | None = read_instruction(self.client, self.namespace, parsed, id)
+        return stored
+
+    def payments(
+        self, payee: str | None = None, since: int | str | None = None
+    ) -> Generator[tuple[Instruction, TransactionRecord]]:
+        """Follows the applied transfers and posts, all or those to one account, each with its transaction. Like
+        `Client.watch`, it starts at the block `since`, or at the next block after the first item is requested."""
+        account = None if payee is None else self._directory.account(payee)
+        named = None if account is None else explicit_text(account)
+        for event in self.client.watch(since, self.namespace, asset=self.name, account=named):
+            if event[0] != "transaction" or event[1]["status"] != "applied":
+                continue
+            for found in event[1].get("instructions", []):
+                if (found["namespace"], found["asset"]) != (self.namespace, self.name):
+                    continue
+                # The text of an account depends on the membership at its block, so the bytes are compared.
+                put = event[1]["operations"][int(found["operation"])]
+                [decoded] = decode_puts([quipu.put(put["key"], put["value"])])
+                if decoded.kind in ("transfer", "post") and account in (None, decoded.payment()[1]):
+                    yield found, event[1]
+
+    def proven_balance(
+        self,
+        account: str,
+        genesis: str | os.PathLike[str],
+        *,
+        at: int | str | None = None,
+        max_age: float | None = None,
+        trust: tuple[int | str, str] | None = None,
+    ) -> ProvenBalance:
+        """Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Raises
+        `quipu.Wrong` if they do not prove it. The options are those of `quipu.verify_proof`."""
+        proofs: list[bytes] = []
+
+        def prove(namespace: str, key: bytes, at: Any = None, max_age: float | None = None) -> quipu.ProvenValue:
+            # Half of the age is left for the delay and for the skew of clocks.
+            proofs.append(self.client.proof(key, namespace, at, None if max_age is None else max_age / 2))
+            return quipu.verify_proof(proofs[-1], genesis, key, namespace, at=at, max_age=max_age, trust=trust)
+
+        key = verify.encode(verify.RecordKey, ("account", (self._directory.account(account), self.name)))
+        policy = prove(SYSTEM_NAMESPACE, f"policy/{self.namespace}".encode())
+        asset = prove(f"{self.namespace}.balance", asset_key(self.name))
+        balance = prove(f"{self.namespace}.balance", key, at, quipu._checked_seconds(max_age, "max_age"))
+        if policy.version is None or quipu.as_bytes(policy.value or b"") != ASSETS_POLICY:
+            raise quipu.Wrong(f"the namespace {self.namespace} does not have the policy assets")
+        if asset.value is None:
+            raise quipu.Wrong(f"the asset {self.name!r} is not defined")
+        # Before the policy, the companion was an ordinary namespace, whose writers could put anything.
+        since = int(policy.version["height"])
+        if any(found.version and int(found.version["height"]) <= since for found in (asset, balance)):
+            raise quipu.Wrong("it shows a record that was written before the namespace had its policy")
+        issuer, decimals, _ = verify.decode(verify.Definition, quipu.as_bytes(asset.value))
+        available = held = None
+        if balance.value is not None:
+            record = verify.decode(verify.Balance, quipu.as_bytes(balance.value))
+            available, held = format_amount(record.available, decimals), format_amount(record.held, decimals)
+        return ProvenBalance(available, held, account_text(issuer), balance.height, balance.time, proofs)
+
+    def _account_path(self, account: str) -> str:
+        return f"{self._path}/accounts/{segment(explicit_text(self._directory.account(account)))}"
+
+
+def _pages(client: quipu.Client, path: str, field: str, at: int | str | None, **query: Any) -> Iterator[Any]:
+    page = client.ask(path, at=quipu._checked_height(at, "at"), **query)
+    while True:
+        yield from page[field]
+        if page["next"] is None:
+            return
+        height = page["height"]
+        page = client.ask(path, at=at, after=page["next"], **query)
+        if page["height"] != height:
+            raise quipu.BadResponse(f"a list at height {height} got a page of height {page['height']}")

@@ -1,0 +1,234 @@
+/**
+ * Assets: accounts that only their owners can debit, in a namespace with the policy `assets`.
+ *
+ * An account is `OWNER` or `OWNER/LABEL`, and an owner is `NAME`, `member:NAME` or `organisation:NAME`. Amounts are
+ * given in whole units of the asset, as strings or bigints, and are returned as decimal strings.
+ */
+
+import { type Amount, formatAmount } from "./amounts.js";
+import {
+  AssetOperations,
+  type DefineOptions,
+  type HoldOptions,
+  type PaymentOptions,
+  type SettleOptions,
+} from "./asset-operations.js";
+import type { Client } from "./client.js";
+import { decode, expect, same } from "./encoding.js";
+import { ASSETS_POLICY, SYSTEM_NAMESPACE, assetKey, decodePuts, isPayment, paymentOf } from "./instructions.js";
+import type { MembershipBlock, Operation } from "./ledger.js";
+import { checkedNamespace, put, toBytes } from "./operations.js";
+import { Directory, accountText, checkedName, explicitText, segment } from "./owners.js";
+import { type ProofOptions, verifyProof } from "./proof.js";
+import { Balance, Definition, RecordKey } from "./records.js";
+import type {
+  AccountRecord,
+  Applied,
+  AssetRecord,
+  Data,
+  Hold,
+  Instruction,
+  Posting,
+  StoredInstruction,
+  TransactionRecord,
+} from "./responses.js";
+import { type SubmitOptions, readInstruction, submitInstructions } from "./submit.js";
+
+/** Reads the state after the block at this height, instead of the latest. */
+type At = { at?: string };
+
+/** An account after the block at `height`. `available` and `held` are null if it was not open. */
+export interface ProvenBalance {
+  available: string | null;
+  held: string | null;
+  issuer: string;
+  height: bigint;
+  /** As in `ProvenValue`. */
+  time: bigint | null;
+  /** Of the policy, the definition and the account, for `quipu proof verify`. */
+  proofs: Uint8Array[];
+}
+
+/** The assets of a namespace. */
+export function listAssets(client: Client, namespace: string, { at }: At = {}): AsyncGenerator<AssetRecord> {
+  return pages(client, `/v1/assets/${segment(checkedNamespace(namespace))}`, "assets", { at });
+}
+
+/**
+ * One asset, which need not be defined yet.
+ *
+ * A method that writes submits one instruction through `submitInstructions`, so it is safe to repeat with the same
+ * arguments. An account that is left out is the signing member's.
+ */
+export class Asset {
+  /** Builds the same instructions without sending them. */
+  readonly operations: AssetOperations;
+  readonly #directory: Directory;
+  readonly #path: string;
+
+  constructor(
+    readonly client: Client,
+    readonly namespace: string,
+    readonly name: string,
+  ) {
+    this.#path = `/v1/assets/${segment(checkedNamespace(namespace))}/${segment(checkedName(name, "an asset's name"))}`;
+    this.#directory = new Directory(client);
+    this.operations = new AssetOperations(client, this.#directory, namespace, name);
+  }
+
+  /** Creates the asset and the issuer's account. */
+  define(options: DefineOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.define(options), options);
+  }
+
+  /** Opens an account. Only its owner can. */
+  open(account?: string, options: { id?: string } & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.open(account, options), options);
+  }
+
+  /** Pays from the issuer's account, which may be negative. */
+  issue(amount: Amount, options: Omit<PaymentOptions, "payer"> & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.issue(amount, options), options);
+  }
+
+  /** Pays at once. */
+  transfer(amount: Amount, options: PaymentOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.transfer(amount, options), options);
+  }
+
+  /** Reserves an amount until the deadline. `id` names the hold. */
+  hold(amount: Amount, options: HoldOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.hold(amount, options), options);
+  }
+
+  /** Pays out a hold, or `amount` of it, and releases the rest. Only the payee's owner can. */
+  post(hold: string, options: SettleOptions & { amount?: Amount } & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.post(hold, options), options);
+  }
+
+  /** Releases a hold. Before its deadline, only the payee's owner can. */
+  void(hold: string, options: SettleOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.void(hold, options), options);
+  }
+
+  /** The issuer, the decimal places, the cap and the amount issued. Null if the asset is not defined. */
+  definition({ at }: At = {}): Promise<AssetRecord | null> {
+    return this.client.find(this.#path, { at });
+  }
+
+  /** Null if the account is not open. */
+  async balance(account: string, { at }: At = {}): Promise<AccountRecord | null> {
+    return this.client.find(`${this.#path}/accounts/${segment(await this.#explicit(account))}`, { at });
+  }
+
+  /** An account's postings up to one height, oldest first. Throws `Refused` if it is not open. */
+  async *statement(account: string, { at }: At = {}): AsyncGenerator<Posting> {
+    const path = `${this.#path}/accounts/${segment(await this.#explicit(account))}/statement`;
+    yield* pages<Posting>(this.client, path, "postings", { at });
+  }
+
+  /** All accounts, or those of one owner, at one height. */
+  async *accounts({ owner, at }: At & { owner?: string } = {}): AsyncGenerator<AccountRecord> {
+    const named = owner === undefined ? undefined : (await this.#directory.owner(owner)).join(":");
+    yield* pages<AccountRecord>(this.client, `${this.#path}/accounts`, "accounts", { owner: named, at });
+  }
+
+  /** All open holds, or those from or to one account. */
+  async *holds({ account, at }: At & { account?: string } = {}): AsyncGenerator<Hold> {
+    const named = account === undefined ? undefined : await this.#explicit(account);
+    yield* pages<Hold>(this.client, `${this.#path}/holds`, "holds", { account: named, at });
+  }
+
+  /** The instruction for which an owner has used `id`, in any asset of the namespace. Null if the id is unused. */
+  async instruction(owner: string, id: string): Promise<StoredInstruction | null> {
+    const parsed = { owner: await this.#directory.owner(owner), id: checkedName(id, "an id") };
+    return readInstruction(this.client, this.namespace, parsed);
+  }
+
+  /**
+   * Follows the applied transfers and posts, all or those to one account. Like `Client.watch`, it starts at the block
+   * `from`, or at the next block after the first item is requested.
+   */
+  async *payments({ payee, ...start }: { payee?: string; from?: string } = {}): AsyncGenerator<{
+    payment: Instruction;
+    transaction: TransactionRecord;
+  }> {
+    const account = payee === undefined ? undefined : await this.#explicit(payee);
+    const filter = { ...start, namespace: this.namespace, asset: this.name, ...(account && { account }) };
+    for await (const { kind, data: transaction } of this.client.watch(filter)) {
+      if (kind !== "transaction" || transaction.status !== "applied") continue;
+      for (const payment of transaction.instructions ?? []) {
+        if (payment.namespace !== this.namespace || payment.asset !== this.name || !isPayment(payment)) continue;
+        if (account === undefined || account === payeeOf(payment, transaction)) yield { payment, transaction };
+      }
+    }
+  }
+
+  /**
+   * Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Throws `Wrong` if
+   * they do not prove it. The options are those of `verifyProof`.
+   */
+  async provenBalance(
+    account: string,
+    zero: MembershipBlock,
+    { trust, ...demands }: Omit<ProofOptions, "namespace"> = {},
+  ): Promise<ProvenBalance> {
+    const proofs: Uint8Array[] = [];
+    const prove = async (namespace: string, key: Data, options: typeof demands = {}) => {
+      const at = options.at === undefined ? {} : { at: String(options.at) };
+      // Half of the age is left for the delay and for the skew of clocks.
+      const age = options.maxAgeMs === undefined ? {} : { maxAgeMs: options.maxAgeMs / 2 };
+      const proof = await this.client.proof(key, { namespace, ...at, ...age });
+      proofs.push(proof);
+      return verifyProof(proof, zero, key, { ...options, namespace, ...(trust && { trust }) });
+    };
+    const key = RecordKey.write(["account", { account: await this.#directory.account(account), asset: this.name }]);
+    const policy = await prove(SYSTEM_NAMESPACE, `policy/${this.namespace}`);
+    const asset = await prove(`${this.namespace}.balance`, assetKey(this.name));
+    const balance = await prove(`${this.namespace}.balance`, key, demands);
+    const hasPolicy = policy.version !== null && same(toBytes(policy.value ?? ""), ASSETS_POLICY);
+    expect(hasPolicy, `the namespace ${this.namespace} does not have the policy assets`);
+    expect(asset.value !== null, `the asset ${JSON.stringify(this.name)} is not defined`);
+    // Before the policy, the companion was an ordinary namespace, whose writers could put anything.
+    const since = BigInt(policy.version!.height);
+    const isComputed = [asset, balance].every(({ version }) => version === null || BigInt(version.height) > since);
+    expect(isComputed, "it shows a record that was written before the namespace had its policy");
+    const { issuer, decimals } = decode(Definition, toBytes(asset.value));
+    const record = balance.value === null ? null : decode(Balance, toBytes(balance.value));
+    return {
+      available: record && formatAmount(record.available, decimals),
+      held: record && formatAmount(record.held, decimals),
+      issuer: accountText(issuer),
+      height: balance.height,
+      time: balance.time,
+      proofs,
+    };
+  }
+
+  async #explicit(account: string): Promise<string> {
+    return explicitText(await this.#directory.account(account));
+  }
+
+  async #submit(operations: Promise<Operation[]>, options: SubmitOptions): Promise<Applied> {
+    return submitInstructions(this.client, await operations, options);
+  }
+}
+
+/** The payee as `explicitText` writes it. The text in an event depends on the membership at its block. */
+function payeeOf({ operation }: Instruction, { operations }: TransactionRecord): string | undefined {
+  const record = operations[Number(operation)];
+  const [decoded] = record?.kind === "put" ? decodePuts([put(record.key, record.value)]) : [];
+  const payee = decoded && paymentOf(decoded.action).payee;
+  return payee && explicitText(payee);
+}
+
+async function* pages<T>(client: Client, path: string, field: string, query: Record<string, string | undefined>) {
+  type Page = Record<string, T[]> & { next: string | null; height: string };
+  for (let page = await client.ask<Page>(path, query); ; ) {
+    yield* page[field]!;
+    const { next, height } = page;
+    if (next === null) return;
+    page = await client.ask<Page>(path, { ...query, after: next });
+    if (page.height !== height) throw new Error(`a list at height ${height} got a page of height ${page.height}`);
+  }
+}

@@ -1,0 +1,110 @@
+/** The text form of owners and accounts: `NAME`, `member:NAME` or `organisation:NAME`, then `/LABEL`. */
+
+import type { Client } from "./client.js";
+import { toHex } from "./encoding.js";
+import { toBytes } from "./operations.js";
+import type { Account, Owner } from "./records.js";
+import type { Data } from "./responses.js";
+
+interface Membership {
+  organisations: { name: string }[];
+  members: { name: string; organisation: string; key: string }[];
+}
+
+const MEMBERSHIP_MAX_AGE_MS = 5_000;
+
+function checkedString(value: string, what: string): string {
+  if (typeof value !== "string") throw new TypeError(`${what} must be a string, not of type ${typeof value}`);
+  return value;
+}
+
+/** Checks the name of an owner or an asset, a label or an id. */
+export function checkedName(name: string, what: string): string {
+  const { length } = toBytes(checkedString(name, what), what);
+  if (length < 1 || length > 64) throw new RangeError(`${what} must have 1 to 64 bytes, not ${length}`);
+  return name;
+}
+
+/** A segment of a URL's path. `fetch` removes `.` and `..`, so the API takes them with a leading `=`. */
+export function segment(name: Data): string {
+  const hex = toHex(toBytes(name));
+  return /^(2e){1,2}$/.test(hex) ? `=${hex.replaceAll("2e", ".")}` : hex.replace(/../g, "%$&");
+}
+
+/** Writes an owner without the membership: a member as `NAME`, and an organisation with its prefix. */
+export function ownerText([kind, name]: Owner): string {
+  return kind === "member" && !name.includes(":") ? name : `${kind}:${name}`;
+}
+
+export function accountText({ owner, label }: Account): string {
+  return label === null ? ownerText(owner) : `${ownerText(owner)}/${label}`;
+}
+
+/** Writes an account with its prefix, which every membership reads in the same way. */
+export function explicitText({ owner, label }: Account): string {
+  return label === null ? owner.join(":") : `${owner.join(":")}/${label}`;
+}
+
+/** Resolves names by the network's membership, which it caches for a few seconds. */
+export class Directory {
+  readonly #client: Client;
+  #cached: { time: number; membership: Membership } | undefined;
+
+  constructor(client: Client) {
+    this.#client = client;
+  }
+
+  /** The member whose key the client signs with, and its organisation. */
+  async signer(): Promise<{ member: Owner; organisation: Owner }> {
+    const key = this.#client.publicKey;
+    if (key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
+    const signer = await this.#search(({ members }) => members.find((member) => member.key === key));
+    if (!signer) throw new Error(`the client's key ${key} is not a member's; add it with: quipu member add`);
+    return { member: ["member", signer.name], organisation: ["organisation", signer.organisation] };
+  }
+
+  /**
+   * A bare name is an organisation if there is such an organisation and no such member. Otherwise it is a member, who
+   * may have been revoked.
+   */
+  async owner(text: string): Promise<Owner> {
+    const [, kind, name = ""] = /^([^:]*):(.*)$/s.exec(checkedString(text, "an owner")) ?? [];
+    if (kind === "member" || kind === "organisation") return [kind, checkedName(name, "an owner's name")];
+    if (kind !== undefined) {
+      const forms = "NAME, member:NAME or organisation:NAME";
+      throw new RangeError(`${JSON.stringify(text.slice(0, 80))} is not an owner; write ${forms}`);
+    }
+    checkedName(text, "an owner's name");
+    return (await this.#search((membership) => resolve(text, membership))) ?? ["member", text];
+  }
+
+  async account(text: string): Promise<Account> {
+    const [, owner = text, label] = /^([^/]*)\/(.*)$/s.exec(checkedString(text, "an account")) ?? [];
+    return {
+      owner: await this.owner(owner),
+      label: label === undefined ? null : checkedName(label, "an account's label"),
+    };
+  }
+
+  /** Looks in the cached membership, and then in the current one. */
+  async #search<T>(find: (membership: Membership) => T | undefined): Promise<T | undefined> {
+    if (this.#cached && performance.now() - this.#cached.time <= MEMBERSHIP_MAX_AGE_MS) {
+      const found = find(this.#cached.membership);
+      if (found !== undefined) return found;
+    }
+    const membership = (await this.#client.network()) as unknown as Membership;
+    this.#cached = { time: performance.now(), membership };
+    return find(membership);
+  }
+}
+
+function resolve(name: string, { members, organisations }: Membership): Owner | undefined {
+  const member = members.find((member) => member.name === name);
+  const isOrganisation = organisations.some((organisation) => organisation.name === name);
+  if (member === undefined) return isOrganisation ? ["organisation", name] : undefined;
+  if (isOrganisation && member.organisation !== name) {
+    const forms = `member:${name} or organisation:${name}`;
+    throw new RangeError(`${JSON.stringify(name)} is both a member and another organisation; write ${forms}`);
+  }
+  return ["member", name];
+}

@@ -1,0 +1,85 @@
+/** Submits transactions with asset instructions so that repeating one has no further effect. */
+
+import { type Client, Failed, Refused } from "./client.js";
+import { toHex } from "./encoding.js";
+import { combine, decodePuts, identity } from "./instructions.js";
+import type { Operation } from "./ledger.js";
+import { put, remove } from "./operations.js";
+import { explicitText, segment } from "./owners.js";
+import type { InstructionId } from "./records.js";
+import type { Applied, Data, StoredInstruction } from "./responses.js";
+
+/** The options of `Client.submit`. The outcome is always awaited. */
+export interface SubmitOptions {
+  memo?: Data;
+  lifetimeMs?: number;
+  wait?: "committed" | "certified";
+}
+
+/**
+ * Submits `combine(...parts)` as one atomic transaction. A refusal throws `Failed`, which has the `detail`.
+ *
+ * If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
+ * transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again.
+ */
+export async function submitInstructions(
+  client: Client,
+  parts: (Operation | Operation[])[],
+  options: SubmitOptions = {},
+): Promise<Applied> {
+  if (!["committed", "certified"].includes(options.wait ?? "committed")) {
+    throw new RangeError('wait must be "committed" or "certified"; use Client.submit to not wait');
+  }
+  const operations = combine(...parts);
+  try {
+    const { id, height, position } = await client.submit(operations, options);
+    return { id, height, position, repeated: false };
+  } catch (error) {
+    if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
+    // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
+    const earlier = await findEarlier(client, operations);
+    if (earlier) return earlier;
+    if (error.detail !== "id_used") throw error;
+    const message = "the owner has already used this id for something else; choose another id";
+    throw new Failed({ ...error.result, detail_message: message }, operations);
+  }
+}
+
+/** The stored instruction with this id, or null. */
+export function readInstruction(client: Client, namespace: string, { owner, id }: InstructionId) {
+  const path = [namespace, explicitText({ owner, label: null }), id].map(segment).join("/");
+  return client.find<StoredInstruction>(`/v1/instructions/${path}`);
+}
+
+/** Finds the transaction that stored the instructions among `operations`, if it also made all their other writes. */
+async function findEarlier(client: Client, operations: Operation[]): Promise<Applied | null> {
+  let earlier: Applied | undefined;
+  const instructions = new Set<number>();
+  for (const { operation, namespace, id, value } of decodePuts(operations)) {
+    let stored;
+    try {
+      stored = await readInstruction(client, namespace, id);
+    } catch (error) {
+      // In a namespace without the policy, the put is ordinary data.
+      if (error instanceof Refused && ["wrong_policy", "no_route"].includes(error.code)) continue;
+      throw error;
+    }
+    if (stored === null || stored.value !== toHex(value)) return null;
+    earlier ??= { id: stored.transaction, ...stored.version, repeated: true };
+    if (stored.version.height !== earlier.height || stored.version.position !== earlier.position) return null;
+    instructions.add(operation);
+  }
+  if (earlier === undefined) return null;
+  const others = operations.filter(([kind], index) => kind !== "require" && !instructions.has(index));
+  return others.length === 0 || (await hasWritten(client, earlier.id, others)) ? earlier : null;
+}
+
+async function hasWritten(client: Client, id: string | null, writes: Operation[]): Promise<boolean> {
+  const record = id === null ? null : await client.transaction(id);
+  const done = new Set<string>();
+  for (const write of record?.operations ?? []) {
+    if (write.kind === "put") done.add(identity(put(write.key, write.value, write.namespace)));
+    if (write.kind === "delete") done.add(identity(remove(write.key, write.namespace)));
+  }
+  return writes.every((write) => done.has(identity(write)));
+}
