@@ -18,6 +18,7 @@ use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
+use quipu_ledger::policy::Detail;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
@@ -26,6 +27,9 @@ const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
 pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not of the data; check the limit on \
                                            open files (`ulimit -n`), free memory and disk space, file permissions and \
                                            the disk, then try again";
+
+/// The hint for a chain above this program's protocol level.
+pub(crate) const UPGRADE_HINT: &str = "install a later version of Quipu; this is no sign of damage";
 
 /// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub(crate) enum ExitKind {
     Unavailable,
     /// The ledger rejected a transaction or request, or a transaction failed during execution.
     Rejected,
+    /// The chain has a protocol level that this program does not implement.
+    UpgradeNeeded,
 }
 
 /// How hints name the option for the sender's key file.
@@ -59,6 +65,8 @@ pub(crate) struct CliError {
     pub(crate) message: String,
     /// What to do next. Empty if the message already says it.
     pub(crate) hint: String,
+    /// The precise cause, if a policy or the rules of governance refused.
+    pub(crate) detail: Option<Detail>,
 }
 
 impl CliError {
@@ -68,6 +76,7 @@ impl CliError {
             code: code.into(),
             message: message.to_string(),
             hint: String::new(),
+            detail: None,
         }
     }
 
@@ -77,6 +86,11 @@ impl CliError {
 
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::new(ExitKind::Usage, "usage", message)
+    }
+
+    /// The error for something that is not sent, because the ledger would refuse it with `detail`.
+    pub(crate) fn refused(detail: Detail, message: impl Display) -> Self {
+        Self::new(ExitKind::Rejected, detail.reason(0).code(), message).detail(Some(detail))
     }
 
     /// An I/O error on a file. `action` is the verb in "cannot ... it", such as "read".
@@ -90,6 +104,11 @@ impl CliError {
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
+    /// The error for a chain above this program's protocol level, which says nothing about its validity.
+    pub(crate) fn upgrade_needed(message: impl Display) -> Self {
+        Self::new(ExitKind::UpgradeNeeded, "upgrade_needed", message).hint(UPGRADE_HINT)
+    }
+
     /// An operating system error that prevented reading a store, as opposed to corruption.
     pub(crate) fn environment(message: impl Display) -> Self {
         Self::general("environment", message).hint(ENVIRONMENT_HINT)
@@ -98,6 +117,12 @@ impl CliError {
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Display) -> Self {
         self.hint = hint.to_string();
+        self
+    }
+
+    #[must_use]
+    pub(crate) const fn detail(mut self, detail: Option<Detail>) -> Self {
+        self.detail = detail;
         self
     }
 }
@@ -135,9 +160,8 @@ impl From<RequestFileError> for CliError {
     fn from(error: RequestFileError) -> Self {
         match error {
             RequestFileError::File { path, action, source } => Self::file(&path, action, &source),
-            RequestFileError::NoRequest { .. } => Self::general("not_a_request", error).hint(
-                "`quipu node` and `quipu member` write such files with --sign, `quipu-node recover` with --request",
-            ),
+            RequestFileError::NoRequest { .. } => Self::general("not_a_request", error)
+                .hint("commands that need approval write such files with --sign, `quipu-node recover` with --request"),
         }
     }
 }

@@ -137,12 +137,14 @@ const fn exit_code(exit: ExitKind) -> u8 {
         ExitKind::NotFound => 4,
         ExitKind::Unavailable => 5,
         ExitKind::Rejected => 6,
+        ExitKind::UpgradeNeeded => 7,
     }
 }
 
 fn error_object(failure: &CliError) -> Value {
     let hint = (!failure.hint.is_empty()).then_some(&failure.hint);
-    json!({"error": {"code": failure.code, "message": failure.message, "hint": hint}})
+    let error = json!({"code": failure.code, "message": failure.message, "hint": hint});
+    json!({"error": json::with_detail(error, failure.detail)})
 }
 
 #[cfg(test)]
