@@ -19,23 +19,24 @@ use crate::run::network::Network;
 use crate::run::web::{node_js_is_there, python_build_tools_are_there};
 use crate::run::{said, text};
 
-const PYTHON: &str = "tools/clients/python";
-const TYPESCRIPT: &str = "tools/clients/typescript";
+pub(crate) const PYTHON: &str = "tools/clients/python";
+pub(crate) const TYPESCRIPT: &str = "tools/clients/typescript";
+pub(crate) const POLICY_EXAMPLES: [&str; 3] = ["payments", "registry", "notary"];
 
 /// The absolute path of a file in the checkout.
-fn source(path: &str) -> PathBuf {
+pub(crate) fn source(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(path)
 }
 
 /// A temporary folder that has only `net`, a link to the folder of a running network.
-struct Project {
+pub(crate) struct Project {
     dir: TempDir,
     url: String,
     network: String,
 }
 
 impl Project {
-    fn new(network: &Network) -> Self {
+    pub(crate) fn new(network: &Network) -> Self {
         let dir = tempfile::tempdir().unwrap();
         symlink(network.dir(), dir.path().join("net")).unwrap();
         let status = network.quipu(&["network", "status"]).expect(0).json();
@@ -46,7 +47,7 @@ impl Project {
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -54,9 +55,10 @@ impl Project {
         fs::copy(source(file), self.path(file.rsplit('/').next().unwrap())).unwrap();
     }
 
-    /// Runs a shell line that must succeed, and returns its output. Python also finds packages in the folder `site`.
+    /// Runs a shell line that must succeed, and returns its output. It finds `quipu` on the `PATH`, and Python also
+    /// finds packages in the folder `site`.
     #[track_caller]
-    fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let inherited = std::env::var_os("PYTHONPATH").unwrap_or_default();
         let inherited = std::env::split_paths(&inherited).filter(|path| !path.as_os_str().is_empty());
         let python_path = std::env::join_paths([self.path("site")].into_iter().chain(inherited)).unwrap();
@@ -64,6 +66,11 @@ impl Project {
         shell.args(["-ec", line]).current_dir(&self.dir);
         shell.env("CHECKOUT", source("")).env("PYTHONPATH", python_path);
         shell.env("URL", &self.url).env("NETWORK", &self.network);
+        let programs = Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("");
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let path = std::env::join_paths([programs].into_iter().chain(std::env::split_paths(&path))).unwrap();
+        shell.env("PATH", path).env("XDG_CACHE_HOME", self.path("cache"));
+        shell.env_remove("QUIPU_KEY").env_remove("QUIPU_OUTPUT");
         println!("$ {line}");
         said(shell.env("PIP_DISABLE_PIP_VERSION_CHECK", "1")).expect(0).out
     }
@@ -106,7 +113,10 @@ fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
     project.run(&format!("{install} \"$CHECKOUT/{PYTHON}\""));
     project.run_application("python3 assets.py", "folder");
     project.run("python3 installed.py $URL");
-    project.run("python3 -m mypy --strict assets.py installed.py");
+    for example in POLICY_EXAMPLES {
+        project.copy(&format!("{PYTHON}/{example}.py"));
+    }
+    project.run("python3 -m mypy --strict assets.py installed.py payments.py registry.py notary.py");
     project.copy("tools/tests/packages/stubtest-allowlist.txt");
     // stubtest formats every constant, and the verifier has numbers with thousands of digits.
     project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
@@ -192,9 +202,12 @@ fn the_typescript_client_packs_and_installs_with_its_types() {
 
     project.copy(&format!("{TYPESCRIPT}/example/assets.ts"));
     project.copy("tools/tests/packages/installed.ts");
+    for example in POLICY_EXAMPLES {
+        project.copy(&format!("{TYPESCRIPT}/example/{example}.ts"));
+    }
     project.run(&format!(
         "modules=\"$CHECKOUT/{TYPESCRIPT}/node_modules\"; \"$modules/.bin/tsc\" --strict --module nodenext \
-         --target es2022 --types node --typeRoots \"$modules/@types\" assets.ts installed.ts"
+         --target es2022 --types node --typeRoots \"$modules/@types\" *.ts"
     ));
     project.run_application("node assets.js", "packed");
 }
@@ -214,13 +227,14 @@ fn the_rust_example_runs() {
 fn the_manual_shows_the_examples_as_they_are_and_the_packages_have_the_licence() {
     let read = |path: &str| fs::read_to_string(source(path)).unwrap();
     let page = read("docs/applications.md");
-    let examples = [
-        &format!("{PYTHON}/assets.py"),
-        &format!("{TYPESCRIPT}/example/assets.ts"),
-        "node/client/examples/assets.rs",
-    ];
-    for example in examples {
-        assert!(page.contains(&read(example)), "copy {example} to docs/applications.md");
+    let examples = ["assets"].into_iter().chain(POLICY_EXAMPLES);
+    let examples: Vec<_> = examples.map(|name| read(&format!("{PYTHON}/{name}.py"))).collect();
+    let blocks: Vec<_> = page.split("```python\n").skip(1).collect();
+    assert_eq!(blocks.len(), examples.len());
+    for block in blocks {
+        let code = block.split("```").next().unwrap();
+        let is_quoted = examples.iter().any(|example| example.contains(code));
+        assert!(is_quoted, "no example has this part of docs/applications.md:\n{code}");
     }
     for package in [PYTHON, TYPESCRIPT] {
         assert!(read(&format!("{package}/LICENSE")) == read("LICENSE"), "{package}");

@@ -4,14 +4,18 @@
 #[expect(dead_code, reason = "the tests call the example's functions instead of its `main`")]
 mod hello;
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quipu_client::crypto::id::TimeMs;
 use quipu_client::crypto::key_file;
 use quipu_client::genesis::ceremony;
-use quipu_client::ledger::operation::{Namespace, Operation};
+use quipu_client::ledger::asset::{Account, Amount, AssetAction, InstructionId, Payment};
+use quipu_client::ledger::operation::{Condition, Namespace, Operation};
+use quipu_client::ledger::policy::{Detail, Name};
 use quipu_client::ledger::result::Outcome;
-use quipu_client::{Client, ClientSettings, KnownNetwork, ReadOptions};
+use quipu_client::{Applied, Asset, Client, ClientSettings, KnownNetwork, ReadOptions, WriteError, Writer};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::run::network::Network;
@@ -98,4 +102,100 @@ fn the_client_depends_on_no_database_http_server_or_linux_crate() {
     for unwanted in ["rocksdb", "bindgen", "axum", "procfs", "rustix", "linux-raw-sys"] {
         assert!(!crates.contains(&unwanted), "quipu-client depends on {unwanted}");
     }
+}
+
+// The functions below are parts of the tests in `clients.rs`, whose networks they share.
+
+fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
+    let (genesis, key) = (
+        ceremony::read_complete(genesis).unwrap(),
+        key_file::read(key, None).unwrap(),
+    );
+    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
+    let writer = client.writer(&key, genesis.network_id(), TIMEOUT);
+    (client, writer)
+}
+
+fn put(namespace: &str, key: &str) -> Operation {
+    Operation::Put {
+        namespace: Namespace::new(namespace).unwrap(),
+        key: key.into(),
+        value: "value".into(),
+    }
+}
+
+/// Writes to a network whose `max_lifetime` is below the writer's default.
+pub(crate) fn write_with_a_short_lifetime(dir: &Path) {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let (_, writer) = connect(&dir.join("genesis.toml"), &dir.join("clerk-acme.key"));
+        assert!(!writer.apply(&[put("default", "rust")]).await.unwrap().repeated);
+    });
+}
+
+/// Checks when a repeated payment counts as made. The example `payments` must have defined the asset `tag`.
+pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
+    let connect = |key| connect(&dir.join("net/genesis.toml"), &dir.join(key));
+    let ((client, alice), (_, bob)) = (connect("alice.key"), connect("bob.key"));
+    let name = |text: &str| Name::new(text).unwrap();
+    let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
+    let cash = cash.unwrap().unwrap();
+    assert_eq!(cash.asset(&name("undefined")).await.unwrap(), None);
+    let asset = cash.asset(&name(tag)).await.unwrap().unwrap();
+    let membership = client.membership(TIMEOUT).await.unwrap();
+    let [from, to] = ["alice", "bob"].map(|text| Account::parse(text, &membership).unwrap());
+    let payment = |units| Payment {
+        from: from.clone(),
+        to: to.clone(),
+        amount: Amount::new(units).unwrap(),
+    };
+    let pay = |asset: &Asset, id, units| {
+        let (owner, id) = (from.owner.clone(), name(id));
+        let instruction = asset.instruction(AssetAction::Transfer(payment(units)));
+        let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id });
+        [&[put][..], asset.guards()].concat()
+    };
+    let detail = |result: Result<Applied, WriteError>| match result {
+        Err(WriteError::Failed { detail, .. }) => detail,
+        other => panic!("not refused: {other:?}"),
+    };
+
+    // The repetition fails at the condition, before the ledger looks at the id.
+    let is_new = Operation::Require {
+        namespace: Namespace::new("notary").unwrap(),
+        key: "rust-delivery".into(),
+        condition: Condition::Absent,
+    };
+    let sale = [vec![is_new, put("notary", "rust-delivery")], pay(&asset, "rust-1", 100)].concat();
+    let (first, again) = (alice.apply(&sale).await.unwrap(), alice.apply(&sale).await.unwrap());
+    assert_eq!((first.repeated, again.repeated), (false, true));
+    assert_eq!((again.id, again.version), (first.id, first.version));
+
+    let other_amount = alice.apply(&pay(&asset, "rust-1", 101)).await;
+    assert!(format!("{}", other_amount.as_ref().unwrap_err()).ends_with("for something else; choose another id"));
+    assert_eq!(detail(other_amount), Some(Detail::IdUsed));
+    let other_delivery = [pay(&asset, "rust-1", 100), vec![put("notary", "rust-other")]].concat();
+    assert_eq!(detail(alice.apply(&other_delivery).await), Some(Detail::IdUsed));
+    let replay = bob.apply(&pay(&asset, "rust-1", 100)).await;
+    assert_eq!(detail(replay), Some(Detail::NotOwner));
+
+    // The same bytes in a namespace without the policy have paid nothing.
+    let plain = Asset::new(Namespace::new("notary").unwrap(), name(tag), asset.definition().clone());
+    let look_alike = pay(&plain.unwrap(), "rust-2", 100);
+    alice.apply(&look_alike[..1]).await.unwrap();
+    assert_eq!(
+        detail(alice.apply(&look_alike[..1]).await),
+        Some(Detail::AlreadyWritten)
+    );
+
+    let (payment, deadline) = (payment(200), TimeMs(u64::MAX));
+    let hold = AssetAction::Hold { payment, deadline };
+    alice.instruct(&asset, name("rust-hold"), hold).await.unwrap();
+    let void = AssetAction::Void {
+        hold: name("rust-hold"),
+        from: from.clone(),
+        to: to.clone(),
+    };
+    bob.instruct(&asset, name("rust-void"), void).await.unwrap();
+    let balance = cash.balance(&from, asset.name(), None).await.unwrap().unwrap().value;
+    assert_eq!((balance.available, balance.held), (8650, 0));
 }

@@ -26,7 +26,8 @@ export function formatAmount(units: bigint, decimals: number): string {
 
 function fromText(text: string, decimals: number): bigint {
   const shown = JSON.stringify(text.slice(0, 50));
-  if (text.includes(",")) throw new RangeError(`the comma in ${shown} is ambiguous; write an amount like 1000 or 12.50`);
+  if (text.includes(","))
+    throw new RangeError(`the comma in ${shown} is ambiguous; write an amount like 1000 or 12.50`);
   const [, whole, fraction = ""] = /^(\d+)(?:\.(\d+))?$/.exec(text) ?? [];
   if (whole === undefined) {
     throw new RangeError(`${shown} is not an amount; write digits with an optional point, like 1000 or 12.50`);

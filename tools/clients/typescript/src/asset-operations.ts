@@ -122,7 +122,8 @@ export class AssetOperations {
   #instruct(owner: Owner, given: string | undefined, action: Action, definition: Definition): Operation[] {
     const value = Instruction.write({ asset: this.#name, action });
     // The actions without a required id can succeed only once, so their content identifies them.
-    const id = given === undefined ? `${action[0]}-${toHex(blake3(value, { dkLen: 16 }))}` : checkedName(given, "an id");
+    const id =
+      given === undefined ? `${action[0]}-${toHex(blake3(value, { dkLen: 16 }))}` : checkedName(given, "an id");
     const key = InstructionId.write({ owner, id });
     return [put(key, value, this.#namespace), ...guards(this.#namespace, this.#name, definition)];
   }
@@ -157,7 +158,10 @@ export class AssetOperations {
   /** The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated. */
   async #held(hold: string, payer: string) {
     const { owner } = await this.#directory.account(payer);
-    const stored = await readInstruction(this.#client, this.#namespace, { owner, id: checkedName(hold, "a hold's id") });
+    const stored = await readInstruction(this.#client, this.#namespace, {
+      owner,
+      id: checkedName(hold, "a hold's id"),
+    });
     const instruction = stored && decode(Instruction, fromHex(stored.value));
     if (instruction?.asset === this.#name && instruction.action[0] === "hold") return instruction.action[1].payment;
     const [who, id, asset] = [ownerText(owner), hold, this.#name].map((name) => JSON.stringify(name));

@@ -224,7 +224,7 @@ function payeeOf({ operation }: Instruction, { operations }: TransactionRecord):
 
 async function* pages<T>(client: Client, path: string, field: string, query: Record<string, string | undefined>) {
   type Page = Record<string, T[]> & { next: string | null; height: string };
-  for (let page = await client.ask<Page>(path, query); ; ) {
+  for (let page = await client.ask<Page>(path, query); ;) {
     yield* page[field]!;
     const { next, height } = page;
     if (next === null) return;

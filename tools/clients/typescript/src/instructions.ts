@@ -179,7 +179,8 @@ export function verifyPayments(receipt: Uint8Array, zero: MembershipBlock, trust
   const applied = outcome[0] === "applied";
   const instructions = instructionsIn(transaction.body.operations);
   const payments = instructions.filter((found) => applied && found.issuer !== null && isPayment(found));
-  const verdict = ({ issuer }: Instruction) => (!applied ? "refused, without effect" : issuer ? "proven" : "not proven");
+  const verdict = ({ issuer }: Instruction) =>
+    !applied ? "refused, without effect" : issuer ? "proven" : "not proven";
   const lines = instructions.map((instruction) => `${verdict(instruction)}: ${instruction.text}`);
   const text = lines.join("\n") || "the transaction has no asset instruction";
   return { id: toHex(transaction.id), height, applied, payments, instructions, text };

@@ -3,9 +3,8 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from blake3 import blake3
-
 import quipu
+from blake3 import blake3
 from quipu import InvalidType, InvalidValue, verify
 from quipu._amounts import Amount, parse_amount
 from quipu._instructions import guards
