@@ -1,4 +1,4 @@
-//! Installs each client into an empty project outside the checkout, and runs the application of `docs/applications.md`.
+//! Installs each client into an empty project outside the checkout, runs the example `assets`, and type-checks the rest.
 //!
 //! The quick tier uses no registry: the build backend and the dependencies are those that `cargo xtask setup`
 //! installed. The full tier also installs from a git URL into a virtual environment, which downloads them.

@@ -165,8 +165,8 @@ export class Asset {
   }
 
   /**
-   * Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Throws `Wrong` if
-   * they do not prove it. The options are those of `verifyProof`.
+   * Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Throws `Wrong`
+   * if they do not prove it. The options are those of `verifyProof`.
    */
   async provenBalance(
     account: string,

@@ -33,8 +33,8 @@ export function guards(namespace: string, asset: string, definition: records.Def
 }
 
 /**
- * Joins operations, and arrays of them, into one transaction. Each guard comes once, at the end, so that a refusal names
- * the instruction that caused it.
+ * Joins operations, and arrays of them, into one transaction. Each guard comes once, at the end, so that a refusal
+ * names the instruction that caused it.
  */
 export function combine(...parts: (Operation | Operation[])[]): Operation[] {
   const operations = parts.flatMap((part, index) => checkedOperations(part, `part ${index}`));
@@ -171,8 +171,8 @@ export interface ProvenPayments {
 }
 
 /**
- * Verifies a receipt like `verifyReceipt`, and says what it proves to have been paid. Any writer can define an asset, so
- * check the `namespace`, `asset` and `issuer` of a payment, besides `to`.
+ * Verifies a receipt like `verifyReceipt`, and says what it proves to have been paid. Any writer can define an asset,
+ * so check the `namespace`, `asset` and `issuer` of a payment, besides `to`.
  */
 export function verifyPayments(receipt: Uint8Array, zero: MembershipBlock, trust?: Trusted): ProvenPayments {
   const { transaction, outcome, height } = verifyReceipt(receipt, zero, trust);
