@@ -1,10 +1,11 @@
-//! `cargo xtask demo`: starts three nodes, imports a real data set, kills the leader during an import, verifies the
-//! three copies, and detects a flipped byte.
+//! `cargo xtask demo`: starts three nodes, imports a real data set, makes payments, kills the leader during an import,
+//! verifies the three copies, and detects a flipped byte.
 //!
 //! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
 mod corrupt;
 mod keep;
+mod payments;
 mod runner;
 
 use std::path::Path;
@@ -75,6 +76,7 @@ fn run_steps(runner: &Runner) -> anyhow::Result<()> {
     start(runner)?;
     import(runner)?;
     read(runner)?;
+    payments::run(runner)?;
     let killed = kill_the_leader(runner)?;
     restart_node(runner, &killed)?;
     stop(runner)?;

@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 
+use super::payments::ASSET;
 use super::runner::Runner;
 use super::{KEY, nodes, text};
 
@@ -9,7 +10,7 @@ use super::{KEY, nodes, text};
 pub(super) struct Instructions {
     /// The address of the explorer.
     pub(super) explorer: String,
-    /// Shell lines that set the environment, then three commands.
+    /// Shell lines that set the environment, then commands to try.
     pub(super) commands: Vec<String>,
     /// The shell line that stops the network.
     pub(super) stop: String,
@@ -26,6 +27,7 @@ pub(super) fn restart(runner: &Runner) -> anyhow::Result<Instructions> {
         "quipu tx put greeting hello".to_owned(),
         "quipu get greeting --proof".to_owned(),
         format!("quipu history {KEY}"),
+        format!("quipu asset list --accounts {ASSET}"),
     ]);
     Ok(Instructions {
         explorer: explorer.context("no node serves the explorer")?,
