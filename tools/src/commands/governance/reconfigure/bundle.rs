@@ -155,7 +155,7 @@ fn require_member(session: &Session, membership: &Membership) -> Result<(), CliE
          of a member"
     );
     Err(CliError::new(ExitKind::Rejected, Rejection::UnknownMember.code(), text)
-        .hint("nothing was changed; pass the key file of any member with --key or QUIPU_KEY; it needs no write permission"))
+        .hint("nothing was changed; pass the key file of any member with --key or QUIPU_KEY, with any roles"))
 }
 
 /// Fails if the leader would refuse the membership change because of its content.
