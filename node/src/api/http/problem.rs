@@ -128,6 +128,12 @@ const MALFORMED: ProblemType = (
     "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
 /// The empty code of this type, `NOT_ALLOWED` and `UNAVAILABLE` is filled in by `Problem::with_code`.
+pub(super) const NODES_NOT_READY: ProblemType = (
+    "nodes_not_ready",
+    StatusCode::CONFLICT,
+    "A node is not ready for the upgrade",
+    "upgrade, start or remove the nodes that are named, and submit the transaction again",
+);
 const REJECTED: ProblemType = (
     "",
     StatusCode::UNPROCESSABLE_ENTITY,

@@ -1,6 +1,7 @@
 //! The routes for governance, assets, accounts, instructions and owners.
 
 use quipu_ledger::asset::{Account, Amount, AssetAction, AssetDefinition, Balance, Instruction};
+use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::proof::StateProof;
@@ -9,7 +10,7 @@ use quipu_node::clock;
 use serde_json::{Value, json};
 
 use super::bank::{Bank, pay, row, rows, text};
-use crate::governed::{account, euro, instruct, instruction_id, name, namespace, payment};
+use crate::governed::{Governor, account, euro, instruct, instruction_id, name, namespace, payment};
 
 const EUR: &str = "/v1/assets/cash/EUR";
 
@@ -273,4 +274,19 @@ fn any_name_can_be_reached_and_a_filter_reads_a_bounded_part() {
     assert_eq!(owner_of(&format!("=..?at={}", text(&claimed["height"]))), ".. client");
     assert_eq!(owner_of("a/b"), "a/b development");
     bank.get("/v1/owners/land/free").refused(404, "not_found");
+}
+
+#[test]
+fn an_upgrade_that_a_node_is_not_ready_for_is_refused_and_not_left_pending() {
+    let mut served = super::Served::start(3, |_| {});
+    served.network.stop(2);
+    let governor = Governor::new(&served.network, served.network.client());
+    let upgrade = governor.sign(vec![governor.upgrade(Level::POLICIES)]);
+    let kind = [("Content-Type", "application/octet-stream")];
+    let problem = super::web::ask(served.address, "POST /v1/transactions", &kind, upgrade.bytes()).expect(409);
+    assert_eq!(problem["code"], "nodes_not_ready");
+    assert!(
+        text(&problem["detail"]).ends_with("(start or remove): node3"),
+        "{problem}"
+    );
 }

@@ -27,7 +27,7 @@ use crate::api::http::instruction::instruction_views;
 use crate::api::http::json::Digest;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
-use crate::api::http::problem::{NOT_CERTIFIED, NOT_FOUND, Problem};
+use crate::api::http::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
 use crate::api::http::rate_limit::{ClientAddr, MemoryReservation};
 use crate::api::http::{Api, body, freshness};
 use crate::mempool::admission;
@@ -103,6 +103,7 @@ enum PendingStatus {
         (status = 200,
             description = "Executed and final; check `status`, which may be `failed`", body = TransactionResult),
         (status = 202, description = "Outcome not known yet; look it up, or submit it again", body = Pending),
+        (status = 409, description = "The transaction is an upgrade that some node is not ready for"),
         (status = 422, description = "The transaction was rejected"),
     ),
 )]
@@ -155,6 +156,7 @@ pub(in crate::api::http) async fn submit(
             memory.json(&api.transaction_result(&receipt, submitted)?)
         }
         Some(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
+        Some(ResponseBody::Refused(refusal)) => Err(Problem::new(NODES_NOT_READY, refusal.to_string())),
         Some(ResponseBody::Unavailable(unavailable)) => Err(unavailable.into()),
         _ => {
             let (id, status) = (id.into(), PendingStatus::Pending);
