@@ -15,7 +15,7 @@ use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
-use crate::commands::data::{block, get, history, owner, scan, tx, watch};
+use crate::commands::data::{asset, block, get, history, owner, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
 use crate::commands::{bench, devnet, docs};
@@ -106,6 +106,13 @@ pub(crate) enum Command {
     /// If a condition does not hold, the transaction is recorded in the chain but has no effect.
     #[command(subcommand)]
     Tx(tx::TxCommand),
+    /// Define assets, make payments, and read balances and statements.
+    ///
+    /// Assets live in a namespace with the policy `assets`. There the ledger itself ensures that only an account's owner
+    /// spends from it, that no account but the issuer's is negative, and that an id pays once. An account is OWNER or
+    /// OWNER/LABEL, and an owner is NAME, member:NAME or organisation:NAME.
+    #[command(subcommand)]
+    Asset(asset::AssetCommand),
     /// Show and transfer the ownership of keys.
     ///
     /// In a namespace with the policy `owned`, only a key's owner can change it. The owner is a member or an
@@ -126,7 +133,7 @@ pub(crate) enum Command {
     Evidence(evidence::EvidenceCommand),
     /// Verify state proofs, which prove a key's value or its absence to third parties.
     ///
-    /// `quipu get` and `quipu scan` write a proof with --proof and --out. Anyone who has the genesis can verify it
+    /// `quipu get`, `scan` and `asset balance` write a proof with --proof and --out. Anyone who has the genesis can verify it
     /// offline.
     #[command(subcommand)]
     Proof(proof::ProofCommand),
@@ -223,6 +230,7 @@ impl Command {
             Self::Genesis(command) => command.run(*output),
             Self::Tx(command) => command.run(global, *output),
             Self::Owner(command) => command.run(global, *output),
+            Self::Asset(command) => command.run(global, *output),
             Self::Receipt(command) => command.run(global, *output),
             Self::Evidence(command) => command.run(*output),
             Self::Proof(command) => command.run(*output),

@@ -174,7 +174,7 @@ impl Session {
 }
 
 /// Reads the genesis given on the command line.
-fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
+pub(crate) fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
 }
 

@@ -1,5 +1,6 @@
 //! Commands that write and read ledger data.
 
+pub(crate) mod asset;
 pub(crate) mod block;
 pub(crate) mod get;
 pub(crate) mod history;

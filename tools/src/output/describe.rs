@@ -7,6 +7,7 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
 
+use super::instructions;
 use crate::error::rejection_text;
 
 /// Keys and values are shortened to this many characters.
@@ -43,6 +44,25 @@ pub(crate) fn reason(reason: Reason, operations: &[Operation]) -> String {
     reason.to_string() + &suffix(failed_operation(Outcome::Failed(reason)), operations)
 }
 
+/// Why a transaction failed, as far as the chain records it. It records a policy's refusal like a missing grant or an
+/// unmet condition.
+pub(crate) fn possible_causes(reason: Reason, operations: &[Operation]) -> String {
+    let is_write = |index: u32| {
+        let operation = usize::try_from(index).ok().and_then(|index| operations.get(index));
+        operation.is_some_and(Operation::writes)
+    };
+    match reason {
+        Reason::RequirementFailed { operation } if is_write(operation) => {
+            format!("operation {operation}: the namespace's policy refused it")
+        }
+        Reason::NotPermitted { operation } if is_write(operation) => format!(
+            "operation {operation}: the sender may not write in this namespace, or its policy does not let the sender \
+             do this"
+        ),
+        _ => reason.to_string(),
+    }
+}
+
 /// Like [`reason`], for a transaction that a node rejected.
 pub(crate) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
     let index = match rejection {
@@ -54,6 +74,10 @@ pub(crate) fn rejection(rejection: &Rejection, operations: &[Operation]) -> Stri
 
 /// A space and the operation at `index` in parentheses, or nothing if there is no such operation.
 pub(crate) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
+    let mut found = instructions::guarded(operations).into_iter();
+    if let Some(instruction) = found.find(|found| Some(found.operation) == index) {
+        return format!(" ({instruction})");
+    }
     let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
     failed
         .map(|failed| format!(" ({})", operation(failed)))

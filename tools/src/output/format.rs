@@ -97,7 +97,7 @@ pub(crate) fn read_block_ref(text: &str) -> Result<(Height, Hash), String> {
     read(text).ok_or_else(|| "a block is HEIGHT:HASH, the hash in 64 hex digits".to_owned())
 }
 
-/// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`. A bare number is seconds.
+/// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`, `7d`. A bare number is seconds.
 pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
     let digits = text
         .find(|character: char| !character.is_ascii_digit())
@@ -108,12 +108,13 @@ pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
         "" | "s" => Some(1_000),
         "min" | "m" => Some(60_000),
         "h" => Some(3_600_000),
+        "d" => Some(86_400_000),
         _ => None,
     };
     let number = number.parse::<u64>().ok();
     let ms = number.zip(scale).and_then(|(number, scale)| number.checked_mul(scale));
     ms.map(std::time::Duration::from_millis)
-        .ok_or_else(|| "a duration is a whole number with ms, s, min or h, like 30s".to_owned())
+        .ok_or_else(|| "a duration is a whole number with ms, s, min, h or d, like 30s".to_owned())
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::{operations_json, outlines_json};
 use serde_json::{Value, json};
 
-use crate::output::describe;
 use crate::output::format::{bytes_json, time_text, with_fields};
+use crate::output::{describe, instructions};
 use crate::rpc::block::status_json;
 
 /// Maximum number of items shown in a one-line list. The rest are counted.
@@ -50,9 +50,18 @@ impl TransactionOrigin {
         }
     }
 
-    /// In one line: the operation that failed if there is one, otherwise the first operations.
+    /// In one line: the instructions if there are any, or else the operation that failed if there is one, otherwise the first operations.
     pub(crate) fn summary(&self, outcome: Outcome) -> String {
         let index = describe::failed_operation(outcome).and_then(|index| usize::try_from(index).ok());
+        let found = instructions::guarded(self.operations());
+        if !found.is_empty() {
+            let words = short_list(&found, ", ", ToString::to_string);
+            return if outcome == Outcome::Applied {
+                words
+            } else {
+                format!("failed, NOT made: {words}")
+            };
+        }
         let operations = || short_list(self.operations(), ", ", describe::operation);
         match (
             index.and_then(|index| Some((index, self.operations().get(index)?))),
@@ -83,17 +92,7 @@ impl TransactionOrigin {
         if !body.memo.is_empty() {
             text += &line("memo", &escape_inline(&body.memo));
         }
-        for (index, operation) in (0..).zip(&body.operations) {
-            let mut described = describe::operation(operation);
-            if let Operation::Put { value, .. } = operation {
-                described += &format!(" = {}", describe::quoted(value));
-            }
-            if describe::failed_operation(outcome) == Some(index) {
-                described += " (failed)";
-            }
-            text += &line(&format!("operation {index}"), &described);
-        }
-        text
+        text + &operation_lines(&body.operations, Some(outcome))
     }
 
     /// An executed transaction as `tx show`, `block show` and `watch` write it. Without an origin, the fields that come
@@ -102,6 +101,12 @@ impl TransactionOrigin {
         let operations = origin.map(|origin| operations_json(origin.operations()));
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
         let json = with_fields(status_json(status), Self::fields(origin));
+        let json = instructions::add_to(
+            json,
+            origin.map(Self::operations).unwrap_or_default(),
+            Some(status.outcome),
+            None,
+        );
         with_fields(json, [("operations", operations.into()), ("memo", memo.into())])
     }
 
@@ -126,6 +131,22 @@ impl TransactionOrigin {
             ("organisation", json!(member.map(|member| &member.organisation))),
         ]
     }
+}
+
+/// The instructions in words, and then every operation. Each line starts with a line break.
+pub(crate) fn operation_lines(operations: &[Operation], outcome: Option<Outcome>) -> String {
+    let mut text = instructions::lines(operations, outcome);
+    for (index, operation) in (0..).zip(operations) {
+        let mut described = describe::operation(operation);
+        if let Operation::Put { value, .. } = operation {
+            described += &format!(" = {}", describe::quoted(value));
+        }
+        if outcome.and_then(describe::failed_operation) == Some(index) {
+            described += " (failed)";
+        }
+        text += &format!("\n{:<13} {described}", format!("operation {index}"));
+    }
+    text
 }
 
 /// The first few items as text, followed by the number of the others.

@@ -18,6 +18,7 @@ mod site;
 
 // Tests.
 mod addresses;
+mod assets;
 mod backup;
 mod bench;
 mod ceremony;

@@ -3,19 +3,21 @@
 //! A node's response is used only after it has been verified locally and found to match the query. Only proven data is
 //! printed.
 
+mod balance;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quipu_client::protocol::{Entry, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
-use quipu_ledger::limits::MAX_PROOF_BYTES;
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use serde_json::{Value, json};
 
-use crate::args::{GlobalArgs, ReadArgs};
+use self::balance::{BALANCE_PROOF_VERSION, MAX_BALANCE_PROOF_BYTES};
+use crate::args::ReadArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
@@ -30,8 +32,8 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 pub(crate) enum ProofCommand {
     /// Verify a state proof offline.
     ///
-    /// Checks a file written by `quipu get` or `quipu scan` with --proof --out, using only the genesis. Prints the
-    /// proven keys and values, their height, and who signed the proof. Exits with code 3 if it is invalid.
+    /// Checks a file written by `quipu get`, `scan` or `asset balance` with --proof --out, using only the genesis. Prints the
+    /// proven keys and values or the balance, their height, and who signed the proof. Exits with code 3 if it is invalid.
     Verify(Verify),
 }
 
@@ -79,8 +81,16 @@ impl ProofCommand {
 
 impl Verify {
     fn run(&self, output: Output) -> Result<(), CliError> {
-        let (bytes, genesis) = self.offline.read(MAX_PROOF_BYTES)?;
+        let (bytes, genesis) = self.offline.read(MAX_BALANCE_PROOF_BYTES)?;
         let source = self.offline.name();
+        if bytes.first() == Some(&BALANCE_PROOF_VERSION) {
+            let proven = balance::verify(&bytes, &genesis, &self.demanded.policy(), &source)?;
+            let json = with_fields(state_json(&proven.state), [("balance", proven.json())]);
+            return output.data(
+                &json,
+                proven.text() + &certification::text_lines(&proven.state.certified),
+            );
+        }
         let proof = StateProof::decode(&bytes).map_err(|error| {
             let text = format!("{source}: not a state proof: {error}");
             CliError::new(ExitKind::Verification, "false_proof", text)
@@ -98,21 +108,36 @@ impl ProofArgs {
     /// necessary.
     pub(crate) async fn fetch_proof(
         &self,
-        (session, global, read_args): (&Session, &GlobalArgs, &ReadArgs),
+        (session, read_args): (&Session, &ReadArgs),
         query: &StateQuery,
         at: Option<Height>,
         limit: u32,
     ) -> Result<ProvenRead, CliError> {
+        let (state, bytes) = self
+            .fetch_unsaved(session, read_args.consistency.into(), query, at, limit)
+            .await?;
+        self.save(state, &bytes)
+    }
+
+    /// Like [`Self::fetch_proof`], but returns the proof's bytes instead of writing them to the file.
+    async fn fetch_unsaved(
+        &self,
+        session: &Session,
+        consistency: Consistency,
+        query: &StateQuery,
+        at: Option<Height>,
+        limit: u32,
+    ) -> Result<(VerifiedState, Vec<u8>), CliError> {
         session.require_state_proofs()?;
         let request = RequestBody::ProveState {
             question: query.clone(),
             at,
             since: self.trust.map(|(height, _)| height),
             limit,
-            consistency: read_args.consistency.into(),
+            consistency,
         };
         let subject = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
         let fetch = async |timeout| match certification::request_certified(session, request.clone(), timeout, &subject)
             .await?
         {
@@ -128,8 +153,12 @@ impl ProofArgs {
         if state.question != *query || at.is_some_and(|at| at != state.height) {
             return Err(invalid_response(&format!("it proves a different query: {state}")));
         }
+        Ok((state, bytes))
+    }
+
+    fn save(&self, state: VerifiedState, bytes: &[u8]) -> Result<ProvenRead, CliError> {
         if let Some(path) = &self.out {
-            std::fs::write(path, &bytes).map_err(|error| CliError::file(path, "write", &error))?;
+            std::fs::write(path, bytes).map_err(|error| CliError::file(path, "write", &error))?;
         }
         Ok(ProvenRead {
             state,
@@ -168,11 +197,16 @@ impl ProvenRead {
 
     /// The note on standard error that says what was proven.
     pub(crate) fn note(&self) -> String {
+        format!("proven        {}{}", self.state, self.file_line())
+    }
+
+    /// The line that names the saved proof, after a line break. Empty if it was not saved.
+    pub(crate) fn file_line(&self) -> String {
         let written = self
             .file
             .as_ref()
             .map(|file| format!("\nproof         {}", file.display()));
-        format!("proven        {}{}", self.state, written.unwrap_or_default())
+        written.unwrap_or_default()
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::format::{bytes_json, with_fields};
-use crate::output::{Output, describe};
+use crate::output::{Output, describe, instructions};
 use crate::rpc::certification;
 
 /// Get and verify receipts, which prove a transaction to third parties offline.
@@ -61,6 +61,7 @@ fn proven_json(proven: &VerifiedReceipt) -> Value {
         "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
     });
+    let json = instructions::add_to(json, &body.operations, Some(proven.outcome), None);
     with_fields(json, certification::json_fields(&proven.certified))
 }
 
@@ -88,7 +89,16 @@ fn operation_text(operation: &Operation) -> String {
 
 fn proven_text(proven: &VerifiedReceipt) -> String {
     let body = proven.transaction.body();
-    let mut text = format!("proven        {proven}\nsender        {}", body.sender);
+    let mut claim = proven.to_string();
+    if let Outcome::Failed(reason) = proven.outcome {
+        claim = claim.replacen(
+            &reason.to_string(),
+            &describe::possible_causes(reason, &body.operations),
+            1,
+        );
+    }
+    let words = instructions::lines(&body.operations, Some(proven.outcome));
+    let mut text = format!("proven        {claim}{words}\nsender        {}", body.sender);
     for operation in &body.operations {
         text.push_str(&format!("\noperation     {}", operation_text(operation)));
     }

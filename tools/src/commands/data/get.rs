@@ -42,7 +42,7 @@ impl Get {
         let (entry, height, proven) = session.run(async {
             let (entry, height, proven) = if self.proving.proof {
                 let query = StateQuery::Key(StateKey::new(namespace, &key));
-                let context = (&session, global, &self.reading);
+                let context = (&session, &self.reading);
                 let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
                 let entry = proven.state.entries.first().cloned().map(Entry::from);
                 (entry, proven.state.height, Some(proven))
@@ -104,7 +104,7 @@ impl Get {
 }
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
-fn future_height_error(failure: &CliError) -> CliError {
+pub(super) fn future_height_error(failure: &CliError) -> CliError {
     let message = failure.message.replace("the request is not valid: ", "");
     CliError::new(ExitKind::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }

@@ -157,7 +157,7 @@ impl Scan {
             prefix: range.prefix.clone(),
             after: after.map(ByteBuf::from),
         };
-        let context = (session, global, &self.reading);
+        let context = (session, &self.reading);
         let proven = self.proving.fetch_proof(context, &query, self.at, self.limit).await?;
         let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
         Ok(ScanPage {

@@ -14,7 +14,7 @@ mod show;
 mod signed_file;
 mod submit;
 mod target;
-mod wait;
+pub(crate) mod wait;
 
 use clap::Subcommand;
 use quipu_client::protocol::TransactionStatus;
@@ -43,7 +43,7 @@ pub(crate) enum TxCommand {
     /// position in the block and outcome. Exits with code 6 if the transaction is rejected or an --if-* condition
     /// fails, and with code 5 on a timeout, after which it may still be executed.
     Delete(delete::Delete),
-    /// Apply a JSON list of puts, deletes and conditions as one atomic transaction.
+    /// Apply a JSON list of puts, deletes, conditions and asset instructions as one atomic transaction.
     ///
     /// Either all operations take effect or none does. Waits until the transaction is executed, then prints its id,
     /// height, position in the block and outcome. If a condition fails, names that operation and exits with code 6.

@@ -82,6 +82,7 @@ impl Verify {
         }
         match proven.outcome {
             Outcome::Failed(reason) if self.applied || self.document.is_some() => {
+                let reason = describe::possible_causes(reason, &proven.transaction.body().operations);
                 let message = format!("the receipt is valid, but transaction {id} had no effect: {reason}");
                 Err(("not_applied", message))
             }

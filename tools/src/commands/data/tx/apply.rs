@@ -1,6 +1,7 @@
 //! `tx apply`: one atomic transaction from a file of operations.
 
 mod file;
+mod instruction;
 #[cfg(test)]
 mod tests;
 
@@ -11,10 +12,13 @@ use quipu_ledger::operation::Namespace;
 
 use super::send::SendArgs;
 use crate::args::GlobalArgs;
+use crate::commands::data::asset::context::AssetContext;
+use crate::commands::data::asset::plan::{Plan, Step};
 use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::read_namespace;
+use crate::rpc::claims::ClaimArgs;
 
 /// The largest file of operations. A full transaction fits, even in hex, indented and in UTF-16.
 const MAX_FILE_BYTES: usize = 4 * 1024 * 1024;
@@ -28,10 +32,16 @@ pub(crate) struct Apply {
     /// Each operation is an object with "op" ("put", "delete" or "require"), "key" and optionally "namespace". A put
     /// also has "value". A require has one of "absent": true, "present": true, "value" or "version":
     /// "HEIGHT.POSITION". Keys and values are strings, or {"hex": "00ff"} for binary data.
+    ///
+    /// "op" can also be "define", "open", "issue", "transfer", "hold", "post" or "void", with the arguments of that
+    /// `quipu asset` command as fields, such as "asset", "amount": "12.50", "to" and "id". If they have ids, applying the
+    /// file again pays nothing. "hand-over" gives the owned "key" to the owner "to".
     file: PathBuf,
     /// The namespace of the operations that do not name one.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
+    #[command(flatten)]
+    claims: ClaimArgs,
     #[command(flatten)]
     sending: SendArgs,
 }
@@ -45,9 +55,32 @@ impl Apply {
             ))
             .hint("split it into several transactions, or use `quipu tx import`")
         })?;
-        let operations = file::parse(&bytes, &self.namespace).map_err(|problem| {
+        let steps = file::parse(&bytes, &self.namespace).map_err(|problem| {
             CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
         })?;
-        self.sending.run(global, output, &operations)
+        let operations = steps.iter().map(|(_, step)| match step {
+            Step::Operation(operation) => Some(operation.clone()),
+            _ => None,
+        });
+        if let Some(operations) = operations.collect::<Option<Vec<_>>>() {
+            return (self.sending).run_with_claims(global, output, &operations, &self.claims, &self.namespace);
+        }
+        let (session, offline_file) = (self.sending.open(global)?, self.sending.offline_file());
+        session.run(async {
+            let mut plan = Plan::new(match offline_file {
+                Some(_) => AssetContext::offline(&session, output),
+                None => AssetContext::online(&session, output).await?,
+            });
+            for (line, step) in &steps {
+                plan.add(step, Some(*line)).await?;
+            }
+            let Some(path) = offline_file else {
+                return plan.send(&self.sending, Some(&self.claims), global, output).await;
+            };
+            let claimed = self
+                .claims
+                .add_claims_offline(&session, &self.namespace, &plan.operations()?)?;
+            self.sending.sign_offline(&session, output, &claimed.operations, path)
+        })
     }
 }

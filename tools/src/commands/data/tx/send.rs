@@ -20,7 +20,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_duration, time_text, with_fields};
 use crate::output::json::with_detail;
-use crate::output::{Output, describe};
+use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::{ClaimArgs, Claimed};
 use crate::rpc::signer::TransactionSigner;
@@ -58,7 +58,7 @@ pub(crate) struct Executed {
     /// The cause, if a policy refused it.
     pub(crate) detail: Option<Detail>,
     pub(crate) claimed: Claimed,
-    certification: CertificationStatus,
+    pub(crate) certification: CertificationStatus,
 }
 
 impl SendArgs {
@@ -180,7 +180,8 @@ impl SendArgs {
             "valid_from": valid_from.to_string(),
             "expires_at": expires_at.to_string(),
         });
-        let text = format!("{id}  signed, not sent  saved in {file}");
+        let json = instructions::add_to(json, operations, None, None);
+        let text = format!("{id}  signed, not sent  saved in {file}") + &instructions::lines(operations, None);
         output.done(&json, text, format!("transaction {id} was saved in {file}"))?;
         let until = time_text(expires_at);
         output.note(if valid_from > clock::wall() {

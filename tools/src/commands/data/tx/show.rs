@@ -8,18 +8,23 @@ use std::path::Path;
 use clap::Args;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{TimeMs, TransactionId};
+use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::api::http::operations_json;
 use serde_json::json;
 
+use super::outcome_text;
 use super::signed_file::SignedFileReader;
-use super::status_text;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
-use crate::output::format::time_text;
-use crate::rpc::origin::TransactionOrigin;
+use crate::output::format::{time_text, with_fields};
+use crate::output::json::with_detail;
+use crate::output::{Output, instructions};
 use crate::rpc::origin::fetch::OriginFetcher;
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::rpc::origin::{TransactionOrigin, operation_lines};
+use crate::rpc::refusal::read_detail;
+use crate::session::{READ_TIMEOUT, Session, genesis_of, unexpected_response};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
 /// with 4 in the last two cases.
@@ -31,26 +36,44 @@ pub(crate) struct Show {
     /// With an id: the transaction's expiry in milliseconds since 1970, as reported by the command that failed.
     #[arg(long, value_name = "MS")]
     expires_at: Option<TimeMs>,
+    /// With a file: only show what the transaction asks for, without contacting any node. Needs no key.
+    #[arg(long, conflicts_with = "expires_at")]
+    offline: bool,
     #[command(flatten)]
     identity: IdentityArgs,
 }
 
 impl Show {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if self.offline {
+            let signed = self.read_file(genesis_of(global)?.network_id())?;
+            let (id, expires_at) = (signed.id(), signed.body().expires_at);
+            let json = json!({"id": id.to_string(), "status": "signed", "expires_at": expires_at.to_string()});
+            return show_unexecuted(json, &signed, output);
+        }
         let session = Session::open(global, &self.identity)?;
-        let (id, expires_at) = self.id_and_expiry(&session)?;
+        let (id, expires_at, signed) = match self.transaction.parse::<Hash>() {
+            Ok(id) => (TransactionId(id), self.expires_at, None),
+            Err(_) => {
+                let signed = self.read_file(session.genesis.network_id())?;
+                (signed.id(), Some(signed.body().expires_at), Some(signed))
+            }
+        };
         let request = RequestBody::Lookup { id, expires_at };
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let (response, origin) = session.run(async {
+        let (response, (origin, detail)) = session.run(async {
             let response = session.call(request, timeout).await?;
             let origin = match &response {
-                ResponseBody::Executed(status) => OriginFetcher::new(&session, timeout).of_status(status).await?,
-                _ => None,
+                ResponseBody::Executed(status) => (
+                    OriginFetcher::new(&session, timeout).of_status(status).await?,
+                    read_detail(&session.client, status, timeout).await,
+                ),
+                _ => (None, None),
             };
             Ok((response, origin))
         })?;
         let (code, text) = match response {
-            ResponseBody::Executed(status) => return show_executed(&status, origin.as_ref(), output),
+            ResponseBody::Executed(status) => return show_executed(&status, detail, origin.as_ref(), output),
             ResponseBody::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
@@ -66,12 +89,14 @@ impl Show {
             ResponseBody::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
             other => return Err(unexpected_response(&other)),
         };
-        if output.is_json() {
-            let none = serde_json::Value::Null;
-            output.line(json!({
-                "id": id.to_string(), "status": code, "reason": none, "height": none, "position": none,
-                "failed_operation": none, "expires_at": expires_at.map(|until| until.to_string()),
-            }))?;
+        let json = json!({
+            "id": id.to_string(), "status": code, "reason": null, "height": null, "position": null,
+            "failed_operation": null, "expires_at": expires_at.map(|until| until.to_string()),
+        });
+        match &signed {
+            Some(signed) => show_unexecuted(json, signed, output)?,
+            None if output.is_json() => output.line(json)?,
+            None => {}
         }
         let hint = match code {
             "possible" => "check again later, or resend it with `quipu tx submit FILE`: it is executed at most once",
@@ -81,22 +106,19 @@ impl Show {
         Err(CliError::new(ExitKind::NotFound, code, format!("transaction {id} {text}")).hint(hint))
     }
 
-    fn id_and_expiry(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), CliError> {
-        if let Ok(id) = self.transaction.parse::<Hash>() {
-            return Ok((TransactionId(id), self.expires_at));
-        }
+    fn read_file(&self, network: NetworkId) -> Result<SignedTransaction, CliError> {
         let path = Path::new(&self.transaction);
-        if !path.exists() {
+        if !path.exists() && !self.offline {
             let text = format!(
                 "'{}' is neither a transaction id (64 hex digits) nor a file",
                 self.transaction
             );
             return Err(CliError::usage(text));
         }
-        let mut reader = SignedFileReader::open(path, session.genesis.network_id())?;
+        let mut reader = SignedFileReader::open(path, network)?;
         let first = reader.next().transpose()?;
         match (first, reader.next().transpose()?) {
-            (Some(transaction), None) => Ok((transaction.id(), Some(transaction.body().expires_at))),
+            (Some(transaction), None) => Ok(transaction),
             (Some(_), Some(_)) => Err(
                 CliError::usage(format!("{}: holds several transactions", path.display())).hint(
                     "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
@@ -108,15 +130,38 @@ impl Show {
     }
 }
 
+/// Shows what a signed transaction asks for. `json` has its status.
+fn show_unexecuted(json: serde_json::Value, signed: &SignedTransaction, output: Output) -> Result<(), CliError> {
+    let body = signed.body();
+    let fields = [
+        ("sender", json!(body.sender.to_string())),
+        ("operations", operations_json(&body.operations)),
+    ];
+    let json = instructions::add_to(with_fields(json, fields), &body.operations, None, None);
+    let (id, expires_at, lines) = (
+        signed.id(),
+        time_text(body.expires_at),
+        operation_lines(&body.operations, None),
+    );
+    output.data(
+        &json,
+        format!(
+            "{id}  signed  expires {expires_at}\nsender        {}{lines}",
+            body.sender
+        ),
+    )
+}
+
 fn show_executed(
     status: &TransactionStatus,
+    detail: Option<Detail>,
     origin: Option<&TransactionOrigin>,
     output: Output,
 ) -> Result<(), CliError> {
     let details = origin.map(|origin| origin.lines(status.outcome)).unwrap_or_default();
     output.data(
-        &TransactionOrigin::transaction_json(origin, status),
-        status_text(status) + &details,
+        &with_detail(TransactionOrigin::transaction_json(origin, status), detail),
+        outcome_text(status, detail, &[]) + &details,
     )?;
     if origin.is_none() {
         output.note(format_args!(

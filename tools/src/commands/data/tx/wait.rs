@@ -18,7 +18,7 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
-pub(super) struct WaitArgs {
+pub(crate) struct WaitArgs {
     /// The confirmation level to wait for. With `certified`, any copy of the ledger that has the certificate can prove
     /// the transaction. Exits with code 5 if it is committed but no certificate arrives within --timeout (default:
     /// 10s).
@@ -38,7 +38,7 @@ enum ConfirmationLevel {
 
 /// The result of waiting for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CertificationStatus {
+pub(crate) enum CertificationStatus {
     /// Certification was not requested.
     NotRequested,
     /// Everything up to this height is certified.
@@ -54,7 +54,7 @@ pub(super) enum CertificationStatus {
 
 impl WaitArgs {
     /// Fails if certification is requested on a network without certificates.
-    pub(super) fn check(self, session: &Session) -> Result<(), CliError> {
+    pub(crate) fn check(self, session: &Session) -> Result<(), CliError> {
         if self.level == ConfirmationLevel::Committed {
             return Ok(());
         }
@@ -64,7 +64,7 @@ impl WaitArgs {
     }
 
     /// Waits until the executed block at `height` reaches the requested level.
-    pub(super) async fn wait_for_block(
+    pub(crate) async fn wait_for_block(
         self,
         session: &Session,
         global: &GlobalArgs,
@@ -95,7 +95,7 @@ impl WaitArgs {
     }
 
     /// Waits until all transactions acknowledged so far reach the requested level.
-    pub(super) async fn wait_for_all(
+    pub(crate) async fn wait_for_all(
         self,
         session: &Session,
         global: &GlobalArgs,
@@ -123,7 +123,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl CertificationStatus {
     /// Adds the certified height to the JSON output, if certification was requested.
-    pub(super) fn add_to(self, object: Value) -> Value {
+    pub(crate) fn add_to(self, object: Value) -> Value {
         let (certified, recovered) = match self {
             Self::NotRequested => return object,
             Self::Certified { height, recovered } => (Some(height), recovered),
@@ -140,7 +140,7 @@ impl CertificationStatus {
     }
 
     /// Appends the certified height to the text output, if there is one.
-    pub(super) fn text(self, line: String) -> String {
+    pub(crate) fn text(self, line: String) -> String {
         match self {
             Self::NotRequested | Self::TimedOut(_) => line,
             Self::Certified { height, recovered } => {
@@ -151,7 +151,7 @@ impl CertificationStatus {
     }
 
     /// Fails with exit code 5 if the certificate did not arrive in time.
-    pub(super) fn check(self) -> Result<(), CliError> {
+    pub(crate) fn check(self) -> Result<(), CliError> {
         let Self::TimedOut(height) = self else { return Ok(()) };
         let text =
             format!("committed at height {height}, but not certified yet: timed out waiting for the certificate");

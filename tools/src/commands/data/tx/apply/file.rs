@@ -12,9 +12,11 @@ use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
 
+use super::instruction::{INSTRUCTIONS, NamedFields, Text};
+use crate::commands::data::asset::plan::Step;
 use crate::output::format::read_version;
 
 /// A message may quote the input, so it is cut to this length.
@@ -39,8 +41,8 @@ pub(super) enum OperationFileError {
     },
 }
 
-/// Returns the operations in the file.
-pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, OperationFileError> {
+/// Returns the operations in the file, each with the line in which it starts.
+pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<(usize, Step)>, OperationFileError> {
     let text = decode(bytes)?;
     if text.trim().is_empty() {
         return Err(OperationFileError::Empty);
@@ -52,10 +54,25 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
     let mut json = serde_json::Deserializer::from_str(&text);
     let parsed = json.deserialize_seq(&mut list);
     let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
-    parsed.map_err(|error| OperationFileError::Json {
+    let steps = parsed.map_err(|error| OperationFileError::Json {
         found: char_at(&text, error.line(), error.column()),
         operation: list.current,
         error,
+    })?;
+    Ok(start_lines(&text).zip(steps).collect())
+}
+
+/// The line in which each object of a valid list of objects starts.
+fn start_lines(text: &str) -> impl Iterator<Item = usize> {
+    let (mut rest, mut line) = (text, 1_usize);
+    std::iter::from_fn(move || {
+        let (before, object) = rest.split_at_checked(rest.find('{')?)?;
+        let mut values = serde_json::Deserializer::from_str(object).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        let (object, after) = object.split_at_checked(values.byte_offset())?;
+        let start = line.saturating_add(before.matches('\n').count());
+        (rest, line) = (after, start.saturating_add(object.matches('\n').count()));
+        Some(start)
     })
 }
 
@@ -117,7 +134,7 @@ struct OperationListVisitor<'a> {
 }
 
 impl<'de> Visitor<'de> for &mut OperationListVisitor<'_> {
-    type Value = Vec<Operation>;
+    type Value = Vec<Step>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a list of operations in [ and ]")
@@ -139,22 +156,22 @@ impl<'de> Visitor<'de> for &mut OperationListVisitor<'_> {
 struct OperationSeed<'l, 'a>(&'l mut OperationListVisitor<'a>, usize);
 
 impl<'de> DeserializeSeed<'de> for OperationSeed<'_, '_> {
-    type Value = Operation;
+    type Value = Step;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operation, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Step, D::Error> {
         self.0.current = Some(self.1);
         deserializer.deserialize_map(self)
     }
 }
 
 impl<'de> Visitor<'de> for OperationSeed<'_, '_> {
-    type Value = Operation;
+    type Value = Step;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object with \"op\" and \"key\"")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Operation, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Step, A::Error> {
         let Self(list, index) = self;
         if index >= MAX_OPERATIONS {
             return Err(Error::custom(format!(
@@ -162,7 +179,7 @@ impl<'de> Visitor<'de> for OperationSeed<'_, '_> {
             )));
         }
         let fields = Fields::deserialize(MapAccessDeserializer::new(map))?;
-        let operation = fields.into_operation(list.namespace).map_err(Error::custom)?;
+        let operation = fields.into_step(list.namespace).map_err(Error::custom)?;
         list.current = None;
         Ok(operation)
     }
@@ -172,12 +189,23 @@ impl<'de> Visitor<'de> for OperationSeed<'_, '_> {
 #[serde(deny_unknown_fields)]
 struct Fields {
     op: String,
-    key: Bytes,
+    key: Option<Bytes>,
     namespace: Option<Namespace>,
     value: Option<Bytes>,
     absent: Option<bool>,
     present: Option<bool>,
     version: Option<JsonVersion>,
+    asset: Option<Text>,
+    id: Option<Text>,
+    account: Option<Text>,
+    from: Option<Text>,
+    to: Option<Text>,
+    amount: Option<Text>,
+    decimals: Option<Text>,
+    cap: Option<Text>,
+    issuer: Option<Text>,
+    deadline: Option<Text>,
+    hold: Option<Text>,
 }
 
 /// Why the fields of an object do not form an operation.
@@ -195,17 +223,65 @@ enum InvalidOperation {
     PutWithoutValue,
     #[error("a delete has no `value`; to check the value, add a require before it")]
     DeleteWithValue,
-    #[error("unknown op `{op}`, expected `put`, `delete` or `require`")]
+    #[error("unknown op `{op}`, expected put, delete, require, hand-over, {}", INSTRUCTIONS.join(", "))]
     UnknownOp { op: String },
+    #[error("missing field `key`")]
+    MissingKey,
+    #[error("`{op}` has no `value` and no condition, and only a hand-over has a `key`")]
+    ForeignField { op: String },
+    #[error("{0}")]
+    Field(String),
 }
 
 impl Fields {
-    fn into_operation(self, default: &Namespace) -> Result<Operation, InvalidOperation> {
-        let namespace = self.namespace.unwrap_or_else(|| default.clone());
-        let (key, value) = (self.key.0, self.value.map(|value| value.0));
+    fn into_step(mut self, default: &Namespace) -> Result<Step, InvalidOperation> {
+        let (op, namespace) = (
+            self.op.clone(),
+            self.namespace.take().unwrap_or_else(|| default.clone()),
+        );
+        let fields = vec![
+            ("asset", self.asset.take()),
+            ("id", self.id.take()),
+            ("account", self.account.take()),
+            ("from", self.from.take()),
+            ("to", self.to.take()),
+            ("amount", self.amount.take()),
+            ("decimals", self.decimals.take()),
+            ("cap", self.cap.take()),
+            ("issuer", self.issuer.take()),
+            ("deadline", self.deadline.take()),
+            ("hold", self.hold.take()),
+        ];
+        let mut named = NamedFields { op: &op, fields };
+        let is_bare = self.value.is_none() && self.absent.or(self.present).is_none() && self.version.is_none();
+        let step = match op.as_str() {
+            "put" | "delete" | "require" => Step::Operation(self.into_operation(namespace)?),
+            "hand-over" if is_bare => {
+                let (key, to) = (self.take_key()?, named.required("to").map_err(InvalidOperation::Field)?);
+                Step::HandOver { namespace, key, to }
+            }
+            op if INSTRUCTIONS.contains(&op) && is_bare && self.key.is_none() => {
+                Step::Instruction(named.draft(namespace).map_err(InvalidOperation::Field)?)
+            }
+            op if INSTRUCTIONS.contains(&op) || op == "hand-over" => {
+                return Err(InvalidOperation::ForeignField { op: self.op });
+            }
+            _ => return Err(InvalidOperation::UnknownOp { op: self.op }),
+        };
+        named.finish().map_err(InvalidOperation::Field)?;
+        Ok(step)
+    }
+
+    fn take_key(&mut self) -> Result<Vec<u8>, InvalidOperation> {
+        let Bytes(key) = self.key.take().ok_or(InvalidOperation::MissingKey)?;
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
             return Err(InvalidOperation::KeyLength(key.len()));
         }
+        Ok(key)
+    }
+
+    fn into_operation(mut self, namespace: Namespace) -> Result<Operation, InvalidOperation> {
+        let (key, value) = (self.take_key()?, self.value.map(|value| value.0));
         if self.absent == Some(false) || self.present == Some(false) {
             return Err(InvalidOperation::FalseCondition);
         }

@@ -5,11 +5,16 @@ use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde_json::{Value, json};
 
-use super::{EXAMPLE, file};
+use super::{EXAMPLE, Step, file};
 use crate::output::format::{bytes_json, version_json, with_fields};
 
 fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
-    file::parse(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())
+    let steps = file::parse(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())?;
+    let operations = steps.into_iter().filter_map(|(_, step)| match step {
+        Step::Operation(operation) => Some(operation),
+        _ => None,
+    });
+    Ok(operations.collect())
 }
 
 fn operation() -> impl Strategy<Value = (Operation, Value)> {
@@ -116,6 +121,20 @@ fn a_wrong_operation_is_refused_with_its_index_and_line() {
         (r#""op":"delete","key":"a","value":"1""#, "a delete has no `value`"),
         (r#""op":"delete","key":"""#, "the key has 0 bytes"),
         (r#""op":"delete","key":"a","namespace":"A""#, "a namespace has"),
+        (
+            r#""op":"delete","key":"a","amount":"1""#,
+            "`delete` has no field `amount`",
+        ),
+        (
+            r#""op":"transfer","asset":"E","to":"b","amount":12.50"#,
+            "a string in quotes",
+        ),
+        (r#""op":"transfer","asset":"E","amount":"1""#, "needs the field `to`"),
+        (
+            r#""op":"issue","asset":"E","to":"b","amount":1,"from":"a""#,
+            "has no field `from`",
+        ),
+        (r#""op":"open","asset":"E","key":"a""#, "only a hand-over has a `key`"),
         (r#""op":"delete""#, "missing field `key`"),
         (r#""op":"require","key":"a""#, "exactly one of"),
         (

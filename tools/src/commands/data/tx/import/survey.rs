@@ -215,7 +215,7 @@ fn check_size(entry: &ImportEntry, namespace: &Namespace, claim: &[Operation]) -
 }
 
 /// Whether a key is a number as spreadsheets display long ones, such as `4.00638E+12`.
-fn looks_rounded(key: &[u8]) -> bool {
+pub(crate) fn looks_rounded(key: &[u8]) -> bool {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let key = str::from_utf8(key).unwrap_or_default();
     let parts = key.split_once("E+").or_else(|| key.split_once("e+"));

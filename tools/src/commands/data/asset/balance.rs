@@ -1,0 +1,70 @@
+//! `asset balance`: the balance of an account, now or earlier, optionally with a proof.
+
+use clap::Args;
+use quipu_ledger::policy::Name;
+use serde_json::json;
+
+use super::context::AssetContext;
+use super::draft::read_name;
+use super::reader::AssetReadArgs;
+use crate::args::GlobalArgs;
+use crate::commands::audit::proof::ProofArgs;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::with_fields;
+
+#[derive(Args, Debug)]
+pub(crate) struct ShowBalance {
+    /// The account: OWNER or OWNER/LABEL (default: the caller's own).
+    account: Option<String>,
+    /// The asset's name.
+    #[arg(long, value_parser = read_name)]
+    asset: Name,
+    #[command(flatten)]
+    proving: ProofArgs,
+    #[command(flatten)]
+    reading: AssetReadArgs,
+}
+
+impl ShowBalance {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        self.reading
+            .run(global, output, async |context| self.show(context, output).await)
+    }
+
+    async fn show(&self, context: &mut AssetContext<'_>, output: Output) -> Result<(), CliError> {
+        let (namespace, asset, at) = (&self.reading.namespace, &self.asset, self.reading.at);
+        let account = context.account(self.account.as_deref())?;
+        let decimals = context.definition(namespace, asset).await?.decimals;
+        let (found, proof) = if self.proving.proof {
+            let fetched = self
+                .proving
+                .fetch_balance(context.session, namespace, asset, &account, at);
+            let (proven, read) = fetched.await?;
+            output.note(proven.text() + &read.file_line());
+            let found = |balance| (balance, proven.definition.decimals, read.state.height);
+            (proven.balance.map(found), Some(read.json()))
+        } else {
+            let found = context.assets(namespace).await?.balance(&account, asset, at).await?;
+            (found.map(|found| (found.value, decimals, found.height)), None)
+        };
+        let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
+        let [available, held] = [balance.available, balance.held].map(|units| decimals.format(units));
+        let json = json!({
+            "namespace": namespace.as_str(),
+            "asset": asset.as_str(),
+            "account": account.to_text(&context.membership),
+            "available": available,
+            "held": held,
+            "height": height.to_string(),
+        });
+        let json = match proof {
+            Some(proof) => with_fields(json, [("proof", proof)]),
+            None => json,
+        };
+        output.data(
+            &json,
+            format!("available     {available} {asset}\nheld          {held} {asset}"),
+        )
+    }
+}

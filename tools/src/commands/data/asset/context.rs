@@ -1,0 +1,168 @@
+//! What the `asset` commands need to know about a network: its membership, and the definitions of its assets.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quipu_client::Assets;
+use quipu_crypto::id::TimeMs;
+use quipu_ledger::asset::{Account, AssetDefinition};
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Name, Owner};
+
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::records::quoted;
+use crate::rpc::chain_time;
+use crate::rpc::membership::FetchedMembership;
+use crate::session::{READ_TIMEOUT, Session};
+
+/// Reads names as the membership defines them, and caches definitions, which never change.
+pub(crate) struct AssetContext<'s> {
+    pub(super) session: &'s Session,
+    pub(crate) membership: Membership,
+    pub(super) timeout: Duration,
+    output: Output,
+    is_offline: bool,
+    namespaces: BTreeMap<Namespace, Assets>,
+    definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
+}
+
+impl<'s> AssetContext<'s> {
+    /// Reads the current membership.
+    pub(crate) async fn online(session: &'s Session, output: Output) -> Result<Self, CliError> {
+        let mut context = Self::offline(session, output);
+        context.membership = FetchedMembership::read(&session.client, context.timeout)
+            .await?
+            .membership;
+        context.is_offline = false;
+        Ok(context)
+    }
+
+    /// Uses the membership of the genesis, and only the definitions given to [`Self::assume`].
+    pub(crate) fn offline(session: &'s Session, output: Output) -> Self {
+        Self {
+            session,
+            membership: session.genesis.membership().clone(),
+            timeout: session.timeout.unwrap_or(READ_TIMEOUT),
+            output,
+            is_offline: true,
+            namespaces: BTreeMap::new(),
+            definitions: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn is_offline(&self) -> bool {
+        self.is_offline
+    }
+
+    /// The reads of a namespace. Fails if it does not have the assets policy.
+    pub(super) async fn assets(&mut self, namespace: &Namespace) -> Result<Assets, CliError> {
+        if self.is_offline {
+            let text = "this instruction needs the asset's definition or a hold, which --offline cannot read";
+            return Err(CliError::usage(text).hint(
+                "`quipu asset open`, `issue`, `transfer` and `hold` work offline with --issuer, --decimals and --cap, \
+                 as `quipu asset list` shows them",
+            ));
+        }
+        if let Some(assets) = self.namespaces.get(namespace) {
+            return Ok(assets.clone());
+        }
+        let Some(assets) = self.session.client.assets(namespace, self.timeout).await? else {
+            let text = format!("namespace '{namespace}' does not have the policy `assets`");
+            return Err(CliError::new(ExitKind::Rejected, "wrong_policy", text).hint(
+                "choose one with --namespace (see `quipu namespace list`), or create one with `quipu namespace add \
+                 NAME --policy assets`",
+            ));
+        };
+        self.namespaces.insert(namespace.clone(), assets.clone());
+        Ok(assets)
+    }
+
+    /// An asset's definition. Fails if there is none.
+    pub(super) async fn definition(
+        &mut self,
+        namespace: &Namespace,
+        asset: &Name,
+    ) -> Result<AssetDefinition, CliError> {
+        if let Some(definition) = self.definitions.get(&(namespace.clone(), asset.clone())) {
+            return Ok(definition.clone());
+        }
+        let definition = self.assets(namespace).await?.definition(asset).await?.ok_or_else(|| {
+            let text = format!("there is no asset {asset} in namespace '{namespace}'");
+            CliError::refused(Detail::UnknownAsset, text)
+                .hint(format!("`quipu asset list --namespace {namespace}` shows its assets"))
+        })?;
+        self.assume(namespace, asset, definition.clone());
+        Ok(definition)
+    }
+
+    /// Uses `definition` without reading it. If it is wrong, the guards make the transaction fail.
+    pub(super) fn assume(&mut self, namespace: &Namespace, asset: &Name, definition: AssetDefinition) {
+        self.definitions.insert((namespace.clone(), asset.clone()), definition);
+    }
+
+    /// The time `duration` from now, by this machine's clock or by the chain's if that is ahead.
+    pub(super) async fn time_after(&self, duration: Duration) -> TimeMs {
+        if self.is_offline {
+            return chain_time::expiry(None, duration);
+        }
+        chain_time::expiry(chain_time::if_ahead(self.session, self.output).await, duration)
+    }
+
+    /// Reads `OWNER[/LABEL]`. Without a text, returns the signer's own account.
+    pub(super) fn account(&self, text: Option<&str>) -> Result<Account, CliError> {
+        let Some(text) = text else {
+            let (owner, label) = (self.signer()?, None);
+            return Ok(Account { owner, label });
+        };
+        Account::parse(text, &self.membership)
+            .map_err(|error| CliError::usage(format!("the account {} is invalid: {error}", quoted(text))))
+    }
+
+    /// The member who signs.
+    pub(super) fn signer(&self) -> Result<Owner, CliError> {
+        let member = self.membership.member(&self.session.key.public()).ok_or_else(|| {
+            CliError::usage("the key is not that of a known member, so it has no default account")
+                .hint("name the account; --offline knows only the members of the genesis")
+        })?;
+        Ok(Owner::Member(Name::new(member.name.as_str())?))
+    }
+
+    /// Whether the signer is `owner` or belongs to it.
+    pub(super) fn acts_for(&self, owner: &Owner) -> bool {
+        let member = self.membership.member(&self.session.key.public());
+        member.is_some_and(|member| owner.is_represented_by(member))
+    }
+
+    /// An account for text output, with control characters escaped.
+    pub(super) fn show(&self, account: &Account) -> String {
+        escape_inline(account.to_text(&self.membership).as_bytes())
+    }
+
+    /// Like [`Self::show`], for an owner.
+    pub(super) fn show_owner(&self, owner: &Owner) -> String {
+        escape_inline(owner.to_text(&self.membership).as_bytes())
+    }
+
+    /// Says that an account is not open, and how to open it.
+    pub(super) fn no_account(&self, namespace: &Namespace, asset: &Name, account: &Account) -> (String, String) {
+        let (shown, owner) = (self.show(account), self.show_owner(&account.owner));
+        let hint = if account.owner.is_listed_in(&self.membership) {
+            let (account, asset) = (shell_word(&shown), shell_word(&asset.to_string()));
+            format!("{owner} can open it with `quipu asset open {account} --asset {asset} --namespace {namespace}`")
+        } else {
+            format!("no member or organisation is named {owner}; see `quipu member list`")
+        };
+        (format!("{shown} has no {asset} account"), hint)
+    }
+}
+
+/// Quotes a user's text, if necessary, for a command in a hint.
+pub(super) fn shell_word(text: &str) -> String {
+    if text.chars().all(|it| it.is_alphanumeric() || "-_./:".contains(it)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

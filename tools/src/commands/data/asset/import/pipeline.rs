@@ -1,0 +1,268 @@
+//! Sends the payments of an import concurrently, with the results that they would have in file order.
+//!
+//! The importer tracks what each payer can certainly spend: its balance, less all that was sent, plus all that is known
+//! to have arrived. A payment that is covered by this succeeds in any order, so it is sent at once. Any other payment
+//! waits until nothing is in flight for its payer, and later payments of or to that account wait for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_client::Assets;
+use quipu_crypto::id::Height;
+use quipu_ledger::asset::{Account, Amount};
+use quipu_ledger::policy::{Detail, Name};
+use quipu_ledger::result::Outcome;
+use tokio::task::JoinSet;
+
+use super::payments::PaymentRow;
+use crate::commands::data::asset::context::AssetContext;
+use crate::commands::data::asset::explain::Refusal;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::progress::Progress;
+use crate::rpc::refusal::read_detail;
+use crate::rpc::signer::TransactionSigner;
+use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::session::BULK_TIMEOUT;
+
+/// Maximum number of payments that await a response.
+const MAX_IN_FLIGHT: usize = 512;
+/// Maximum number of reads that await a response.
+const CONCURRENT_READS: usize = 128;
+
+/// The results so far.
+#[derive(Default)]
+pub(super) struct ImportSummary {
+    pub(super) paid: usize,
+    pub(super) already: usize,
+    /// Payments that were sent, but whose outcome is unknown.
+    pub(super) unresolved: usize,
+    /// The id and the cause, by line.
+    pub(super) refused: BTreeMap<u64, (Name, CliError)>,
+}
+
+pub(super) struct Importer<'s> {
+    context: AssetContext<'s>,
+    assets: Assets,
+    output: Output,
+    pub(super) summary: ImportSummary,
+}
+
+/// What is known about an account while payments are in flight.
+#[derive(Default)]
+struct Funds {
+    certain: i128,
+    /// The number of payments in flight from or to the account.
+    in_flight: usize,
+    /// A payment that `certain` did not cover is in flight.
+    is_in_doubt: bool,
+}
+
+/// The accounts of an import, by asset.
+#[derive(Default)]
+struct Accounts<'r>(BTreeMap<(&'r Name, &'r Account), Funds>);
+
+/// A row's index, and the final status of its transaction with the cause of a refusal.
+type Response = (usize, Result<(FinalStatus, Option<Detail>), CliError>);
+
+impl<'s> Importer<'s> {
+    pub(super) fn new(context: AssetContext<'s>, assets: Assets, output: Output) -> Self {
+        Self {
+            context,
+            assets,
+            output,
+            summary: ImportSummary::default(),
+        }
+    }
+
+    /// Returns the rows whose ids are unused, and counts the others as already paid or as refused. This only keeps
+    /// refusals out of the chain: it is the ledger that prevents a second payment.
+    pub(super) async fn skip_used_ids<'r>(&mut self, rows: &'r [PaymentRow]) -> Result<Vec<&'r PaymentRow>, CliError> {
+        let mut unpaid = Vec::new();
+        let _spinner = Progress::spinner(self.output, "checking");
+        for rows in rows.chunks(CONCURRENT_READS) {
+            let reads = Vec::from_iter(rows.iter().map(|row| {
+                let (assets, id) = (self.assets.clone(), row.prepared.id.clone());
+                tokio::spawn(async move { assets.instruction(&id).await })
+            }));
+            for (row, read) in rows.iter().zip(reads) {
+                match read.await.map_err(task_error)?? {
+                    None => unpaid.push(row),
+                    Some(stored) if row.prepared.is_repeat_of(&stored.value) => increment(&mut self.summary.already),
+                    Some(stored) => self.explain(row, Detail::IdUsed, stored.height).await,
+                }
+            }
+        }
+        Ok(unpaid)
+    }
+
+    /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
+    pub(super) async fn pay(&mut self, rows: &[&PaymentRow]) -> Result<(), CliError> {
+        let session = self.context.session;
+        let mut signer = TransactionSigner::new(session, None);
+        signer.follow_chain_time(session, self.output).await;
+        let mut accounts = self.read_funds(rows).await?;
+        let progress = Progress::new(self.output, "paying", rows.len() as u64);
+        let (mut waiting, mut in_flight) = (rows.iter().enumerate().peekable(), JoinSet::<Response>::new());
+        let mut result = Ok(());
+        loop {
+            while result.is_ok()
+                && in_flight.len() < MAX_IN_FLIGHT
+                && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
+            {
+                let transaction = signer.sign(row.prepared.operations()?, Vec::new())?;
+                let (client, timeout) = (session.client.clone(), session.timeout.unwrap_or(BULK_TIMEOUT));
+                in_flight.spawn(async move {
+                    let status = submit_until_final_with(&client, &transaction, timeout, true).await;
+                    let detail = match &status {
+                        Ok(FinalStatus::Executed(status)) => read_detail(&client, status, timeout).await,
+                        _ => None,
+                    };
+                    (index, status.map(|status| (status, detail)))
+                });
+            }
+            let Some(joined) = in_flight.join_next().await else {
+                return result;
+            };
+            let (index, response) = joined.map_err(task_error)?;
+            let Some(row) = rows.get(index) else { continue };
+            match async { self.record(row, response?).await }.await {
+                Ok(outcome) => accounts.finish(row, outcome),
+                Err(failure) => {
+                    increment(&mut self.summary.unresolved);
+                    result = result.and(Err(failure));
+                }
+            }
+            progress.advance(1);
+        }
+    }
+
+    async fn read_funds<'r>(&self, rows: &[&'r PaymentRow]) -> Result<Accounts<'r>, CliError> {
+        let payers = BTreeSet::from_iter(
+            rows.iter()
+                .map(|row| (&row.prepared.instruction.asset, &row.payment.from)),
+        );
+        let mut accounts = Accounts::default();
+        for payers in Vec::from_iter(payers).chunks(CONCURRENT_READS) {
+            let reads = Vec::from_iter(payers.iter().map(|&(asset, account)| {
+                let (assets, asset, account) = (self.assets.clone(), asset.clone(), account.clone());
+                tokio::spawn(async move { assets.balance(&account, &asset, None).await })
+            }));
+            for (payer, read) in payers.iter().zip(reads) {
+                let balance = read
+                    .await
+                    .map_err(task_error)??
+                    .map(|found| found.value)
+                    .unwrap_or_default();
+                let credit = balance.credit_limit.map_or(0, Amount::units);
+                accounts.0.entry(*payer).or_default().certain = balance.available.saturating_add(credit);
+            }
+        }
+        Ok(accounts)
+    }
+
+    async fn record(
+        &mut self,
+        row: &PaymentRow,
+        response: (FinalStatus, Option<Detail>),
+    ) -> Result<RowOutcome, CliError> {
+        let (status, detail) = response;
+        let refusal = match status {
+            FinalStatus::Executed(status) => {
+                let Outcome::Failed(reason) = status.outcome else {
+                    increment(&mut self.summary.paid);
+                    return Ok(RowOutcome::Paid);
+                };
+                // A payment of an interrupted import may have been executed after the ids were checked.
+                let stored = self.assets.instruction(&row.prepared.id).await?;
+                if stored.is_some_and(|stored| row.prepared.is_repeat_of(&stored.value)) {
+                    increment(&mut self.summary.already);
+                    return Ok(RowOutcome::PaidEarlier);
+                }
+                if let Some(detail) = detail {
+                    self.explain(row, detail, status.version.height).await;
+                    return Ok(RowOutcome::Refused);
+                }
+                CliError::new(ExitKind::Rejected, reason.code(), reason.code().replace('_', " "))
+            }
+            FinalStatus::Rejected(rejection) => rejection.into(),
+            FinalStatus::Expired => CliError::new(ExitKind::Rejected, "expired", "it expired before it was executed"),
+        };
+        self.summary
+            .refused
+            .insert(row.line, (row.prepared.id.id.clone(), refusal));
+        Ok(RowOutcome::Refused)
+    }
+
+    async fn explain(&mut self, row: &PaymentRow, detail: Detail, height: Height) {
+        let refusal = Refusal {
+            refused: &row.prepared,
+            detail,
+            height,
+            earlier: &[],
+        };
+        let refusal = refusal.explain(&mut self.context).await;
+        self.summary
+            .refused
+            .insert(row.line, (row.prepared.id.id.clone(), refusal));
+    }
+}
+
+#[derive(Clone, Copy)]
+enum RowOutcome {
+    Paid,
+    PaidEarlier,
+    Refused,
+}
+
+impl<'r> Accounts<'r> {
+    fn payer(&mut self, row: &'r PaymentRow) -> &mut Funds {
+        self.0
+            .entry((&row.prepared.instruction.asset, &row.payment.from))
+            .or_default()
+    }
+
+    fn payee(&mut self, row: &'r PaymentRow) -> &mut Funds {
+        self.0
+            .entry((&row.prepared.instruction.asset, &row.payment.to))
+            .or_default()
+    }
+
+    /// Counts the row as in flight, unless it has to wait. With nothing in flight, no row has to.
+    fn try_start(&mut self, row: &'r PaymentRow) -> bool {
+        let (amount, is_payee_in_doubt) = (row.payment.amount.units(), self.payee(row).is_in_doubt);
+        let payer = self.payer(row);
+        if is_payee_in_doubt || payer.is_in_doubt || (payer.certain < amount && payer.in_flight > 0) {
+            return false;
+        }
+        payer.is_in_doubt = payer.certain < amount;
+        payer.certain = payer.certain.saturating_sub(amount);
+        increment(&mut payer.in_flight);
+        increment(&mut self.payee(row).in_flight);
+        true
+    }
+
+    fn finish(&mut self, row: &'r PaymentRow, outcome: RowOutcome) {
+        let amount = row.payment.amount.units();
+        let (refund, credit) = match outcome {
+            RowOutcome::Paid => (0, amount),
+            RowOutcome::Refused => (amount, 0),
+            // The balances that were read may or may not include it.
+            RowOutcome::PaidEarlier => (0, 0),
+        };
+        let settle = |funds: &mut Funds, amount| {
+            funds.certain = funds.certain.saturating_add(amount);
+            funds.in_flight = funds.in_flight.saturating_sub(1);
+            funds.is_in_doubt = false;
+        };
+        settle(self.payer(row), refund);
+        settle(self.payee(row), credit);
+    }
+}
+
+const fn increment(counter: &mut usize) {
+    *counter = counter.saturating_add(1);
+}
+
+fn task_error(error: tokio::task::JoinError) -> CliError {
+    CliError::general("internal", error)
+}

@@ -1,0 +1,265 @@
+//! One transaction from a user's instructions and operations: builds it, sends it, and reports the outcome in terms of
+//! what the user wrote.
+//!
+//! The transaction has the claims for new owned keys first, then the user's steps, then each guard once.
+
+use quipu_client::protocol::TransactionStatus;
+use quipu_ledger::limits::MAX_OPERATIONS;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Policy;
+use quipu_ledger::result::{Outcome, Reason};
+use serde_json::{Value, json};
+
+use super::context::{AssetContext, shell_word};
+use super::draft::{Draft, Prepared};
+use super::explain::Refusal;
+use super::repeat::{self, Repeat};
+use crate::args::GlobalArgs;
+use crate::commands::data::tx::send::{Executed, SendArgs};
+use crate::commands::data::tx::status_text;
+use crate::error::{CliError, ExitKind};
+use crate::output::format::with_fields;
+use crate::output::json::with_detail;
+use crate::output::{Output, describe, instructions};
+use crate::rpc::block::status_json;
+use crate::rpc::claims::{ClaimArgs, owners_of, parse_owner};
+use crate::rpc::refusal;
+
+/// One thing that the user asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Operation(Operation),
+    Instruction(Draft),
+    /// Gives an owned key to another owner.
+    HandOver {
+        namespace: Namespace,
+        key: Vec<u8>,
+        to: String,
+    },
+}
+
+struct PlannedStep {
+    /// The line in the user's file.
+    line: Option<usize>,
+    operations: Vec<Operation>,
+    instruction: Option<Prepared>,
+}
+
+/// The steps of one transaction.
+pub(crate) struct Plan<'s> {
+    context: AssetContext<'s>,
+    steps: Vec<PlannedStep>,
+}
+
+impl<'s> Plan<'s> {
+    pub(crate) const fn new(context: AssetContext<'s>) -> Self {
+        let steps = Vec::new();
+        Self { context, steps }
+    }
+
+    /// Appends a step, which is in `line` if it comes from a file.
+    pub(crate) async fn add(&mut self, step: &Step, line: Option<usize>) -> Result<(), CliError> {
+        let (operations, instruction) = self.translate(step).await.map_err(|failure| CliError {
+            message: location(self.steps.len(), line) + &failure.message,
+            ..failure
+        })?;
+        self.steps.push(PlannedStep {
+            line,
+            operations,
+            instruction,
+        });
+        Ok(())
+    }
+
+    async fn translate(&mut self, step: &Step) -> Result<(Vec<Operation>, Option<Prepared>), CliError> {
+        let context = &mut self.context;
+        Ok(match step {
+            Step::Operation(operation) => (vec![operation.clone()], None),
+            Step::Instruction(draft) => {
+                let prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                (vec![prepared.to_put()], Some(prepared))
+            }
+            Step::HandOver { namespace, key, to } => {
+                let policy = context.session.client.policy(namespace, context.timeout);
+                if !context.is_offline() && policy.await? != Some(Policy::Owned) {
+                    let text = format!("namespace '{namespace}' does not have the policy `owned`");
+                    return Err(CliError::usage(text).hint("`quipu namespace list` shows the policies"));
+                }
+                let owner = parse_owner("`to`", to, &context.membership)?;
+                (owner.hand_over(&owners_of(namespace)?, key).into(), None)
+            }
+        })
+    }
+
+    /// The operations of the steps, and the guards.
+    pub(crate) fn operations(&self) -> Result<Vec<Operation>, CliError> {
+        let mut operations = Vec::from_iter(self.steps.iter().flat_map(|step| step.operations.clone()));
+        let mut guards = Vec::new();
+        for prepared in instructions_of(&self.steps) {
+            for guard in prepared.guards()? {
+                if !guards.contains(&guard) {
+                    guards.push(guard);
+                }
+            }
+        }
+        operations.append(&mut guards);
+        if operations.len() > MAX_OPERATIONS {
+            let text = format!(
+                "with the conditions that instructions and hand-overs need, there are {} operations, but a \
+                 transaction has at most {MAX_OPERATIONS}",
+                operations.len()
+            );
+            return Err(CliError::usage(text).hint("split the file, or use `quipu asset import`"));
+        }
+        Ok(operations)
+    }
+
+    /// Sends the transaction and prints its outcome. Repeating earlier instructions is a success.
+    pub(crate) async fn send(
+        mut self,
+        sending: &SendArgs,
+        claims: Option<&ClaimArgs>,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(), CliError> {
+        let operations = self.operations()?;
+        let executed = sending.execute(self.context.session, global, output, &operations, claims);
+        let executed = executed.await.map_err(|failure| self.with_retry_hint(failure))?;
+        let (status, sent) = (&executed.status, executed.claimed.operations.as_slice());
+        let Some(index) = describe::failed_operation(status.outcome) else {
+            if status.outcome != Outcome::Applied || self.has_no_instruction() {
+                return executed.report(output);
+            }
+            let text =
+                executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
+            return self.print(&executed, &self.json(status, sent, false), &text, output);
+        };
+        let writes = self.steps.iter().filter(|step| step.instruction.is_none());
+        let writes = Vec::from_iter(writes.flat_map(|step| &step.operations).filter(|it| it.writes()));
+        let repeat = repeat::find(&mut self.context, &instructions_of(&self.steps), &writes).await;
+        match repeat.map_err(|failure| self.with_retry_hint(failure))? {
+            Some(repeat) => self.report_repeat(&executed, &repeat, output),
+            None => self.report_refusal(&executed, index, output).await,
+        }
+    }
+
+    fn has_no_instruction(&self) -> bool {
+        instructions_of(&self.steps).is_empty()
+    }
+
+    fn json(&self, status: &TransactionStatus, operations: &[Operation], is_repeat: bool) -> Value {
+        let json = with_fields(status_json(status), [("already", json!(is_repeat))]);
+        instructions::add_to(json, operations, Some(status.outcome), Some(&self.context.membership))
+    }
+
+    fn print(&self, executed: &Executed, json: &Value, text: &str, output: Output) -> Result<(), CliError> {
+        let json = executed.certification.add_to(json.clone());
+        output.done(&json, text, "the instructions were made")?;
+        executed.certification.check()
+    }
+
+    /// Reports the transaction that made the instructions, since that is the one with the receipt.
+    fn report_repeat(&self, executed: &Executed, repeat: &Repeat, output: Output) -> Result<(), CliError> {
+        let (json, first_line) = match &repeat.original {
+            Some((status, operations)) => (self.json(status, operations, true), status_text(status) + " earlier"),
+            None => (
+                json!({"id": null, "status": "applied", "reason": null, "height": null, "already": true}),
+                "applied earlier".to_owned(),
+            ),
+        };
+        let operations = repeat.original.as_ref().map(|(_, operations)| operations.as_slice());
+        let words = instructions::lines(operations.unwrap_or_default(), Some(Outcome::Applied));
+        let first_line = executed.certification.text(first_line);
+        let text = format!("{first_line}{words}\nalready made; nothing was changed or paid again");
+        self.print(executed, &json, &text, output)
+    }
+
+    /// Reports that the operation with this index in the transaction failed.
+    async fn report_refusal(&mut self, executed: &Executed, index: u32, output: Output) -> Result<(), CliError> {
+        let (status, detail, sent) = (&executed.status, executed.detail, &executed.claimed.operations);
+        let index = usize::try_from(index).unwrap_or(usize::MAX);
+        let mut step_numbers = (0..)
+            .zip(&self.steps)
+            .flat_map(|(n, step)| step.operations.iter().map(move |_| n));
+        let number = index
+            .checked_sub(executed.claimed.added)
+            .and_then(|index| step_numbers.nth(index));
+        let Some((number, step)) = number.and_then(|number: usize| Some((number, self.steps.get(number)?))) else {
+            // A claim or a guard failed, which the user did not write.
+            return executed.report(output);
+        };
+        let mut failure = match (&step.instruction, detail, status.outcome) {
+            (Some(refused), Some(detail), _) => {
+                let refusal = Refusal {
+                    refused,
+                    detail,
+                    height: status.version.height,
+                    earlier: &instructions_of(self.steps.get(..number).unwrap_or_default()),
+                };
+                refusal.explain(&mut self.context).await
+            }
+            (.., outcome) => {
+                let Err(failure) = refusal::require_applied(status, detail, sent) else {
+                    return Ok(());
+                };
+                let cause = match (detail, outcome) {
+                    (Some(detail), _) => detail.to_string(),
+                    (None, _) if step.instruction.is_some() => "the ledger refused it".to_owned(),
+                    (None, Outcome::Failed(Reason::NotPermitted { .. })) => "the sender may not do this".to_owned(),
+                    (None, _) => "the required condition did not hold".to_owned(),
+                };
+                let operation = sent.get(index).map(describe::operation).unwrap_or_default();
+                let operation = step.instruction.as_ref().map_or(operation, Prepared::words);
+                let message = format!("{cause} ({operation})");
+                CliError { message, ..failure }
+            }
+        };
+        failure.message.insert_str(0, &location(number, step.line));
+        let line = step.line.map(|line| line.to_string());
+        let fields = [
+            ("failed_operation", json!(number.to_string())),
+            ("failed_line", json!(line)),
+        ];
+        let json = with_fields(with_detail(self.json(status, sent, false), detail), fields);
+        let (id, version) = (status.id, status.version);
+        let text = format!(
+            "{id}  height {}  position {}  refused",
+            version.height, version.position
+        );
+        output.done(
+            &executed.certification.add_to(json),
+            text,
+            format!("transaction {id} had no effect"),
+        )?;
+        Err(failure)
+    }
+
+    /// If the outcome is unknown, says how to try again without paying twice.
+    fn with_retry_hint(&self, failure: CliError) -> CliError {
+        if failure.exit != ExitKind::Unavailable || self.has_no_instruction() {
+            return failure;
+        }
+        let instructions = instructions_of(&self.steps);
+        let random = instructions.iter().filter(|it| it.has_random_id);
+        let ids = Vec::from_iter(random.map(|it| shell_word(it.id.id.as_str()))).join(", ");
+        let advice = match self.steps.first().and_then(|step| step.line) {
+            _ if ids.is_empty() => "it is safe to repeat the command, because an id pays only once".to_owned(),
+            None => format!("to repeat the command without paying twice, add --id {ids}"),
+            Some(_) => {
+                format!("to repeat the file without paying twice, give the instructions without an id these: {ids}")
+            }
+        };
+        let hint = [advice.as_str(), &failure.hint].join("; ");
+        failure.hint(hint.trim_end_matches("; "))
+    }
+}
+
+fn instructions_of(steps: &[PlannedStep]) -> Vec<&Prepared> {
+    steps.iter().filter_map(|step| step.instruction.as_ref()).collect()
+}
+
+/// The start of a message about a step of a file.
+fn location(number: usize, line: Option<usize>) -> String {
+    line.map(|line| format!("operation {number}, line {line}: "))
+        .unwrap_or_default()
+}

@@ -1,0 +1,55 @@
+//! What `asset balance`, `statement` and `list` share: their options, and exit code 4 for what does not exist.
+
+use clap::Args;
+use quipu_crypto::id::Height;
+use quipu_ledger::asset::Account;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Name};
+
+use super::context::AssetContext;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::data::get::future_height_error;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::format::read_namespace;
+use crate::session::Session;
+
+#[derive(Args, Debug)]
+pub(super) struct AssetReadArgs {
+    /// The namespace, which has the policy `assets`.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    pub(super) namespace: Namespace,
+    /// Read the state as it was after the block at this height (default: the latest state).
+    #[arg(long, value_name = "HEIGHT")]
+    pub(super) at: Option<Height>,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+impl AssetReadArgs {
+    /// Connects and runs `read`.
+    pub(super) fn run(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        read: impl AsyncFnOnce(&mut AssetContext<'_>) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let session = Session::open(global, &self.identity)?;
+        let result = session.run(async { read(&mut AssetContext::online(&session, output).await?).await });
+        result.map_err(|failure| match failure.code.as_ref() {
+            "invalid" if self.at.is_some() => future_height_error(&failure),
+            code if code == "wrong_policy" || failure.detail == Some(Detail::UnknownAsset) => {
+                CliError::new(ExitKind::NotFound, "not_found", failure.message).hint(failure.hint)
+            }
+            _ => failure,
+        })
+    }
+
+    pub(super) fn no_account(&self, context: &AssetContext<'_>, asset: &Name, account: &Account) -> CliError {
+        let (text, hint) = context.no_account(&self.namespace, asset, account);
+        match self.at {
+            Some(height) => CliError::new(ExitKind::NotFound, "not_found", format!("{text} at height {height}")),
+            None => CliError::new(ExitKind::NotFound, "not_found", text).hint(hint),
+        }
+    }
+}

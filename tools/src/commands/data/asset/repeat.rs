@@ -1,0 +1,84 @@
+//! Recognises that a refused transaction only repeated an earlier one, which is a success for the user.
+
+use quipu_client::ReadOptions;
+use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
+use quipu_ledger::asset::{AssetAction, RecordKey};
+use quipu_ledger::codec;
+use quipu_ledger::operation::{Namespace, Operation};
+
+use super::context::AssetContext;
+use super::draft::Prepared;
+use crate::error::CliError;
+use crate::rpc::origin::fetch::OriginFetcher;
+
+/// Instructions that were made before.
+pub(super) struct Repeat {
+    /// The transaction that made the last of them, and its operations. `None` if the nodes have pruned it.
+    pub(super) original: Option<(TransactionStatus, Vec<Operation>)>,
+}
+
+/// Returns `Some` if every instruction is already in effect, and the transaction that made the last one also made all
+/// of `other_writes`.
+pub(super) async fn find(
+    context: &mut AssetContext<'_>,
+    instructions: &[&Prepared],
+    other_writes: &[&Operation],
+) -> Result<Option<Repeat>, CliError> {
+    let mut last = None;
+    for prepared in instructions {
+        let Some(record) = record_of(context, prepared).await? else {
+            return Ok(None);
+        };
+        last = Some(record);
+    }
+    let Some((namespace, key)) = last else { return Ok(None) };
+    let original = first_writer(context, &namespace, &key).await;
+    let was_made = |write: &&Operation| original.as_ref().is_some_and(|(_, made)| made.contains(write));
+    Ok(other_writes.iter().all(was_made).then_some(Repeat { original }))
+}
+
+/// The key that shows that the instruction is in effect: its id, or else the asset or account that it would create.
+async fn record_of(
+    context: &mut AssetContext<'_>,
+    prepared: &Prepared,
+) -> Result<Option<(Namespace, Vec<u8>)>, CliError> {
+    if !context.acts_for(&prepared.id.owner) {
+        return Ok(None);
+    }
+    let (assets, asset) = (context.assets(&prepared.namespace).await?, &prepared.instruction.asset);
+    if let Some(stored) = assets.instruction(&prepared.id).await? {
+        let record = (prepared.namespace.clone(), codec::encode(&prepared.id));
+        return Ok(prepared.is_repeat_of(&stored.value).then_some(record));
+    }
+    let key = match &prepared.instruction.action {
+        AssetAction::Define(wanted) if assets.definition(asset).await?.as_ref() == Some(wanted) => {
+            RecordKey::Asset(asset.clone())
+        }
+        AssetAction::Open(account) if assets.balance(account, asset, None).await?.is_some() => {
+            RecordKey::Account(account.clone(), asset.clone())
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some((assets.balances().clone(), codec::encode(&key))))
+}
+
+async fn first_writer(
+    context: &AssetContext<'_>,
+    namespace: &Namespace,
+    key: &[u8],
+) -> Option<(TransactionStatus, Vec<Operation>)> {
+    let (session, timeout) = (context.session, context.timeout);
+    let mut first = ReadOptions::default();
+    first.limit = 1;
+    let history = session.client.history(namespace, key, &first, timeout).await.ok()?;
+    let (id, expires_at) = (history.items.first()?.id, None);
+    let ResponseBody::Executed(status) = session
+        .call(RequestBody::Lookup { id, expires_at }, timeout)
+        .await
+        .ok()?
+    else {
+        return None;
+    };
+    let origin = OriginFetcher::new(session, timeout).of_status(&status).await.ok()??;
+    Some((status, origin.transaction.body().operations.clone()))
+}

@@ -1,0 +1,111 @@
+//! The fields of an asset instruction in a file of operations.
+
+use std::fmt;
+
+use quipu_ledger::operation::Namespace;
+use serde::Deserialize;
+use serde::de::{Deserializer, Error, Visitor};
+
+use crate::commands::data::asset::draft::{
+    Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference, read_deadline, read_decimals, read_name,
+};
+
+/// The values of `op` that are instructions.
+pub(super) const INSTRUCTIONS: [&str; 7] = ["define", "open", "issue", "transfer", "hold", "post", "void"];
+
+/// The fields of one object that only instructions and hand-overs have. Reading a field removes it, so those that remain
+/// do not belong to the operation.
+pub(super) struct NamedFields<'o> {
+    pub(super) op: &'o str,
+    pub(super) fields: Vec<(&'static str, Option<Text>)>,
+}
+
+impl NamedFields<'_> {
+    fn optional(&mut self, name: &str) -> Option<String> {
+        let (_, value) = self.fields.iter_mut().find(|(field, _)| *field == name)?;
+        value.take().map(|text| text.0)
+    }
+
+    pub(super) fn required(&mut self, name: &str) -> Result<String, String> {
+        self.optional(name)
+            .ok_or_else(|| format!("`{}` needs the field `{name}`", self.op))
+    }
+
+    /// Fails if a field was given but not read.
+    pub(super) fn finish(&self) -> Result<(), String> {
+        match self.fields.iter().find(|(_, value)| value.is_some()) {
+            Some((name, _)) => Err(format!("`{}` has no field `{name}`", self.op)),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the instruction. `op` must be one of [`INSTRUCTIONS`].
+    pub(super) fn draft(&mut self, namespace: Namespace) -> Result<Draft, String> {
+        let action = match self.op {
+            "define" => DraftAction::Define(
+                read_name(&self.required("asset")?)?,
+                DraftDefinition {
+                    issuer: self.optional("issuer"),
+                    decimals: read_decimals(&self.required("decimals")?)?,
+                    cap: self.optional("cap"),
+                },
+            ),
+            "open" => DraftAction::Open(read_name(&self.required("asset")?)?, self.optional("account")),
+            "issue" => DraftAction::Issue(self.payment()?),
+            "transfer" => DraftAction::Transfer(self.payment()?),
+            "hold" => DraftAction::Hold(self.payment()?, read_deadline(&self.required("deadline")?)?),
+            "post" => DraftAction::Post(self.hold()?, self.optional("amount")),
+            _ => DraftAction::Void(self.hold()?),
+        };
+        let id = self.optional("id").as_deref().map(read_name).transpose()?;
+        Ok(Draft { namespace, id, action })
+    }
+
+    fn payment(&mut self) -> Result<DraftPayment, String> {
+        Ok(DraftPayment {
+            asset: read_name(&self.required("asset")?)?,
+            from: if self.op == "issue" {
+                None
+            } else {
+                self.optional("from")
+            },
+            to: self.required("to")?,
+            amount: self.required("amount")?,
+        })
+    }
+
+    fn hold(&mut self) -> Result<HoldReference, String> {
+        Ok(HoldReference {
+            hold: read_name(&self.required("hold")?)?,
+            asset: self.optional("asset").as_deref().map(read_name).transpose()?,
+            from: self.optional("from"),
+        })
+    }
+}
+
+/// A string, or a whole number as its digits. Other numbers are refused, because the parser would make floats of them.
+pub(super) struct Text(String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(TextVisitor).map(Self)
+    }
+}
+
+struct TextVisitor;
+
+impl Visitor<'_> for TextVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string in quotes, such as \"12.50\"")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+}

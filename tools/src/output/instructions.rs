@@ -1,0 +1,65 @@
+//! The asset instructions of a transaction, in words and in JSON.
+//!
+//! A put counts as an instruction only if the transaction has its guards, and as made only if the transaction was
+//! applied. Anyone can put the same bytes into an ordinary namespace, where they pay nothing. An `outcome` of `None`
+//! stands for a transaction that has not been executed.
+
+use quipu_ledger::asset::{AssetAction, FoundInstruction, instructions_in};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Operation;
+use quipu_ledger::result::Outcome;
+use quipu_node::api::http::instructions_json;
+use serde_json::{Value, json};
+
+use super::format::{time_text, with_fields};
+
+/// The instructions that have their guards.
+pub(crate) fn guarded(operations: &[Operation]) -> Vec<FoundInstruction> {
+    let mut found = instructions_in(operations);
+    found.retain(|found| found.definition.is_some());
+    found
+}
+
+/// A line for each instruction. Each starts with a line break.
+pub(crate) fn lines(operations: &[Operation], outcome: Option<Outcome>) -> String {
+    let line = |found: &FoundInstruction| {
+        let label = match outcome {
+            None => "requests",
+            Some(_) if found.definition.is_none() => {
+                return format!(
+                    "\nnote          operation {} has the form of an asset instruction, but the transaction does not \
+                     show that it is more than data",
+                    found.operation
+                );
+            }
+            Some(Outcome::Applied) => "made",
+            Some(Outcome::Failed(_)) => "NOT made",
+        };
+        let until = match found.instruction.action {
+            AssetAction::Hold { deadline, .. } => format!(", until {}", time_text(deadline)),
+            _ => String::new(),
+        };
+        format!("\n{label:<13} {found}{until}")
+    };
+    instructions_in(operations).iter().map(line).collect()
+}
+
+/// Adds the field `instructions` to a JSON object if there are any. Each says whether it was `made`.
+pub(crate) fn add_to(
+    object: Value,
+    operations: &[Operation],
+    outcome: Option<Outcome>,
+    membership: Option<&Membership>,
+) -> Value {
+    let Value::Array(all) = instructions_json(operations, membership) else {
+        return object;
+    };
+    let made = json!(outcome == Some(Outcome::Applied));
+    let pairs = all.into_iter().zip(instructions_in(operations));
+    let pairs = pairs.filter(|(_, found)| found.definition.is_some());
+    let listed = Vec::from_iter(pairs.map(|(json, _)| with_fields(json, [("made", made.clone())])));
+    if listed.is_empty() {
+        return object;
+    }
+    with_fields(object, [("instructions", listed.into())])
+}
