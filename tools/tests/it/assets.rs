@@ -284,6 +284,10 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
         bank.fails(2, import, cause);
     }
 
+    bank.write("pay.csv", "id,from,to,amount\n1,alice,Bob,1\n");
+    let warning = text(&bank.ok(&format!("{import} --dry-run"))["warnings"][0]);
+    assert!(warning.starts_with("line 2 names an owner"), "{warning}");
+
     // The whole balance goes back and forth, so each of these rows needs the one before it.
     let mut rows = Vec::from_iter((0..20).map(|n| format!("{n},{},100", ["alice,alice/a", "alice/a,alice"][n % 2])));
     rows.push("large,alice,bob,101".to_owned());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use clap::{Args, ValueEnum};
-use quipu_ledger::asset::Payment;
+use quipu_ledger::asset::{Account, Payment};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
@@ -134,6 +134,14 @@ impl PaymentFile {
             })?;
             if let Some(batch) = &self.batch {
                 prepared.id.id = derive_id(batch, &prepared, &mut occurrences)?;
+            }
+            let is_unknown = |account: &Account| !account.owner.is_listed_in(&context.membership);
+            if prepared
+                .payment()
+                .is_some_and(|it| is_unknown(&it.from) || is_unknown(&it.to))
+            {
+                self.findings
+                    .warn_at(line, "names an owner that is neither a member nor an organisation");
             }
             let index = *index_of_id.entry(prepared.id.id.clone()).or_insert(rows.len());
             match (rows.get(index), prepared.payment().cloned()) {
