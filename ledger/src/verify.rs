@@ -16,6 +16,7 @@ mod compare;
 mod deferred_signatures;
 mod digest;
 mod driver;
+mod false_outcome;
 mod partial;
 mod pipeline;
 mod raw_store;

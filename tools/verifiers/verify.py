@@ -1254,6 +1254,39 @@ class GovernedState(State):
         self.new_policies[name] = policy
 
 
+# A put that decodes as an instruction. `definition` is None unless the transaction has both guards.
+FoundInstruction = namedtuple("FoundInstruction", "operation namespace id instruction definition")
+
+
+def decode_or_none(kind: Kind, data: bytes) -> Any:
+    try:
+        return decode(kind, data)
+    except Wrong:
+        return None
+
+
+def guarded_definition(operations: list[Any], name: str, asset: str) -> Any:
+    """The definition of `asset` in the namespace `name`, if `operations` has both guards for it."""
+    policy = SYSTEM_NAMESPACE, b"policy/" + name.encode(), ("value", encode(Policy, "assets"))
+    if ("require", policy) not in operations:
+        return None
+    record = name + COMPANION_SUFFIXES["assets"], encode(RecordKey, ("asset", asset))
+    conditions = [each.condition for kind, each in operations if kind == "require" and each[:2] == record]
+    definitions = [decode_or_none(Definition, value) for kind, value in conditions if kind == "value"]
+    return next(filter(None, definitions), None)
+
+
+def instructions_in(operations: list[Any]) -> Iterator[FoundInstruction]:
+    """Yields the puts among `operations` that decode as instructions, in order."""
+    for number, (kind, put) in enumerate(operations):
+        if kind != "put":
+            continue
+        instruction_id, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Instruction, put.value)
+        if instruction_id and instruction:
+            definition = guarded_definition(operations, put.namespace, instruction.asset)
+            yield FoundInstruction(number, put.namespace, instruction_id, instruction, definition)
+
+
 # The results of a block that no header has committed to yet. `before` is the results chain after the previous block,
 # `results` has (transaction id, outcome) in block order, and `details` has the details by position.
 BlockResults = namedtuple("BlockResults", "height before results details")
@@ -2013,6 +2046,85 @@ def operation_text(name, operation):
     return f"{place} only if {key} is {condition if wanted is None else shown(wanted)}"
 
 
+def name_text(name: str) -> str:
+    return str(shown(name.encode()))
+
+
+def account_text(account: Any) -> str:
+    (kind, owner), label = account
+    prefix = "organisation:" if kind == "organisation" else ""
+    return prefix + name_text(owner) + ("" if label is None else "/" + name_text(label))
+
+
+def amount_text(units: int, decimals: int) -> str:
+    whole, fraction = divmod(units, 10**decimals)
+    return f"{whole}.{fraction:0{decimals}}" if decimals else str(whole)
+
+
+def payment_text(payment: Any, asset: str, definition: Any) -> str:
+    units = payment.amount
+    amount = amount_text(units, definition.decimals) if definition else f"{units} of the smallest unit of"
+    return f"{amount} {asset} from {account_text(payment.payer)} to {account_text(payment.payee)}"
+
+
+def action_text(instruction: Any, definition: Any) -> str:
+    asset, (action, content) = name_text(instruction.asset), instruction.action
+    if action == "define":
+        cap = "" if content.cap is None else f" and a cap of {amount_text(content.cap, content.decimals)}"
+        return f"definition of {asset} with {content.decimals} decimal places{cap}"
+    if action == "open":
+        return f"opening of the account {account_text(content)} in {asset}"
+    if action == "transfer":
+        noun = "issue" if definition and content.payer == definition.issuer else "payment"
+        return f"{noun} of {payment_text(content, asset, definition)}"
+    if action == "hold":
+        return f"hold of {payment_text(content.payment, asset, definition)}, not yet paid"
+    if action == "post":
+        return f"payment of {payment_text(content.payment, asset, definition)} out of the hold {name_text(content.hold)}"
+    accounts = f"from {account_text(content.payer)} to {account_text(content.payee)}"
+    return f"release of the hold {name_text(content.hold)} in {asset} {accounts}, without payment"
+
+
+def instruction_text(found: FoundInstruction) -> str:
+    """Says what an instruction asks for. Whether that happened depends on the outcome of its transaction."""
+    place = f"id {name_text(found.id.id)}, namespace {found.namespace}"
+    if found.definition:
+        place += f", issuer {account_text(found.definition.issuer)}"
+    else:
+        place += "; the transaction does not show that this namespace enforces assets"
+    return f"{action_text(found.instruction, found.definition)} ({place})"
+
+
+def failure_text(reason: str, number: int | None, operations: list[Any]) -> str:
+    """Says why a transaction failed. A put or a delete has no condition, so only a rule of section 21 can fail it."""
+    if reason == "requirement_failed" and number is not None:
+        for kind, operation in operations[number : number + 1]:
+            if kind != "require":
+                return f"the rules of the namespace {operation.namespace} refused operation {number}"
+    return REASONS[reason].format(number)
+
+
+def say_instructions(operations: list[Any], is_applied: bool) -> None:
+    for found in instructions_in(operations):
+        if not is_applied:
+            say("not applied", f"request for the {instruction_text(found)}")
+        elif found.definition:
+            say("applied", instruction_text(found))
+        else:
+            say("not proven", f"data in the form of the {instruction_text(found)}")
+
+
+def say_balance(state_key: bytes, value: bytes) -> None:
+    """Prints a proven entry as a balance, if it has the form of one."""
+    name, key = state_key[1 : 1 + state_key[0]].decode(errors="replace"), state_key[1 + state_key[0] :]
+    record, balance = decode_or_none(RecordKey, key), decode_or_none(Balance, value)
+    base = name.removesuffix(COMPANION_SUFFIXES["assets"])
+    if base != name and record and record[0] == "account" and balance:
+        account, asset = record[1]
+        amounts = f"{balance.available} available and {balance.held} held, in the smallest unit of {name_text(asset)}"
+        say("balance", f"{account_text(account)} has {amounts}, if {name_text(base)} has the assets policy")
+
+
 def say_recoveries(blocks):
     """What a recovery decided rests on the word of the organisations alone, so each must be named."""
     for block in blocks:
@@ -2071,9 +2183,10 @@ def run_receipt(options, _, zero):
     came = "was applied"
     if outcome[0] == "failed":
         reason, operation = outcome[1]
-        came = "had no effect there: " + REASONS[reason].format(operation)
+        came = "had no effect there: " + failure_text(reason, operation, transaction.body.operations)
     say("verified", "ok")
     say("proven", f"transaction {transaction.id.hex()} stands in block {place[0]}, position {place[1]}, and {came}")
+    say_instructions(transaction.body.operations, is_applied=outcome[0] == "applied")
     say("sender", transaction.body.sender.hex())
     for operation in transaction.body.operations:
         say("operation", operation_text(*operation))
@@ -2100,6 +2213,7 @@ def run_proof(options, _, zero):
     say("proven", f"after block {proof.height}, {what}")
     for key, (value, version) in answer.items():
         say("value", f"{shown(key[1 + key[0] :])} {shown(value)}, written in {version.height}.{version.position}")
+        say_balance(key, value)
     say_certified(certified, signed, voters)
 
 

@@ -6,27 +6,20 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use quipu_crypto::id::{Height, Incarnation, TransactionId};
+use quipu_crypto::id::{Height, Incarnation};
 use quipu_crypto::multiset_checksum::MultisetChecksumKey;
 
+use super::false_outcome::{ReplayedBlock, UnconfirmedResults};
 use super::raw_store::RawStore;
 use super::report::{AuditFinding, FindingKind, VerifyError};
 use super::scratch::SavedProgress;
 use super::{digest, partial};
 use crate::block::{Block, ExecutionCommitment, Header};
 use crate::certificate::Certificate;
-use crate::operation::Version;
-use crate::policy::Detail;
-use crate::result::{Outcome, TransactionResult};
 use crate::store::{
     DerivedReader, ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions,
     WriteOnlyPolicy,
 };
-
-/// The most refusals that are kept for a finding about a header.
-const MAX_REFUSALS: usize = 1024;
-/// The most refusals that such a finding lists.
-const MAX_LISTED_REFUSALS: usize = 10;
 
 /// A store and its executor.
 pub(super) struct Replay {
@@ -35,9 +28,7 @@ pub(super) struct Replay {
     /// The computed execution commitments, from the last height that a header committed to onwards.
     commitments: VecDeque<ExecutionCommitment>,
     last_claimed: Height,
-    /// The transactions above `last_claimed` that a policy refused. A header has only a hash of the outcomes, so if
-    /// that is wrong, these are the ones that it may count as applied.
-    refusals: Vec<(Version, TransactionId, Detail)>,
+    unconfirmed: UnconfirmedResults,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
@@ -108,7 +99,7 @@ impl Replay {
             executor,
             commitments,
             last_claimed: Height::ZERO,
-            refusals: Vec::new(),
+            unconfirmed: UnconfirmedResults::default(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: checked.height,
@@ -155,7 +146,7 @@ impl Replay {
             executor,
             commitments,
             last_claimed: Height::ZERO,
-            refusals: Vec::new(),
+            unconfirmed: UnconfirmedResults::default(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: Height::ZERO,
@@ -192,9 +183,18 @@ impl Replay {
             let height = block.header().height;
             findings.extend(self.check_commitment(block.header()));
             let executed = if height > self.saved_progress.height {
+                let before = self.executor.executed().results_chain;
                 let done = self.executor.execute(block).map_err(|error| store_error(&error))?;
-                self.keep_refusals(height, &done.results);
-                findings.extend(copy.and_then(|copy| self.check_outcomes(copy, height, &done.results)));
+                let replayed = ReplayedBlock {
+                    height,
+                    before,
+                    results: done.results,
+                    details: self.executor.details().to_vec(),
+                };
+                let stored = copy.and_then(|copy| partial::stored_results(copy, height));
+                let difference = stored.and_then(|stored| replayed.compare(&stored.outcomes));
+                findings.extend(difference.map(|text| FindingKind::ChangedRecord.at_height(height, text)));
+                self.unconfirmed.push(replayed);
                 Ok(Some(done.executed))
             } else {
                 self.store.executed_at(height)
@@ -202,35 +202,6 @@ impl Replay {
             self.commitments.extend(executed.map_err(|error| store_error(&error))?);
         }
         Ok(findings)
-    }
-
-    fn keep_refusals(&mut self, height: Height, results: &[TransactionResult]) {
-        let refusals = self.executor.details().iter().filter_map(|&(position, detail)| {
-            let id = results.get(usize::try_from(position).ok()?)?.id;
-            Some((Version { height, position }, id, detail))
-        });
-        let room = MAX_REFUSALS.saturating_sub(self.refusals.len());
-        self.refusals.extend(refusals.take(room));
-    }
-
-    /// Names the first transaction of the block just executed whose outcome in the copy differs from `results`.
-    fn check_outcomes(&self, copy: &RawStore, height: Height, results: &[TransactionResult]) -> Option<AuditFinding> {
-        let stored = partial::stored_results(copy, height)?.outcomes;
-        let mut pairs = results.iter().zip(stored).zip(0_u32..);
-        let ((result, stored), position) = pairs.find(|((result, stored), _)| result.outcome != *stored)?;
-        let describe = |outcome| match outcome {
-            Outcome::Applied => "applied",
-            Outcome::Failed(reason) => reason.code(),
-        };
-        let detail = self.executor.details().iter().find(|(at, _)| *at == position);
-        let text = format!(
-            "transaction {position} ({}) is recorded as {}, but replaying the chain gives {}{}",
-            result.id,
-            describe(stored),
-            describe(result.outcome),
-            detail.map(|(_, detail)| format!(": {detail}")).unwrap_or_default()
-        );
-        Some(FindingKind::ChangedRecord.at_height(height, text))
     }
 
     /// Makes an imported store durable. Other replays are only flushed when progress is saved.
@@ -252,10 +223,6 @@ impl Replay {
             return None;
         }
         self.last_claimed = claimed.height;
-        let covered = self
-            .refusals
-            .partition_point(|(version, ..)| version.height <= claimed.height);
-        let refusals: Vec<_> = self.refusals.drain(..covered).collect();
         while self
             .commitments
             .front()
@@ -264,6 +231,7 @@ impl Replay {
             self.commitments.pop_front();
         }
         let computed = self.commitments.front()?;
+        let explanation = self.unconfirmed.confirm(&claimed, &computed.results_chain);
         let what = if computed.state_digest != claimed.state_digest {
             "state digest"
         } else if computed.results_chain != claimed.results_chain {
@@ -277,18 +245,8 @@ impl Replay {
             "its {what} for height {} differs from the result of replaying the chain",
             claimed.height
         );
-        if computed.results_chain != claimed.results_chain && !refusals.is_empty() {
-            let listed = refusals.iter().take(MAX_LISTED_REFUSALS).map(|(version, id, cause)| {
-                format!(
-                    "transaction {} ({id}) of block {}: {cause}",
-                    version.position, version.height
-                )
-            });
-            detail = format!(
-                "{detail}. It may count as applied what a policy refuses ({} in all): {}",
-                refusals.len(),
-                listed.collect::<Vec<_>>().join("; ")
-            );
+        if let Some(explanation) = explanation {
+            detail = format!("{detail}. {explanation}");
         }
         Some(FindingKind::WrongExecuted.at_height(header.height, detail))
     }

@@ -52,6 +52,12 @@ def check_malformed(example: dict[str, Any]) -> None:
     raise SystemExit(f"{example['type']} was decoded despite {example['why']}")
 
 
+def check_reading(example: dict[str, Any]) -> None:
+    operations = [v.decode(v.Operation, bytes.fromhex(operation)) for operation in example["operations"]]
+    words = [v.instruction_text(found) for found in v.instructions_in(operations)]
+    assert_same(words, example["words"], example["why"])
+
+
 def check_chain(example: dict[str, Any]) -> None:
     """Replays an export, and compares what no header commits to: the details, and the records themselves."""
     _, zero = v.read_genesis(example["genesis"].encode())
@@ -80,6 +86,8 @@ def main() -> None:
         check_encoding(example)
     for example in vectors.get("malformed", []):
         check_malformed(example)
+    for example in vectors.get("readings", []):
+        check_reading(example)
     for example in vectors["chains"]:
         check_chain(example)
 

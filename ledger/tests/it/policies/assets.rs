@@ -16,24 +16,9 @@ use quipu_ledger::policy::{Detail, Owner};
 use quipu_ledger::result::Reason;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 
-use super::chain::{ALICE, BOB, CAROL, Chain, member, name, namespace, put_bytes, refused};
+use super::chain::{ALICE, BOB, CAROL, Chain, account, member, name, namespace, payment, put_bytes, refused};
 use crate::fixture::{delete, put};
 use crate::state::Maps;
-
-fn account(owner: &str) -> Account {
-    Account {
-        owner: member(owner),
-        label: None,
-    }
-}
-
-fn payment(from: &str, to: &str, units: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    }
-}
 
 fn instruct(owner: &str, id: &str, action: AssetAction) -> Operation {
     let id = InstructionId {

@@ -6,6 +6,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Term, TimeMs};
 use quipu_crypto::lthash::LtHash;
 use quipu_crypto::signature::Signature;
+use quipu_ledger::asset::{Account, Amount, Payment};
 use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::execute::{Effects, ExecuteError, GovernedView, Sequential, execute_governed};
 use quipu_ledger::governance::{Approved, Governance, GovernanceAction, GovernanceRequest, Level, Upgrade};
@@ -50,6 +51,22 @@ pub fn name(text: &str) -> Name {
 
 pub fn member(text: &str) -> Owner {
     Owner::Member(name(text))
+}
+
+/// A member's account without a label.
+pub fn account(owner: &str) -> Account {
+    Account {
+        owner: member(owner),
+        label: None,
+    }
+}
+
+pub fn payment(from: &str, to: &str, units: u128) -> Payment {
+    Payment {
+        from: account(from),
+        to: account(to),
+        amount: Amount::new(units).unwrap(),
+    }
 }
 
 pub fn namespace(text: &str) -> Namespace {

@@ -2,6 +2,7 @@
 
 mod assets;
 mod chain;
+mod forged;
 mod governance;
 mod keys;
 mod model;
@@ -12,3 +13,4 @@ mod spec_vectors;
 mod store;
 mod store_chain;
 mod store_copies;
+mod text;

@@ -1,5 +1,5 @@
 //! Differential tests of protocol level 1: the independent verifier, `tools/verifiers/verify.py`, must accept the
-//! chains that this crate executes, and refuse those in which a rule was broken.
+//! chains that this crate executes. `forged` has the chains that it must refuse.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +16,8 @@ use quipu_ledger::policy::Policy;
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::json;
 
-use super::chain::{ALICE, BOB, CAROL, STRANGER, member, put_bytes};
-use super::spec_chain::{ExportedChain, account, approve_request, grant, instruct, payment};
+use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member, payment};
+use super::spec_chain::{ExportedChain, approve_request, grant, instruct};
 use super::spec_random::Traffic;
 use crate::fixture;
 
@@ -29,7 +29,7 @@ fn python(script: &str) -> Command {
     python
 }
 
-fn has_python() -> bool {
+pub fn has_python() -> bool {
     let mut python = Command::new("python3");
     python.args(["-P", "-c", "import blake3, cryptography"]);
     let is_there = python.output().is_ok_and(|output| output.status.success());
@@ -41,7 +41,7 @@ fn has_python() -> bool {
 
 /// Runs `verify.py export`, checks its exit code, and returns what it printed.
 #[track_caller]
-fn verify(chain: &ExportedChain, exit_code: i32) -> String {
+pub fn verify(chain: &ExportedChain, exit_code: i32) -> String {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("chain.export"), chain.export()).unwrap();
     fs::write(dir.path().join("genesis.toml"), &chain.genesis_file).unwrap();
@@ -54,7 +54,7 @@ fn verify(chain: &ExportedChain, exit_code: i32) -> String {
 }
 
 /// Alice issues EUR with a cap and USD without one, and Bob gets 10 EUR.
-fn define_assets(chain: &mut ExportedChain) {
+pub fn define_assets(chain: &mut ExportedChain) {
     let define = |asset, cap| {
         let definition = AssetDefinition {
             issuer: account("alice"),
@@ -78,7 +78,7 @@ fn define_assets(chain: &mut ExportedChain) {
     assert_eq!(outcomes, [Outcome::Applied; 4]);
 }
 
-fn transfer(id: &str, from: &str, to: &str, units: u128) -> Operation {
+pub fn transfer(id: &str, from: &str, to: &str, units: u128) -> Operation {
     instruct(member(from), id, "EUR", AssetAction::Transfer(payment(from, to, units)))
 }
 
@@ -178,73 +178,6 @@ fn the_verifier_replays_random_chains_to_the_same_state_and_details() {
     let printed = verify(&chains[0], 0);
     assert!(printed.contains("level         1\n"), "{printed}");
     assert!(printed.contains("policy        cash: assets\n"), "{printed}");
-}
-
-/// A chain whose voters ignore the policies in one block, and compute all hashes and signatures from that result. The
-/// commitment that reveals this also covers an honest block before and after it. Returns the chain, and how the
-/// verifier should name each of `forged`.
-fn forge(format: u8, forged: Vec<(u8, Operation)>) -> (ExportedChain, Vec<String>) {
-    let mut chain = ExportedChain::with_policies(format);
-    define_assets(&mut chain);
-    chain.send([
-        (ALICE, fixture::put("notary", "contract", "hash")),
-        (ALICE, put_bytes("deeds.owner", b"plot", &member("alice").encode())),
-        (BOB, transfer("refused", "bob", "alice", 99)),
-    ]);
-    (chain.commits, chain.ignores_policies) = (false, true);
-    // Carol may not write in `audit`, so the forged transactions are not the only ones that fail.
-    let honest = [
-        (CAROL, fixture::put("audit", "a", "")),
-        (BOB, fixture::put("audit", "b", "")),
-    ];
-    let operations = honest.iter().cloned().chain(forged).chain(honest.clone());
-    let sign = |(sender, operation)| chain.sign(sender, 30_000, vec![operation]);
-    let transactions: Vec<_> = operations.map(sign).collect();
-    let height = chain.height() + 1;
-    let names = (2..transactions.len() - 2).map(|position| {
-        let id = transactions[position].id();
-        format!("transaction {id} (block {height}, position {position})")
-    });
-    let names = names.collect();
-    chain.append(transactions);
-    chain.send(honest);
-    chain.end_with(Vec::new());
-    (chain, names)
-}
-
-#[test]
-fn the_verifier_names_the_transaction_that_broke_a_rule() {
-    if !has_python() {
-        return;
-    }
-    for (format, operation, detail) in [
-        (1, fixture::put("notary", "contract", "other"), "already_written"),
-        (2, fixture::put("deeds", "plot", "mine"), "not_owner"),
-        (2, transfer("overdraft", "bob", "alice", 11), "insufficient_funds"),
-    ] {
-        let (chain, names) = forge(format, vec![(BOB, operation)]);
-        let printed = verify(&chain, 3);
-        let expected = format!("a rule was broken: {} fails with {detail} in operation 0", names[0]);
-        assert!(printed.contains(&expected), "{printed}");
-    }
-}
-
-#[test]
-fn the_verifier_refuses_a_forgery_that_no_single_outcome_explains() {
-    if !has_python() {
-        return;
-    }
-    let thefts = ["first", "second"].map(|id| (BOB, transfer(id, "alice", "bob", 1)));
-    let (chain, names) = forge(HEADER_VERSION, thefts.into());
-    let printed = verify(&chain, 3);
-    assert!(printed.contains("no single transaction"), "{printed}");
-    assert!(names.iter().all(|name| printed.contains(name)), "{printed}");
-
-    // A lawful payment that leaves the balances unchanged.
-    let (chain, _) = forge(HEADER_VERSION, vec![(BOB, transfer("lawful", "bob", "alice", 10))]);
-    let printed = verify(&chain, 3);
-    let expected = "the outcomes are right, but the state that it claims after blocks 7 to 9";
-    assert!(printed.contains(expected), "{printed}");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, Term, TimeMs};
-use quipu_ledger::asset::{Account, Amount, AssetAction, Instruction, InstructionId, Payment};
-use quipu_ledger::block::{Block, Body, Header};
+use quipu_ledger::asset::{AssetAction, Instruction, InstructionId};
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
 use quipu_ledger::codec;
 use quipu_ledger::execute::{Effects, ExecutionProgress, Sequential, execute_governed};
 use quipu_ledger::export::ExportWriter;
@@ -20,7 +20,7 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
 
-use super::chain::{ALICE, CAROL, approvals, member, name, namespace};
+use super::chain::{ALICE, CAROL, approvals, name, namespace};
 use crate::fixture;
 use crate::state::Maps;
 
@@ -35,7 +35,9 @@ pub struct ExportedChain {
     pub commits: bool,
     /// Whether new blocks are executed as if there were no policies, as dishonest voters might.
     pub ignores_policies: bool,
-    blocks: Vec<Block>,
+    pub blocks: Vec<Block>,
+    /// The execution commitment and the outcomes after each block, from block 1 on.
+    pub results: Vec<(ExecutionCommitment, Vec<Outcome>)>,
     tip: ChainTip,
     governance: Governance,
     progress: ExecutionProgress,
@@ -68,6 +70,7 @@ impl ExportedChain {
             ignores_policies: false,
             tip: ChainTip::genesis(&genesis).unwrap(),
             blocks: vec![genesis],
+            results: Vec::new(),
             governance: Governance::genesis(&membership),
             progress: ExecutionProgress::genesis(),
             nonce: 0,
@@ -208,7 +211,8 @@ impl ExportedChain {
             let place = format!("{}.{position}", block.header().height);
             self.details.insert(place, detail.code());
         }
-        let outcomes = effects.results.iter().map(|result| result.outcome).collect();
+        let outcomes = Vec::from_iter(effects.results.iter().map(|result| result.outcome));
+        self.results.push((self.progress.executed, outcomes.clone()));
         if let Some(next) = governed.governance {
             self.governance = next;
         }
@@ -260,22 +264,6 @@ pub fn grant(membership: &mut Membership, space: &str, writers: &[Grant]) {
         writers: writers.to_vec(),
     });
     membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
-}
-
-/// A member's account without a label.
-pub fn account(owner: &str) -> Account {
-    Account {
-        owner: member(owner),
-        label: None,
-    }
-}
-
-pub fn payment(from: &str, to: &str, units: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    }
 }
 
 /// The put of an instruction into `cash`.

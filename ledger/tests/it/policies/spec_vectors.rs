@@ -1,8 +1,8 @@
 //! `vectors-level-1.json`: an example of every encoding and hash in section 21 of `FORMAT.md`. A test regenerates the
 //! examples and compares them with the file.
 //!
-//! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it spec_vectors` writes the file. That is allowed only
-//! until nodes offer the level.
+//! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it spec_vectors` writes the file. Use that only to add
+//! examples: the existing ones stand for chains that users have.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,13 +18,14 @@ use quipu_ledger::asset::{
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Approved, GovernanceRequest, Upgrade};
+use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Owner, Policy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::chain::{ALICE, BOB, member, name, put_bytes};
-use super::spec_chain::{ExportedChain, account, approve_request, encoded, instruct, payment};
+use super::chain::{ALICE, BOB, account, member, name, namespace, payment, put_bytes};
+use super::spec_chain::{ExportedChain, approve_request, encoded, instruct};
 use crate::{fixture, python};
 
 const MAX_AMOUNT: &str = "99999999999999999999999999999999999999";
@@ -239,6 +240,80 @@ fn malformed() -> Vec<Value> {
     ]
 }
 
+/// Transactions, and how a reader of their receipts words the instructions in them.
+fn readings() -> Vec<Value> {
+    let definition = AssetDefinition {
+        issuer: account("mint"),
+        decimals: 2.try_into().unwrap(),
+        cap: Amount::new(100_000).ok(),
+    };
+    let guards = |space, asset| asset::guards(&namespace(space), &name(asset), &definition).unwrap();
+    let [policy, defined] = guards("cash", "EUR");
+    let put = |owner, id, action| instruct(member(owner), id, "EUR", action);
+    let customer = Account {
+        owner: Owner::Organisation(name("bank")),
+        label: Some(name("customer-17")),
+    };
+    let (hold, deadline) = (name("order"), TimeMs(300));
+    let (from, to, reserved) = (account("alice"), account("bob"), payment("alice", "bob", 5));
+    let pay = put(
+        "alice",
+        "invoice-17",
+        AssetAction::Transfer(payment("alice", "bob", 1250)),
+    );
+    let every_action = vec![
+        put("mint", "1", AssetAction::Define(definition.clone())),
+        instruct(customer.owner.clone(), "2", "EUR", AssetAction::Open(customer)),
+        put("mint", "3", AssetAction::Transfer(payment("mint", "alice", 10_000))),
+        put(
+            "alice",
+            "order",
+            AssetAction::Hold {
+                payment: reserved.clone(),
+                deadline,
+            },
+        ),
+        put(
+            "bob",
+            "4",
+            AssetAction::Post {
+                hold: hold.clone(),
+                payment: reserved,
+            },
+        ),
+        put("bob", "5", AssetAction::Void { hold, from, to }),
+        fixture::put("cash", "not", "an instruction"),
+        policy.clone(),
+        defined.clone(),
+    ];
+    let [_, other_asset] = guards("cash", "USD");
+    let [other_policy, other_namespace] = guards("coins", "EUR");
+    let reading = |why: &str, operations: Vec<Operation>| {
+        let words = Vec::from_iter(asset::instructions_in(&operations).iter().map(ToString::to_string));
+        json!({ "operations": Vec::from_iter(operations.iter().map(encoded)), "why": why, "words": words })
+    };
+    vec![
+        reading(
+            "a payment with both guards",
+            vec![pay.clone(), policy.clone(), defined.clone()],
+        ),
+        reading("every action", every_action),
+        reading("no guard", vec![pay.clone()]),
+        reading(
+            "the definition guard is for another asset",
+            vec![pay.clone(), policy.clone(), other_asset],
+        ),
+        reading(
+            "the definition guard is for another namespace",
+            vec![pay.clone(), policy, other_namespace],
+        ),
+        reading(
+            "the policy guard is for another namespace",
+            vec![pay, other_policy, defined],
+        ),
+    ]
+}
+
 /// A chain with an upgrade, the three policies, every action, a hand-over, and a refusal by each policy.
 fn chain() -> ExportedChain {
     let mut chain = ExportedChain::with_policies(HEADER_VERSION);
@@ -299,6 +374,7 @@ fn the_vectors_of_level_1_are_unchanged() {
         "chains": [chain().to_json()],
         "encodings": ([request_encodings(), asset_encodings()].concat()),
         "malformed": malformed(),
+        "readings": readings(),
     });
     // Another crate of a build may make `serde_json` keep the order of insertion.
     vectors.sort_all_objects();

@@ -15,7 +15,7 @@ use quipu_ledger::state::StateKey;
 use quipu_ledger::store::schema::{self, Family, RequiredLevel};
 use quipu_ledger::store::{LogChange, Store};
 
-use super::chain::{ALICE, BOB, CAROL, name, namespace};
+use super::chain::{ALICE, BOB, CAROL, name, namespace, payment};
 use super::store_chain::*;
 use crate::fixture::{self, put};
 

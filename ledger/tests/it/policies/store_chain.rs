@@ -4,9 +4,7 @@
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation, Term};
-use quipu_ledger::asset::{
-    self, Account, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, Payment, RecordKey,
-};
+use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, RecordKey};
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec;
@@ -24,7 +22,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, AuditFinding, VerifyError, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
-use super::chain::{ALICE, BOB, CAROL, approvals, member, name, namespace};
+use super::chain::{ALICE, BOB, CAROL, account, approvals, member, name, namespace, payment};
 use crate::chain::by;
 use crate::fixture;
 
@@ -72,21 +70,6 @@ pub fn meta_record(store: &Store, key: &str) -> Option<Vec<u8>> {
 
 pub fn format_of(store: &Store) -> u32 {
     u32::from_be_bytes(meta_record(store, "format").unwrap().try_into().unwrap())
-}
-
-fn account(owner: &str) -> Account {
-    Account {
-        owner: member(owner),
-        label: None,
-    }
-}
-
-pub fn payment(from: &str, to: &str, units: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    }
 }
 
 pub fn instruction_id(owner: &str, id: &str) -> InstructionId {

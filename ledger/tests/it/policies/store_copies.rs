@@ -15,7 +15,6 @@ use quipu_ledger::snapshot::{InvalidSyncData, RestoreOutcome, SnapshotDownload, 
 use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
-use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::Level::{Bodies, Headers, Replay};
 use quipu_ledger::verify::{self, VerifyOptions};
 use quipu_ledger::{codec, transfer};
@@ -149,46 +148,6 @@ fn a_wrong_detail_computed_value_or_level_is_found() {
         assert_eq!(findings.len(), expected.len(), "{findings:#?}");
         for (finding, start) in findings.iter().zip(expected) {
             assert!(finding.starts_with(&start), "{finding}");
-        }
-    });
-}
-
-#[test]
-fn a_copy_that_counts_an_overdraft_as_applied_is_refused_with_its_id() {
-    for_every_kind(|kind| {
-        let (mut chain, Version { height, .. }) = bank_with_overdraft(kind);
-        let outcome = Outcome::Applied;
-        let ids = chain
-            .blocks
-            .last()
-            .unwrap()
-            .transactions()
-            .iter()
-            .map(SignedTransaction::id);
-        let results = Vec::from_iter(ids.map(|id| TransactionResult { id, outcome }));
-        let before = chain.store.executed_at(height.previous().unwrap()).unwrap().unwrap();
-        let mut executed = chain.executor().executed();
-        executed.results_chain = result::results_chain(&before.results_chain, &results);
-        chain.append(fixture::next_executed(
-            &chain.tip,
-            executed,
-            fixture::transactions_of(Vec::new()),
-        ));
-        let outcomes = vec![outcome; 2];
-        let forged = codec::encode(&ResultsRecord { executed, outcomes });
-        let copy = changed(&chain.store, |raw| {
-            raw.put(Family::Results, &height_key(height), &forged)
-        });
-
-        let (export, options) = (chain.export(), VerifyOptions::default());
-        let of_export = transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ());
-        let of_copy = chain.findings(copy.path());
-        assert_eq!(of_copy[0].height(), Some(height));
-        for finding in [&of_copy[0], &of_export.unwrap().findings[0]] {
-            let names = |text: String| finding.detail.contains(&text);
-            assert!(names(format!("transaction 1 ({})", results[1].id)), "{finding}");
-            assert!(names(Detail::InsufficientFunds.to_string()), "{finding}");
-            assert!(!names(results[0].id.to_string()), "{finding}");
         }
     });
 }
