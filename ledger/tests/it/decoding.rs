@@ -10,13 +10,16 @@ use proptest::sample::Index;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::merkle::Frontier;
+use quipu_ledger::asset::{self, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, RecordKey};
 use quipu_ledger::backup::{BackupManifest, FileRecord};
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::evidence::Evidence;
+use quipu_ledger::governance::{Approved, GovernanceRequest, Upgrade};
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
+use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::recovery::{RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, TransactionResult};
 use quipu_ledger::rules::ChainTip;
@@ -29,6 +32,7 @@ use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::fixture::*;
 
@@ -43,8 +47,72 @@ fn strict<T: Serialize + DeserializeOwned + Debug>(bytes: &[u8]) {
 
 fn ignore<T>(_: Result<T, DecodeError>) {}
 
+/// Gives `bytes` to the decoders of protocol level 1. Returns whether any accepts them.
+fn decode_level_1(bytes: &[u8]) -> bool {
+    fn again<T: Serialize>(decoded: Result<T, DecodeError>) -> Option<Vec<u8>> {
+        decoded.ok().map(|value| codec::encode(&value))
+    }
+    let write = schema::decode_stored_write(bytes)
+        .ok()
+        .map(|write| match write.computed {
+            Some(value) => schema::encode_computed_write(write.record, &value),
+            None => codec::encode(&write.record),
+        });
+    let encodings = [
+        again(Approved::<Upgrade>::decode(bytes)),
+        again(Approved::<GovernanceRequest>::decode(bytes)),
+        again(Owner::decode(bytes)),
+        again(asset::decode::<Policy>(bytes)),
+        again(asset::decode::<Instruction>(bytes)),
+        again(asset::decode::<InstructionId>(bytes)),
+        again(asset::decode::<RecordKey>(bytes)),
+        again(asset::decode::<Balance>(bytes)),
+        again(asset::decode::<OpenHold>(bytes)),
+        again(asset::decode::<AssetDefinition>(bytes)),
+        again(schema::decode_required_levels(bytes)),
+        schema::decode_detail(bytes).ok().map(|detail| detail.code().into()),
+        write,
+    ];
+    let accepted = Vec::from_iter(encodings.into_iter().flatten());
+    assert!(accepted.iter().all(|encoding| encoding == bytes), "{accepted:?}");
+    let operations = codec::decode::<Vec<Operation>>(bytes, CAP).unwrap_or_default();
+    let found = asset::instructions_in(&operations);
+    assert!(found.iter().all(|found| !found.to_string().contains(char::is_control)));
+    !accepted.is_empty() || !found.is_empty()
+}
+
+/// Valid bytes for [`decode_level_1`]: the published vectors, and the records that only a store has.
+fn level_1_samples() -> &'static [Vec<u8>] {
+    static SAMPLES: OnceLock<Vec<Vec<u8>>> = OnceLock::new();
+    SAMPLES.get_or_init(|| {
+        let vectors: Value = serde_json::from_str(include_str!("../../vectors-level-1.json")).unwrap();
+        let bytes = |text: &Value| hex::decode(text.as_str().unwrap()).unwrap();
+        let list = |value: &Value| value.as_array().unwrap().clone();
+        // A request occurs only together with its approvals.
+        let encodings = list(&vectors["encodings"]).into_iter();
+        let encodings = encodings.filter(|example| example["hash"].is_null());
+        let mut samples = Vec::from_iter(encodings.map(|example| bytes(&example["bytes"])));
+        for reading in list(&vectors["readings"]) {
+            let operations = Vec::from_iter(list(&reading["operations"]).iter().map(bytes));
+            samples.push([codec::encode(&operations.len()), operations.concat()].concat());
+        }
+        let record = |deleted| HistoryRecord {
+            deleted,
+            operation: 300,
+        };
+        samples.extend([
+            schema::encode_computed_write(record(false), &codec::encode(&Balance::default())),
+            schema::encode_computed_write(record(true), &[]),
+            Detail::InsufficientFunds.code().into(),
+            codec::encode(&vec![(1_u32, Height(300))]),
+        ]);
+        samples
+    })
+}
+
 /// Gives `bytes` to everything that reads bytes from outside or from the store.
 fn decode_all(bytes: &[u8]) {
+    decode_level_1(bytes);
     strict::<Header>(bytes);
     strict::<ExecutionCommitment>(bytes);
     strict::<Certificate>(bytes);
@@ -324,6 +392,15 @@ proptest! {
         }
         decode_all(&bytes);
     }
+
+    #[test]
+    fn mutated_bytes_of_level_1_never_panic(sample in any::<Index>(), mutations in vec(mutation(), 1..4)) {
+        let mut bytes = sample.get(level_1_samples()).clone();
+        for mutation in &mutations {
+            mutate(&mut bytes, mutation);
+        }
+        decode_level_1(&bytes);
+    }
 }
 
 /// Peers say the numbers in it.
@@ -379,4 +456,7 @@ fn every_sample_is_taken_by_some_decoder() {
         );
     }
     samples().iter().for_each(|sample| decode_all(sample));
+    for sample in level_1_samples() {
+        assert!(decode_level_1(sample), "{sample:?}");
+    }
 }

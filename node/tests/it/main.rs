@@ -20,6 +20,7 @@ mod admission;
 mod certificates;
 mod clocks;
 mod equivocation;
+mod extended_decoders;
 mod released_paths;
 mod replica_cluster;
 mod simulation;

@@ -1,0 +1,113 @@
+//! The requests and responses of `quipu-client/2` on changed bytes: no panic, and only canonical encodings accepted.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use quipu_client::protocol::{
+    AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody,
+};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::asset::{Account, PostingKind};
+use quipu_ledger::codec;
+use quipu_ledger::governance::Level;
+use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::policy::{Name, Owner, Policy};
+
+const VERSION: Version = Version {
+    height: Height(300),
+    position: 70_000,
+};
+
+fn account() -> Account {
+    Account {
+        owner: Owner::Organisation(Name::new("bank").unwrap()),
+        label: Name::new("customer-17").ok(),
+    }
+}
+
+fn requests() -> Vec<Vec<u8>> {
+    let consistency = Consistency::Local;
+    let statement = ExtendedRequestBody::Statement {
+        namespace: Namespace::new("cash").unwrap(),
+        account: account(),
+        asset: Name::new("EUR").unwrap(),
+        after: Some(VERSION),
+        limit: 1000,
+        consistency,
+    };
+    let requests = [
+        ExtendedRequestBody::Governance { consistency },
+        ExtendedRequestBody::Levels,
+        ExtendedRequestBody::Detail { version: VERSION },
+        statement,
+    ];
+    Vec::from(requests.map(|request| [vec![7], AnyRequestBody::Extended(request).encode()].concat()))
+}
+
+/// Only the product can build a governance or a posting, so those are tuples with the same encoding.
+fn responses() -> Vec<Vec<u8>> {
+    let levels = NodeLevels::new(Level::POLICIES, vec![(Slot(2), Level::INITIAL)]);
+    let policies = vec![("cash", Policy::Assets), ("deeds", Policy::Owned)];
+    let posting = (
+        (VERSION, Hash::ZERO, 1_700_000_000_000_u64),
+        (account().owner, "invoice-17"),
+        (PostingKind::Post, account(), Some("order")),
+        (-1250_i128, -2000_i128, i128::MAX, 0_i128),
+    );
+    vec![
+        codec::encode(&(0_u8, Height(300), Level::POLICIES, true, 2_u64, policies)),
+        codec::encode(&ExtendedResponseBody::Levels(levels)),
+        codec::encode(&ExtendedResponseBody::Detail(Some("not_owner".to_owned()))),
+        codec::encode(&(3_u8, Some((vec![posting; 2], Some(VERSION), Height(301))))),
+    ]
+}
+
+/// Returns whether the bytes are a request or a response.
+fn decode(bytes: &[u8]) -> bool {
+    let request = AnyRequestBody::decode_request(bytes).ok();
+    if let Some((number, body)) = &request {
+        assert_eq!([codec::encode(number), body.encode()].concat(), bytes);
+    }
+    let receipt = bytes.to_vec().into();
+    let carrier = ResponseBody::Proof { receipt };
+    let response = ExtendedResponseBody::from_response(&carrier);
+    assert!(response.iter().all(|response| response.to_response() == carrier));
+    request.is_some() || response.is_some()
+}
+
+#[test]
+fn every_sample_is_accepted_but_not_with_a_trailing_byte() {
+    for sample in [requests(), responses()].concat() {
+        assert!(decode(&sample), "{sample:?}");
+        assert!(!decode(&[&sample[..], &[0]].concat()), "{sample:?}");
+    }
+}
+
+/// A few random bytes, or the greatest length.
+fn piece() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof![4 => vec(any::<u8>(), 0..3), 1 => Just(codec::encode(&u64::MAX))]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn random_bytes_are_refused_or_canonical(tag in 0..8_u8, bytes in vec(any::<u8>(), 0..100)) {
+        decode(&[&[tag], &bytes[..]].concat());
+        decode(&[&[7, 0x7f, tag], &bytes[..]].concat());
+    }
+
+    #[test]
+    fn changed_bytes_are_refused_or_canonical(
+        mut bytes in select([requests(), responses()].concat()),
+        edits in vec((any::<Index>(), 0..3_usize, piece()), 1..4),
+    ) {
+        for (at, removed, inserted) in edits {
+            let at = at.index(bytes.len() + 1);
+            let end = bytes.len().min(at + removed);
+            drop(bytes.splice(at..end, inserted));
+        }
+        decode(&bytes);
+    }
+}
