@@ -2080,7 +2080,8 @@ def action_text(instruction: Any, definition: Any) -> str:
     if action == "hold":
         return f"hold of {payment_text(content.payment, asset, definition)}, not yet paid"
     if action == "post":
-        return f"payment of {payment_text(content.payment, asset, definition)} out of the hold {name_text(content.hold)}"
+        paid = payment_text(content.payment, asset, definition)
+        return f"payment of {paid} out of the hold {name_text(content.hold)}"
     accounts = f"from {account_text(content.payer)} to {account_text(content.payee)}"
     return f"release of the hold {name_text(content.hold)} in {asset} {accounts}, without payment"
 
