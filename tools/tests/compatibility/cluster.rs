@@ -9,7 +9,7 @@ use crate::run::network::listed;
 use crate::run::text;
 use crate::wait;
 
-/// The nodes of every fixture.
+/// The nodes of the fixtures of a release. The fixture of level 1 has only the first.
 pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
 
 /// Running nodes. Dropping the cluster kills them.
@@ -22,7 +22,7 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts the three nodes in `folder` (`stopped` or `killed`), and waits until they are ready.
+    /// Starts the nodes in `folder` (`stopped` or `killed`), and waits until they are ready.
     pub(crate) fn start(fixture: &'a Fixture, folder: &str) -> Self {
         let mut cluster = Self {
             fixture,
@@ -30,7 +30,10 @@ impl<'a> Cluster<'a> {
             addresses: fixture.lock_addresses(),
         };
         for name in NODES {
-            cluster.start_node(&format!("{folder}/{name}"));
+            let dir = format!("{folder}/{name}");
+            if fixture.path(&dir).exists() {
+                cluster.start_node(&dir);
+            }
         }
         cluster.wait_until_certified(1);
         cluster

@@ -19,7 +19,7 @@ fn backup_restores_and_rejoins(fixture: &Fixture) {
     cluster.commit_and_verify();
 }
 
-fn export_verifies_and_imports(fixture: &Fixture) {
+pub(crate) fn export_verifies_and_imports(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("export")[0][0]);
     let imported = fixture.json(&[
         "import",
@@ -36,7 +36,7 @@ fn export_verifies_and_imports(fixture: &Fixture) {
 }
 
 /// Restores `backup` as the node directory `restored`, and checks that its chain ends at `expected_tip`.
-fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
+pub(crate) fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
     let address = free_address();
     let restore = ["backup", "restore", backup, "restored", "--genesis", "genesis.toml"];
     let node = ["--name", "node1", "--address", &address, "--listen", &address];

@@ -27,7 +27,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// Unpacks the archive that `release` wrote in the given chain format.
+    /// Unpacks the archive of the given chain format in the folder `release`.
     pub(crate) fn unpack(release: &'static str, format: u8) -> Self {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/fixtures");
         let archive = fixtures.join(format!("{release}/format-{format}.tar.gz"));

@@ -1,8 +1,9 @@
 //! Compatibility with released versions: their stored data still opens, and programs written against them still work.
 //!
 //! The quick tier opens fixtures that a release wrote: node directories (`stores`), backups and exports (`copies`), and
-//! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. The full tier (`released`)
-//! runs the released programs themselves against today's nodes.
+//! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same
+//! for an upgraded chain, and `forged` changes that chain as dishonest voters would. The full tier (`released`) runs the
+//! released programs themselves against today's nodes.
 //!
 //! If one of these tests fails, fix the product. Do not regenerate the fixtures.
 #![allow(
@@ -36,7 +37,9 @@ mod cluster;
 mod copies;
 mod files;
 mod fixture;
+mod forged;
 mod json;
+mod level_1;
 mod released;
 #[path = "../run/mod.rs"]
 mod run;

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Creates the compatibility fixtures of one release: fixtures/RELEASE/format-N.tar.gz for each chain format N.
 #
-# Usage: make-fixtures.sh PROGRAMS [RELEASE [FORMAT...]]
+# Usage: make-fixtures.sh [--level-1] PROGRAMS [RELEASE [FORMAT...]]
+#   --level-1 create fixtures/level-1/format-N.tar.gz instead: an upgraded chain, as described in level-1.sh
 #   PROGRAMS  folder with the `quipu` and `quipu-node` of that release
 #   RELEASE   its abbreviated commit hash (default: cee339a)
 #   FORMAT    chain formats to create (default: 1 2)
@@ -24,7 +25,13 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-programs=$(cd "${1:?usage: make-fixtures.sh PROGRAMS [RELEASE [FORMAT...]]}" && pwd)
+level=0
+if [[ ${1:-} == --level-1 ]]; then
+    level=1
+    shift
+    : "${2:?--level-1 needs PROGRAMS and RELEASE}"
+fi
+programs=$(cd "${1:?usage: make-fixtures.sh [--level-1] PROGRAMS [RELEASE [FORMAT...]]}" && pwd)
 release=${2:-cee339a}
 formats=("${@:3}")
 ((${#formats[@]})) || formats=(1 2)
@@ -34,6 +41,7 @@ export PATH="$programs:$PATH" PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}$here/../..
 export QUIPU_OUTPUT=json QUIPU_NETWORK=genesis.toml QUIPU_KEY=client.key QUIPU_PASSPHRASE='fixture passphrase'
 administrators=(--administrator acme.key --administrator bank.key)
 century_hours=876000
+numbers=(1 2 3)
 pids=()
 
 scratch=$(mktemp -d)
@@ -63,7 +71,7 @@ record() {
 # Node addresses are part of the signed genesis and cannot be changed later. Each archive therefore gets loopback
 # addresses of its own, and a port below the ranges from which other tests draw.
 address() {
-    echo "127.$((16#${release:0:2} % 254 + 1)).$format.$1:${2:-4700}"
+    echo "127.$((16#${release:0:2} % 254 + 1)).$((10 * level + format)).$1:${2:-4700}"
 }
 
 init_node() {
@@ -88,7 +96,7 @@ create_genesis() {
     for number in 1 2 3; do cp genesis.toml live/node$number/; done
 }
 
-# Waits until the three nodes have executed and certified the same tip. The leader appends one empty block after
+# Waits until the nodes have executed and certified the same tip. The leader appends one empty block after
 # the last write, so the chain is complete only when it ends without transactions.
 wait_until_converged() {
     local converged='.nodes | any(.role == "leader") and (map(.tip) | unique | length == 1)
@@ -103,8 +111,8 @@ wait_until_converged() {
 }
 
 start_nodes() {
-    for number in 1 2 3; do
-        quipu-node run --dir live/node$number 2>> "$scratch/node$number.log" &
+    for number in "${numbers[@]}"; do
+        quipu-node run --dir "live/node$number" 2>> "$scratch/node$number.log" &
         pids+=($!)
     done
     wait_until_converged
@@ -184,10 +192,10 @@ record_content() {
 # Copies the node directories to $1, and records what `verify` reports for each.
 save_nodes() {
     mkdir "$1"
-    cp -a live/node{1,2,3} "$1"
-    # RocksDB's diagnostic logs describe the machine and are never read back.
-    rm -f "$1"/node*/data/LOG*
-    for number in 1 2 3; do
+    for number in "${numbers[@]}"; do
+        cp -a "live/node$number" "$1"
+        # RocksDB's diagnostic logs describe the machine and are never read back.
+        rm -f "$1/node$number"/data/LOG*
         record "$1-verify" 0 'del(.unchecked)' verify "$1/node$number" --genesis genesis.toml
     done
 }
@@ -253,12 +261,18 @@ create_fixture() {
     rm -r live
 }
 
+folder=$release create=create_fixture
+if ((level == 1)); then
+    source "$here/level-1.sh"
+    folder=level-1 create=create_level_1_fixture
+fi
+
 for format in "${formats[@]}"; do
-    archive=$here/fixtures/$release/format-$format.tar.gz
+    archive=$here/fixtures/$folder/format-$format.tar.gz
     [[ ! -e $archive ]] || { echo "$archive already exists" >&2; exit 1; }
     mkdir -p "$scratch/$format" "$(dirname "$archive")"
     cd "$scratch/$format"
-    create_fixture > /dev/null
+    $create > /dev/null
     # An archive keeps what git does not: the mode 0600 of key files, and empty folders.
     tar --create --sort=name --owner=0 --group=0 --numeric-owner --hard-dereference -- * | gzip -9 > "$archive"
     echo "wrote $archive"

@@ -6,7 +6,10 @@
 
 mod cli;
 mod clients;
+mod levels;
 mod load;
+mod network;
+mod system;
 mod upgrade;
 
 use std::path::PathBuf;

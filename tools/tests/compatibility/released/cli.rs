@@ -31,8 +31,7 @@ fn cli_works_with_current_nodes() {
 /// Runs the released CLI, which must exit with `code`, and returns its output. Arguments are split at spaces.
 #[track_caller]
 fn released(network: &Network, code: i32, line: &str) -> Value {
-    let arguments: Vec<&str> = line.split(' ').collect();
-    said(&mut released_cli(network, &arguments)).expect(code).json()
+    super::network::released(network, line).expect(code).json()
 }
 
 /// Runs both CLIs and compares exit codes, error codes and output. Returns the first line of the released output.

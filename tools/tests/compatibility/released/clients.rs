@@ -1,7 +1,12 @@
-//! The live test suites of the released Python and TypeScript clients, run against today's nodes.
+//! The released clients against today's nodes: their own live test suites, and their use of a chain at level 1.
 
+use std::process::Command;
+
+use super::network::{current, released, status_of};
 use super::source;
+use crate::run::network::Network;
 use crate::run::web::Web;
+use crate::run::{said, text};
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
@@ -23,4 +28,100 @@ fn run_suite(folder: &str, command: &[&str]) {
     // The path is absolute, so `Web::run` does not resolve it against today's source tree.
     let folder = source(folder);
     Web::up().run(folder.to_str().unwrap(), command, &[]);
+}
+
+/// Puts, gets and watches, and verifies the receipt of the payment whose id and height are its arguments.
+const PYTHON_CLIENT: &str = r#"
+import sys, quipu
+url, payment, height = sys.argv[1:]
+client = quipu.Client(url, key=quipu.read_key("client.key"))
+client.submit(quipu.put("python", "released"))
+assert client.get("python")["value"] == "released"
+events = client.watch(since=height, namespace="cash")
+assert next(data for kind, data in events if kind == "transaction")["id"] == payment
+transaction, outcome, *_ = quipu.verify_receipt(client.receipt(payment), "genesis.toml")
+assert (transaction.id.hex(), outcome[0]) == (payment, "applied")
+try:
+    client.submit(quipu.put("contract", "other", "notary"))
+except quipu.Failed as failed:
+    assert failed.result["reason"] == "requirement_failed"
+else:
+    sys.exit("a write-once key was overwritten")
+"#;
+
+/// Does the same as [`PYTHON_CLIENT`]. Its first argument is the path of the client.
+const TYPESCRIPT_CLIENT: &str = r#"
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+const [library, url, payment, height] = process.argv.slice(1);
+const { Client, Failed, put, readKey, toHex, verifyReceipt } = await import(library);
+const client = new Client(url, { key: readKey(readFileSync("client.key", "utf8")) });
+await client.submit(put("typescript", "released"));
+assert.equal((await client.get("typescript")).value, "released");
+for await (const { kind, data } of client.watch({ from: height, namespace: "cash" })) {
+  if (kind !== "transaction") continue;
+  assert.equal(data.id, payment);
+  break;
+}
+const proven = verifyReceipt(await client.receipt(payment), await client.genesis());
+assert.equal(toHex(proven.transaction.id), payment);
+await assert.rejects(client.submit(put("contract", "other", "notary")), Failed);
+"#;
+
+/// Makes a payment with today's CLI on an upgraded chain, and uses that chain with each released client.
+pub(super) fn pay_and_verify(network: &Network) {
+    let run = |line: &str| current(network, line).expect(0).json();
+    let asset = |line: &str| run(&format!("asset {line} --namespace cash"));
+    run("namespace add cash --policy assets --writers everyone");
+    run("namespace add notary --policy write-once --writers everyone");
+    asset("define EUR --decimals 2");
+    asset("open client/alice --asset EUR");
+    asset("open client/bob --asset EUR");
+    asset("issue 100 --to client/alice --asset EUR");
+    let paid = asset("transfer 12.50 --from client/alice --to client/bob --id invoice-17 --asset EUR");
+    let (id, height) = (text(&paid["transaction"]), text(&paid["height"]));
+    use_released_cli(network, &id, &height);
+
+    let url = text(&status_of(network, "node1")["http"]);
+    let mut python = Command::new("python3");
+    let setup = format!("import sys; sys.path.insert(0, {:?})", source("tools/clients/python"));
+    python.args(["-B", "-c", &(setup + PYTHON_CLIENT)]);
+    let mut node = Command::new("node");
+    node.args(["--input-type=module", "-e", TYPESCRIPT_CLIENT]);
+    node.arg(source("tools/clients/typescript/dist/index.js"));
+    for mut client in [python, node] {
+        said(client.args([&url, &id, &height]).current_dir(network.dir())).expect(0);
+    }
+}
+
+fn use_released_cli(network: &Network, payment: &str, height: &str) {
+    let run = |code, line: &str| released(network, line).expect(code).json();
+    run(0, "tx put contract hash --namespace notary");
+    assert_eq!(
+        run(6, "tx put contract other --namespace notary")["reason"],
+        "requirement_failed"
+    );
+    assert_eq!(run(0, "get contract --namespace notary --proof")["value"], "hash");
+    let watched = released(network, &format!("watch --from {height} --limit 1")).expect(0);
+    assert!(watched.out.contains(payment), "{}", watched.out);
+
+    run(0, &format!("receipt get {payment} --out payment.receipt"));
+    run(
+        0,
+        &format!("receipt verify payment.receipt --genesis genesis.toml --applied --id {payment}"),
+    );
+    // The asset's definition, and three accounts.
+    let records = run(0, "scan --namespace cash.balance --proof --out balances.proof");
+    assert_eq!(records["entries"].as_array().unwrap().len(), 4);
+    run(0, "proof verify balances.proof --genesis genesis.toml");
+    for (kind, file) in [("receipt", "payment.receipt"), ("proof", "balances.proof")] {
+        let mut verifier = Command::new("python3");
+        verifier.arg("-B").arg(source("tools/verifiers/verify.py"));
+        said(
+            verifier
+                .args([kind, file, "--genesis", "genesis.toml"])
+                .current_dir(network.dir()),
+        )
+        .expect(0);
+    }
 }

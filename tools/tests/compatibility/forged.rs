@@ -1,0 +1,82 @@
+//! The only voter of the level 1 fixture counts a refused transaction as applied, and signs the result. `quipu verify`
+//! and `verify.py` must name that transaction. The ledger's own tests also forge the state.
+
+use std::fs::{self, File};
+
+use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::key_file;
+use quipu_ledger::block::{Block, Body, ExecutionCommitment, Items};
+use quipu_ledger::export::ExportReader;
+use quipu_ledger::result::{self, Outcome};
+use quipu_ledger::rules::{self, ChainTip};
+use quipu_ledger::store::{Executor, LogChange, Store};
+
+use crate::fixture::Fixture;
+use crate::json::{number, parse_lines};
+use crate::level_1::{unpack, verify_with_python};
+use crate::run::text;
+use crate::run::web::python_is_there;
+
+/// Writes a store with the chain up to `height`, and a further block that counts all of that block as applied.
+fn forge(fixture: &Fixture, height: Height, dir: &str) {
+    let export = ExportReader::begin(File::open(fixture.path("chain.export")).unwrap()).unwrap();
+    let mut blocks = export.map(|block| block.unwrap().open().unwrap());
+    let genesis = blocks.next().unwrap();
+    let network = genesis.header().network;
+    let store = Store::create(&fixture.path(dir), network, &genesis, Incarnation::default()).unwrap();
+    let (mut executor, mut tip) = (Executor::open(&store).unwrap(), ChainTip::genesis(&genesis).unwrap());
+    let append = |block: &Block| store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+    let mut forged = executor.executed();
+    for block in blocks.take_while(|block| block.header().height <= height) {
+        tip = tip.extend(&block).unwrap();
+        append(&block);
+        let before = executor.executed().results_chain;
+        let mut done = executor.execute(&block).unwrap();
+        for result in &mut done.results {
+            result.outcome = Outcome::Applied;
+        }
+        forged = ExecutionCommitment {
+            results_chain: result::results_chain(&before, &done.results),
+            ..done.executed
+        };
+    }
+    let body = Body {
+        items: Items::Transactions(Vec::new()),
+        certificate: None,
+    };
+    let last = tip.header();
+    let header = tip.next(last.term, last.time, last.proposer, forged, &body);
+    let key = key_file::read(&fixture.path("stopped/node1/node.key"), None).unwrap();
+    append(&rules::seal(header, body, &key).unwrap());
+    store.flush().unwrap();
+}
+
+#[test]
+fn both_programs_name_the_transaction_in_a_store_and_in_its_export() {
+    for format in [1, 2] {
+        let fixture = unpack(format);
+        let refusals = parse_lines(&fs::read_to_string(fixture.path("refusals.ndjson")).unwrap());
+        let refusals = refusals.as_array().unwrap();
+        assert_eq!(refusals.len(), 5);
+        for refusal in quipu_testkit::sample(refusals, 5) {
+            let (id, detail) = (text(&refusal["id"]), text(&refusal["detail"]));
+            let (store, export) = (format!("{id}.store"), format!("{id}.export"));
+            forge(&fixture, Height(number(&refusal["height"])), &store);
+            fixture.json(&["export", &store, "--out", &export]);
+            let verify = |copy: &String| {
+                fixture
+                    .quipu(&["verify", copy, "--genesis", "genesis.toml"])
+                    .expect(3)
+                    .out
+            };
+            let mut reports = vec![verify(&store), verify(&export)];
+            reports.extend(python_is_there().then(|| verify_with_python(&fixture, "export", &export).expect(3).err));
+            for report in reports {
+                let (_, named) = report
+                    .split_once("rule was broken: ")
+                    .unwrap_or_else(|| panic!("{report}"));
+                assert!(named.contains(&id) && named.contains(&detail), "{report}");
+            }
+        }
+    }
+}

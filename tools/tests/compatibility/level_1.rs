@@ -1,0 +1,118 @@
+//! An upgraded chain in store format 4, as `level-1.sh` describes it: all of it opens, and a node continues from it.
+
+use std::path::Path;
+use std::process::Command;
+
+use quipu_ledger::store::Store;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::copies::{export_verifies_and_imports, restore};
+use crate::fixture::{Fixture, tip};
+use crate::run::web::python_is_there;
+use crate::run::{CommandOutput, said};
+
+pub(crate) fn unpack(format: u8) -> Fixture {
+    Fixture::unpack("level-1", format)
+}
+
+/// Runs `verify.py` on a file of the fixture.
+pub(crate) fn verify_with_python(fixture: &Fixture, kind: &str, file: &str) -> CommandOutput {
+    let mut python = Command::new("python3");
+    python
+        .arg("-B")
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py"));
+    said(
+        python
+            .args([kind, file, "--genesis", "genesis.toml"])
+            .current_dir(fixture.dir()),
+    )
+}
+
+#[test]
+fn a_node_continues_in_format_1() {
+    node_continues(&unpack(1));
+}
+
+#[test]
+fn a_node_continues_in_format_2() {
+    node_continues(&unpack(2));
+}
+
+fn node_continues(fixture: &Fixture) {
+    let run = |code, line: &str| -> Value { fixture.quipu(&Vec::from_iter(line.split(' '))).expect(code).json() };
+    let asset = |line: &str| run(0, &format!("asset {line} --asset EUR --namespace cash"));
+    fixture.replay("stopped-verify");
+    let cluster = Cluster::start(fixture, "stopped");
+    fixture.replay("content");
+
+    asset("post open --from alice --key bob.key");
+    asset("transfer 12.50 --from alice --to bob --id invoice-17 --key alice.key");
+    assert_eq!(
+        asset("balance bob")["available"],
+        "21.50",
+        "12.50 once, and holds of 4 and 5"
+    );
+    assert_eq!(
+        run(6, "tx put contract other --namespace notary")["detail"],
+        "already_written"
+    );
+    run(0, "tx put plot sold --namespace deeds --key bob.key");
+    run(0, "request sign unsent.request --administrator bank.key");
+    run(0, "request send unsent.request");
+    run(0, "tx put key first --namespace later");
+    assert_eq!(
+        run(6, "tx put key second --namespace later")["detail"],
+        "already_written"
+    );
+    cluster.commit_and_verify();
+}
+
+#[test]
+fn backups_exports_and_small_files_open() {
+    for format in [1, 2] {
+        let fixture = unpack(format);
+        fixture.replay("files");
+        restore(&fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
+        let assert_upgraded = || {
+            let store = Store::open(&fixture.path("restored/data")).unwrap();
+            assert_eq!(store.required_level().map(|required| required.level.0), Some(1));
+        };
+        assert_upgraded();
+        std::fs::remove_dir_all(fixture.path("restored")).unwrap();
+        export_verifies_and_imports(&fixture);
+        assert_upgraded();
+    }
+}
+
+#[test]
+fn the_independent_verifier_says_what_was_paid() {
+    if !python_is_there() {
+        return;
+    }
+    for format in quipu_testkit::sample([1, 2], 2) {
+        let fixture = unpack(format);
+        let assert_says = |kind, file, expected: &[&str]| {
+            let printed = verify_with_python(&fixture, kind, file).expect(0).out;
+            assert!(expected.iter().all(|words| printed.contains(words)), "{printed}");
+            assert_eq!(printed.contains("\napplied "), file == "payment.receipt", "{printed}");
+        };
+        let paid =
+            "\napplied       payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer client)";
+        assert_says("receipt", "payment.receipt", &[paid]);
+        let refused = [
+            "no effect there: the rules of the namespace cash refused operation 0",
+            "\nnot applied ",
+        ];
+        assert_says("receipt", "overdraft.receipt", &refused);
+        assert_says("receipt", "look-alike.receipt", &["\nnot proven "]);
+        let balance =
+            "alice has 7850 available and 500 held, in the smallest unit of EUR, if cash has the assets policy";
+        assert_says("proof", "balance.proof", &[balance]);
+        assert_says(
+            "export",
+            "chain.export",
+            &["cash: assets", "deeds: owned", "notary: write-once"],
+        );
+    }
+}

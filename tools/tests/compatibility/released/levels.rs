@@ -1,0 +1,208 @@
+//! A network that the released programs founded is raised to protocol level 1, under write load.
+//!
+//! While a released node is in the membership, the upgrade is refused and a node can be rolled back. Afterwards released
+//! nodes are shut out, and released clients keep working.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::load::Load;
+use super::network::{
+    Version, assert_runs, configure, current, init_released_node, make_leader, released, restart_as,
+    start_released_network, status_of,
+};
+use super::system::Requests;
+use super::upgrade::{assert_state, write_with_leader};
+use super::{clients, program};
+use crate::cluster::NODES;
+use crate::json::number;
+use crate::run::network::Network;
+use crate::run::{CommandOutput, said};
+use crate::wait;
+
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn upgrade_to_level_1_in_format_1() {
+    upgrade_to_level_1(1);
+}
+
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn upgrade_to_level_1_in_format_2() {
+    upgrade_to_level_1(2);
+}
+
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn current_cli_works_with_released_nodes() {
+    let network = start_released_network(2, &["default"]);
+    let run = |code, line: &str| current(&network, line).expect(code).json();
+    assert_eq!(run(0, "tx put greeting hello")["status"], "applied");
+    assert_eq!(
+        run(6, "tx put greeting never --if-absent")["reason"],
+        "requirement_failed"
+    );
+    fs::write(network.path("items.ndjson"), "{\"id\": \"a\"}\n{\"id\": \"b\"}\n").unwrap();
+    assert_eq!(run(0, "tx import items.ndjson --key id")["applied"], "2");
+    assert_eq!(run(0, "get greeting --proof")["value"], "hello");
+    assert_eq!(run(0, "scan")["entries"].as_array().unwrap().len(), 3);
+    run(0, "namespace add plain --writers everyone");
+    run(0, "namespace list");
+    assert!(network.status().iter().all(|node| !node["height"].is_null()));
+    let refused = current(&network, "namespace add cash --policy assets --writers everyone");
+    assert_names(&refused, &NODES);
+}
+
+fn upgrade_to_level_1(format: u8) {
+    let network = start_released_network(format, &["default"]);
+    let mut upgraded_by = 0;
+    let writes = Load::during(&network, |load| {
+        refuse_with_a_released_voter(&network, load);
+        refuse_with_a_released_learner(&network, load);
+        current(&network, "network upgrade").expect(0);
+        assert_eq!(level(&network), 1);
+        upgraded_by = load.wait_for_writes(10);
+        write_with_leader(&network, load, "node2");
+    });
+    assert_state(&network, &writes);
+    clients::pay_and_verify(&network);
+
+    released_node_refuses_the_store(&network, "node4");
+    fs::remove_dir_all(network.path("node4")).unwrap();
+    fs::rename(network.path("before-upgrade"), network.path("node4")).unwrap();
+    released_node_is_fenced(&network, "node4", upgraded_by);
+    add_released_learner(&network, "node5");
+    released_node_is_fenced(&network, "node5", 1);
+    restart_as(&network, "node5", Version::Current);
+    wait::until("node5 catches up with today's program", || {
+        let node = status_of(&network, "node5");
+        let is_past = !node["executed"].is_null() && number(&node["executed"]) > upgraded_by;
+        is_past.then_some(()).ok_or(node.to_string())
+    });
+
+    network.down();
+    for name in NODES {
+        current(&network, &format!("verify {name} --genesis genesis.toml")).expect(0);
+    }
+}
+
+fn level(network: &Network) -> u64 {
+    number(&current(network, "network status").expect(0).json()["level"])
+}
+
+/// Asserts that a command failed, and that its error names exactly these nodes.
+#[track_caller]
+fn assert_names(refused: &CommandOutput, released: &[&str]) {
+    assert!(refused.code.is_some_and(|code| code != 0), "{}", refused.out);
+    let (_, message) = refused.error();
+    let named = ["node1", "node2", "node3", "node4"]
+        .into_iter()
+        .filter(|name| message.contains(name));
+    assert_eq!(Vec::from_iter(named), released, "{message}");
+}
+
+/// With node1 as the leader, both the CLI and the leader must refuse the upgrade and name the node `released`.
+fn assert_refused_because_of(network: &Network, load: &Load, released: &str) {
+    write_with_leader(network, load, "node1");
+    assert_names(&current(network, "network upgrade"), &[released]);
+    let requests = Requests::new(network);
+    let upgrade = requests.upgrade(1, 600_000, "administrator.key");
+    assert_names(&requests.send("node1", &upgrade), &[released]);
+    assert_eq!(level(network), 0);
+}
+
+fn refuse_with_a_released_voter(network: &Network, load: &Load) {
+    restart_as(network, "node1", Version::Current);
+    restart_as(network, "node2", Version::Current);
+    assert_refused_because_of(network, load, "node3");
+
+    // A released leader that put the upgrade into a block would execute it differently from its followers.
+    write_with_leader(network, load, "node3");
+    assert_names(&current(network, "network upgrade"), &["node3"]);
+    let requests = Requests::new(network);
+    let upgrade = requests.upgrade(1, 600_000, "administrator.key");
+    requests.send("node3", &upgrade).expect(6);
+    assert_names(&requests.send("node2", &upgrade), &["node3"]);
+
+    // node1 has led and refused an upgrade with today's program, and can still be rolled back.
+    restart_as(network, "node3", Version::Current);
+    restart_as(network, "node1", Version::Released);
+    write_with_leader(network, load, "node1");
+    assert_eq!(level(network), 0);
+    restart_as(network, "node1", Version::Current);
+}
+
+/// Leaves node4 running today's program, and a copy of its directory from before that in `before-upgrade`.
+fn refuse_with_a_released_learner(network: &Network, load: &Load) {
+    add_released_learner(network, "node4");
+    restart_as(network, "node4", Version::Released);
+    assert_refused_because_of(network, load, "node4");
+    current(network, "network stop node4").expect(0);
+    said(
+        Command::new("cp")
+            .args(["-a", "node4", "before-upgrade"])
+            .current_dir(network.dir()),
+    )
+    .expect(0);
+    restart_as(network, "node4", Version::Current);
+    write_with_leader(network, load, "node1");
+}
+
+/// Adds a learner that asks for a snapshot as soon as it is a few blocks behind. Does not start it.
+fn add_released_learner(network: &Network, name: &str) {
+    init_released_node(network, name);
+    configure(network, name, "[history]\nsnapshot_blocks = 5");
+    fs::copy(network.path("genesis.toml"), network.path(name).join("genesis.toml")).unwrap();
+    released(network, &format!("node add {name}/node.pub.toml")).expect(0);
+}
+
+fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = paths.flat_map(|path| match path.is_dir() {
+        true => files_below(&path),
+        false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
+    });
+    files.collect()
+}
+
+fn released_node_refuses_the_store(network: &Network, name: &str) {
+    current(network, &format!("network stop {name}")).expect(0);
+    let before = files_below(&network.path(name));
+    let mut node = Command::new("timeout");
+    node.arg("60").arg(program("quipu-node")).args(["run", "--dir", name]);
+    let refused = said(node.current_dir(network.dir()));
+    assert!(
+        refused.code != Some(0) && refused.err.contains("format 4"),
+        "{}",
+        refused.err
+    );
+    let after = files_below(&network.path(name));
+    let paths = before.keys().chain(after.keys());
+    let changed = Vec::from_iter(paths.filter(|path| before.get(*path) != after.get(*path)));
+    assert!(changed.is_empty(), "{changed:?}");
+}
+
+/// Runs the released program on a store from before the upgrade, or on an empty one. It must stay below `height`.
+fn released_node_is_fenced(network: &Network, name: &str, height: u64) {
+    let log = |name: &str| fs::read_to_string(network.path(name).join("node.log")).unwrap_or_default();
+    make_leader(network, "node1");
+    let start = log(name).len();
+    restart_as(network, name, Version::Released);
+    wait::until(&format!("{name} has been refused several times"), || {
+        released(network, "tx put fenced write").expect(0);
+        let log = log(name).split_off(start);
+        (log.matches("level 1").count() >= 2).then_some(()).ok_or(log)
+    });
+    assert_runs(network, name, Version::Released);
+    current(network, &format!("network stop {name}")).expect(0);
+    let report = released(network, &format!("verify {name} --genesis genesis.toml"));
+    assert!(number(&report.expect(0).json()["height"]) < height);
+    let log = log(name).split_off(start);
+    eprintln!("{log}");
+    assert!(!log.contains("deceives") && !log.contains("ERROR"), "{log}");
+    let files = files_below(&network.path(name)).into_keys();
+    let accusations = Vec::from_iter(files.filter(|path| path.to_string_lossy().contains("evidence")));
+    assert!(accusations.is_empty(), "{accusations:?}");
+}

@@ -1,0 +1,156 @@
+//! Fixture: a network that the released programs founded, whose nodes can each run either version.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::{program, released_cli};
+use crate::cluster::NODES;
+use crate::json::number;
+use crate::run::daemon::free_address;
+use crate::run::network::Network;
+use crate::run::{CommandOutput, node_program, said, text};
+use crate::wait;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Version {
+    Released,
+    Current,
+}
+
+impl Version {
+    pub(super) fn node_program(self) -> PathBuf {
+        match self {
+            Self::Released => program("quipu-node"),
+            Self::Current => node_program().canonicalize().unwrap(),
+        }
+    }
+}
+
+/// Runs the released CLI. Arguments are split at spaces, and any node that it starts is a released one.
+pub(super) fn released(network: &Network, line: &str) -> CommandOutput {
+    let mut command = released_cli(network, &Vec::from_iter(line.split(' ')));
+    said(command.env("QUIPU_NODE_BIN", program("quipu-node")))
+}
+
+/// Runs today's CLI. Arguments are split at spaces.
+pub(super) fn current(network: &Network, line: &str) -> CommandOutput {
+    network.quipu(&Vec::from_iter(line.split(' ')))
+}
+
+/// Founds and starts a network in which everyone may write in `namespaces`. `network up` alone would always choose
+/// format 2.
+pub(super) fn start_released_network(format: u8, namespaces: &[&str]) -> Network {
+    let network = Network::none();
+    let quipu = |line: &str| released(&network, line).expect(0).json();
+    quipu("key generate administrator.key");
+    quipu("key generate client.key");
+    for name in NODES {
+        init_released_node(&network, name);
+    }
+    let nodes = NODES.map(|name| format!("--node {name}/node.pub.toml")).join(" ");
+    let members = "--administrator administrator.key --member client=client.key";
+    quipu(&format!("genesis organisation acme {members} {nodes} --out acme.toml"));
+    let namespaces = Vec::from_iter(namespaces.iter().map(|name| format!("--namespace {name}=everyone")));
+    quipu(&format!(
+        "genesis new --name upgrade {} acme.toml",
+        namespaces.join(" ")
+    ));
+    let genesis = network.path("genesis.toml");
+    let unsigned = fs::read_to_string(&genesis).unwrap();
+    fs::write(&genesis, unsigned.replace("format = 2", &format!("format = {format}"))).unwrap();
+    quipu("genesis sign genesis.toml --key administrator.key");
+    assert_eq!(quipu("genesis show genesis.toml")["format"], format.to_string());
+    for name in NODES {
+        fs::copy(&genesis, network.path(name).join("genesis.toml")).unwrap();
+    }
+    quipu("network up --detach");
+    network
+}
+
+/// Creates a node's directory, with the HTTP API enabled.
+pub(super) fn init_released_node(network: &Network, name: &str) {
+    let address = free_address();
+    let mut init = Command::new(program("quipu-node"));
+    init.args(["init", "--dir", name, "--name", name, "--address", &address])
+        .args(["--listen", &address, "--operations", &free_address()]);
+    said(init.current_dir(network.dir())).expect(0);
+    configure(network, name, &format!("[http]\nlisten = \"{}\"", free_address()));
+}
+
+/// Appends a section to a node's configuration.
+pub(super) fn configure(network: &Network, name: &str, section: &str) {
+    let path = network.path(name).join("node.toml");
+    writeln!(fs::File::options().append(true).open(path).unwrap(), "\n{section}").unwrap();
+}
+
+/// A node's line in `quipu network status`.
+pub(super) fn status_of(network: &Network, name: &str) -> Value {
+    network.status().into_iter().find(|node| node["name"] == name).unwrap()
+}
+
+/// Stops a node if it runs, and starts it with the given version.
+pub(super) fn restart_as(network: &Network, name: &str, version: Version) {
+    network.quipu(&["network", "stop", name]).expect(0);
+    let mut start = network.command(&["network", "start", name]);
+    said(start.env("QUIPU_NODE_BIN", version.node_program())).expect(0);
+    assert_runs(network, name, version);
+}
+
+pub(super) fn assert_runs(network: &Network, name: &str, version: Version) {
+    let are_distinct = Version::Released.node_program() != Version::Current.node_program();
+    assert!(are_distinct, "QUIPU_RELEASED_PROGRAMS names today's programs");
+    let running = fs::read_link(format!("/proc/{}/exe", status_of(network, name)["pid"])).unwrap();
+    assert_eq!(running, version.node_program(), "{name}");
+}
+
+/// Makes `name` the leader, and returns its term.
+pub(super) fn make_leader(network: &Network, name: &str) -> u64 {
+    wait::until(&format!("{name} is the leader"), || {
+        let node = status_of(network, name);
+        if node["role"] == "leader" {
+            return Ok(number(&node["term"]));
+        }
+        let transfer = network.quipu(&["node", "transfer-leader", name]);
+        Err(format!("{node}; transfer: {}{}", transfer.out, transfer.err))
+    })
+}
+
+/// The option that makes the CLI ask `name` first.
+pub(super) fn contact(network: &Network, name: &str) -> String {
+    let list = current(network, "node list").expect(0).json();
+    let node = list["nodes"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|node| node["name"] == name)
+        .unwrap();
+    format!("--contact {}@{}", text(&node["key"]), text(&node["address"]))
+}
+
+/// Stops the nodes once they have the same tip. Followers go first, so that the leader cannot hand over to a node
+/// that would append a block of its own.
+pub(super) fn stop_at_common_tip(network: &Network, last_write: u64) {
+    // After the last write, the leader appends one empty block that records the execution results.
+    wait::until("the chain ends with an empty block", || {
+        let last = network.quipu(&["block", "show"]).expect(0).json();
+        let is_final = last["transactions"] == json!([]) && number(&last["executed"]) >= last_write;
+        is_final.then_some(()).ok_or(last.to_string())
+    });
+    let mut nodes = wait::until("all nodes have executed the same tip", || {
+        let nodes = network.status();
+        let at_tip = |node: &Value| node["tip"] == nodes[0]["tip"] && node["executed"] == node["height"];
+        if nodes.iter().any(|node| node["role"] == "leader") && nodes.iter().all(at_tip) {
+            Ok(nodes)
+        } else {
+            Err(Value::from(nodes).to_string())
+        }
+    });
+    nodes.sort_by_key(|node| node["role"] == "leader");
+    for node in nodes {
+        network.quipu(&["network", "stop", &text(&node["name"])]).expect(0);
+    }
+}
