@@ -24,3 +24,4 @@ mod extended_decoders;
 mod released_paths;
 mod replica_cluster;
 mod simulation;
+mod upgrades;
