@@ -40,10 +40,15 @@ pub(crate) struct Daemon(Child);
 impl Daemon {
     /// Runs the node in this folder of `dir`, for the network whose genesis lies in `dir`. It logs into its `node.log`.
     pub(crate) fn start(dir: &Path, name: &str) -> Self {
+        Self::start_program(&node_program(), dir, name)
+    }
+
+    /// Like [`Self::start`], with another build of `quipu-node`.
+    pub(crate) fn start_program(program: &Path, dir: &Path, name: &str) -> Self {
         let own = dir.join(name);
         fs::copy(dir.join("genesis.toml"), own.join("genesis.toml")).unwrap();
         let log = File::options().create(true).append(true).open(own.join("node.log"));
-        let mut node = Command::new(node_program());
+        let mut node = Command::new(program);
         node.args(["run", "--dir", name])
             .current_dir(dir)
             .stdin(Stdio::null())

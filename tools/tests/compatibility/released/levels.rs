@@ -7,17 +7,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use super::load::Load;
-use super::network::{
-    Version, assert_runs, configure, current, init_released_node, make_leader, released, restart_as,
-    start_released_network, status_of,
-};
+use super::network::{Version, current, init_released_node, released, restart_as, start_released_network, status_of};
 use super::system::Requests;
 use super::upgrade::{assert_state, write_with_leader};
 use super::{clients, program};
 use crate::cluster::NODES;
 use crate::json::number;
+use crate::run::daemon::Daemon;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, said};
 use crate::wait;
@@ -57,32 +56,36 @@ fn current_cli_works_with_released_nodes() {
 
 fn upgrade_to_level_1(format: u8) {
     let network = start_released_network(format, &["default"]);
-    let mut upgraded_by = 0;
+    let mut upgraded_at = 0;
     let writes = Load::during(&network, |load| {
         refuse_with_a_released_voter(&network, load);
-        refuse_with_a_released_learner(&network, load);
+        let learner = refuse_with_a_released_learner(&network, load);
         current(&network, "network upgrade").expect(0);
-        assert_eq!(level(&network), 1);
-        upgraded_by = load.wait_for_writes(10);
+        let record = current(&network, "get level/1 --namespace quipu.system").expect(0);
+        upgraded_at = number(&record.json()["version"]["height"]);
         write_with_leader(&network, load, "node2");
+        assert_eq!(level(&network), 1);
+        learner.stop();
     });
     assert_state(&network, &writes);
-    clients::pay_and_verify(&network);
 
     released_node_refuses_the_store(&network, "node4");
     fs::remove_dir_all(network.path("node4")).unwrap();
     fs::rename(network.path("before-upgrade"), network.path("node4")).unwrap();
-    released_node_is_fenced(&network, "node4", upgraded_by);
+    released_node_is_fenced(&network, "node4", upgraded_at);
     add_released_learner(&network, "node5");
     released_node_is_fenced(&network, "node5", 1);
-    restart_as(&network, "node5", Version::Current);
+    let _learner = start_learner(&network, "node5", Version::Current);
     wait::until("node5 catches up with today's program", || {
         let node = status_of(&network, "node5");
-        let is_past = !node["executed"].is_null() && number(&node["executed"]) > upgraded_by;
+        let is_past = !node["executed"].is_null() && number(&node["executed"]) > upgraded_at;
         is_past.then_some(()).ok_or(node.to_string())
     });
 
-    network.down();
+    clients::pay_and_verify(&network);
+    for name in NODES {
+        current(&network, &format!("network stop {name}")).expect(0);
+    }
     for name in NODES {
         current(&network, &format!("verify {name} --genesis genesis.toml")).expect(0);
     }
@@ -134,27 +137,34 @@ fn refuse_with_a_released_voter(network: &Network, load: &Load) {
     restart_as(network, "node1", Version::Current);
 }
 
-/// Leaves node4 running today's program, and a copy of its directory from before that in `before-upgrade`.
-fn refuse_with_a_released_learner(network: &Network, load: &Load) {
+/// Returns node4, which then runs today's program. Leaves a copy of its directory from before that in `before-upgrade`.
+fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Daemon {
     add_released_learner(network, "node4");
-    restart_as(network, "node4", Version::Released);
+    let learner = start_learner(network, "node4", Version::Released);
     assert_refused_because_of(network, load, "node4");
-    current(network, "network stop node4").expect(0);
+    learner.stop();
     said(
         Command::new("cp")
             .args(["-a", "node4", "before-upgrade"])
             .current_dir(network.dir()),
     )
     .expect(0);
-    restart_as(network, "node4", Version::Current);
+    let learner = start_learner(network, "node4", Version::Current);
     write_with_leader(network, load, "node1");
+    learner
+}
+
+/// `quipu network start` knows only the nodes of the genesis.
+fn start_learner(network: &Network, name: &str, version: Version) -> Daemon {
+    Daemon::start_program(&version.node_program(), network.dir(), name)
 }
 
 /// Adds a learner that asks for a snapshot as soon as it is a few blocks behind. Does not start it.
 fn add_released_learner(network: &Network, name: &str) {
     init_released_node(network, name);
-    configure(network, name, "[history]\nsnapshot_blocks = 5");
-    fs::copy(network.path("genesis.toml"), network.path(name).join("genesis.toml")).unwrap();
+    let path = network.path(name).join("node.toml");
+    let settings = fs::read_to_string(&path).unwrap();
+    fs::write(path, settings.replace("snapshot_blocks = 10000", "snapshot_blocks = 5")).unwrap();
     released(network, &format!("node add {name}/node.pub.toml")).expect(0);
 }
 
@@ -168,7 +178,6 @@ fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn released_node_refuses_the_store(network: &Network, name: &str) {
-    current(network, &format!("network stop {name}")).expect(0);
     let before = files_below(&network.path(name));
     let mut node = Command::new("timeout");
     node.arg("60").arg(program("quipu-node")).args(["run", "--dir", name]);
@@ -187,22 +196,29 @@ fn released_node_refuses_the_store(network: &Network, name: &str) {
 /// Runs the released program on a store from before the upgrade, or on an empty one. It must stay below `height`.
 fn released_node_is_fenced(network: &Network, name: &str, height: u64) {
     let log = |name: &str| fs::read_to_string(network.path(name).join("node.log")).unwrap_or_default();
-    make_leader(network, "node1");
     let start = log(name).len();
-    restart_as(network, name, Version::Released);
-    wait::until(&format!("{name} has been refused several times"), || {
-        released(network, "tx put fenced write").expect(0);
-        let log = log(name).split_off(start);
-        (log.matches("level 1").count() >= 2).then_some(()).ok_or(log)
-    });
-    assert_runs(network, name, Version::Released);
-    current(network, &format!("network stop {name}")).expect(0);
+    let node = start_learner(network, name, Version::Released);
+    let refusal = format!(
+        "slot {} implements only level 0",
+        number(&status_of(network, name)["slot"])
+    );
+    wait::until(
+        &format!("{name} asks for a snapshot, and every voter refuses it"),
+        || {
+            let has_asked = log(name)[start..].contains("it takes a snapshot");
+            let is_refused = NODES.iter().all(|voter| log(voter).contains(&refusal));
+            (has_asked && is_refused).then_some(()).ok_or_else(|| log(name))
+        },
+    );
+    // Nothing marks the moment at which a download would have ended, so give it time.
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(status_of(network, name)["arriving"]["done"], "0");
+    for status in network.status() {
+        assert!(status["accused"].as_array().is_none_or(Vec::is_empty), "{status}");
+    }
+    node.stop();
     let report = released(network, &format!("verify {name} --genesis genesis.toml"));
     assert!(number(&report.expect(0).json()["height"]) < height);
     let log = log(name).split_off(start);
-    eprintln!("{log}");
     assert!(!log.contains("deceives") && !log.contains("ERROR"), "{log}");
-    let files = files_below(&network.path(name)).into_keys();
-    let accusations = Vec::from_iter(files.filter(|path| path.to_string_lossy().contains("evidence")));
-    assert!(accusations.is_empty(), "{accusations:?}");
 }

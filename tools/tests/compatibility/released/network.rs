@@ -1,7 +1,6 @@
 //! Fixture: a network that the released programs founded, whose nodes can each run either version.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -71,20 +70,13 @@ pub(super) fn start_released_network(format: u8, namespaces: &[&str]) -> Network
     network
 }
 
-/// Creates a node's directory, with the HTTP API enabled.
+/// Creates a node's directory.
 pub(super) fn init_released_node(network: &Network, name: &str) {
     let address = free_address();
     let mut init = Command::new(program("quipu-node"));
     init.args(["init", "--dir", name, "--name", name, "--address", &address])
         .args(["--listen", &address, "--operations", &free_address()]);
     said(init.current_dir(network.dir())).expect(0);
-    configure(network, name, &format!("[http]\nlisten = \"{}\"", free_address()));
-}
-
-/// Appends a section to a node's configuration.
-pub(super) fn configure(network: &Network, name: &str, section: &str) {
-    let path = network.path(name).join("node.toml");
-    writeln!(fs::File::options().append(true).open(path).unwrap(), "\n{section}").unwrap();
 }
 
 /// A node's line in `quipu network status`.
