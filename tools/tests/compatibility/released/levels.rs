@@ -5,9 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+
+use quipu_ledger::store::Store;
+use quipu_ledger::store::schema::Family;
 
 use super::load::Load;
 use super::network::{Version, current, init_released_node, released, restart_as, start_released_network, status_of};
@@ -168,17 +171,27 @@ fn add_released_learner(network: &Network, name: &str) {
     released(network, &format!("node add {name}/node.pub.toml")).expect(0);
 }
 
-fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let files = paths.flat_map(|path| match path.is_dir() {
-        true => files_below(&path),
-        false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
-    });
-    files.collect()
+/// Every record in a node's store, and the bytes of its other files. The released program opens RocksDB before it reads
+/// the format, and RocksDB then renews its own manifest and logs, so the database's files cannot be compared.
+fn contents(node: &Path) -> BTreeMap<String, Vec<u8>> {
+    let (data, scratch) = (node.join("data"), tempfile::tempdir().unwrap());
+    let paths = fs::read_dir(node).unwrap().map(|entry| entry.unwrap().path());
+    let files = paths
+        .filter(|path| *path != data)
+        .chain([data.join("incarnation.toml")]);
+    let mut contents =
+        BTreeMap::from_iter(files.map(|path| (path.display().to_string(), fs::read(path).unwrap_or_default())));
+    let store = Store::open_read_only(&data, scratch.path()).unwrap();
+    for family in Family::ALL {
+        for (key, value) in store.records(family).unwrap().map(Result::unwrap) {
+            contents.insert(format!("{}/{}", family.name(), key.escape_ascii()), value.into());
+        }
+    }
+    contents
 }
 
 fn released_node_refuses_the_store(network: &Network, name: &str) {
-    let before = files_below(&network.path(name));
+    let before = contents(&network.path(name));
     let mut node = Command::new("timeout");
     node.arg("60").arg(program("quipu-node")).args(["run", "--dir", name]);
     let refused = said(node.current_dir(network.dir()));
@@ -187,9 +200,9 @@ fn released_node_refuses_the_store(network: &Network, name: &str) {
         "{}",
         refused.err
     );
-    let after = files_below(&network.path(name));
-    let paths = before.keys().chain(after.keys());
-    let changed = Vec::from_iter(paths.filter(|path| before.get(*path) != after.get(*path)));
+    let after = contents(&network.path(name));
+    let places = before.keys().chain(after.keys());
+    let changed = Vec::from_iter(places.filter(|place| before.get(*place) != after.get(*place)));
     assert!(changed.is_empty(), "{changed:?}");
 }
 
