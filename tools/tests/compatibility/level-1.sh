@@ -12,6 +12,10 @@
 #   expected/*.ndjson      as in make-fixtures.sh
 
 numbers=(1)
+# The record key of alice's account in EUR.
+alice_balance=010005616c6963650003455552
+# Later versions may reword these fields.
+without_prose='del(.. | .words?, .message?, .text?)'
 
 create_level_1_genesis() {
     for name in acme bank client alice bob; do quipu key generate $name.key; done
@@ -25,27 +29,38 @@ create_level_1_genesis() {
     cp genesis.toml live/node1/
 }
 
-# as MEMBER ARGUMENT...: runs a `quipu asset` command on EUR.
-as() {
-    quipu asset "${@:2}" --asset EUR --namespace cash --key "$1.key"
+# instruct MEMBER ID ACTION [NAMESPACE]: submits an instruction on EUR with its guards, and prints the result. ACTION is a
+# Python value as verify.py encodes it, because `quipu asset` would not send the instructions that must be refused.
+# In another namespace than cash, the instruction has no guards.
+instruct() {
+    python3 -B -c "
+import json, sys, time
+import verify
+from quipu import Client, Failed, put, read_key, require
+client, alice, bob = ((('member', name), None) for name in ('client', 'alice', 'bob'))
+euro, far, namespace = (client, 2, None), int(time.time() + $century_hours * 3600) * 1000, '${4:-cash}'
+key = verify.encode(verify.InstructionId, (('member', '$1'), '$2'))
+value = verify.encode(verify.Instruction, ('EUR', $3))
+record = verify.encode(verify.RecordKey, ('asset', 'EUR'))
+guards = [
+    require('policy/cash', {'value': verify.encode(verify.Policy, 'assets')}, 'quipu.system'),
+    require(record, {'value': verify.encode(verify.Definition, euro)}, 'cash.balance'),
+]
+try:
+    node = Client('http://$(address 1)', key=read_key('$1.key'))
+    print(json.dumps(node.submit(put(key, value, namespace), *guards * (namespace == 'cash'))))
+except Failed as failed:
+    print(json.dumps(failed.result))
+    sys.exit(6)"
 }
 
-# refuse DETAIL ARGUMENT...: runs `quipu tx put`, which a policy must refuse, and saves the receipt as DETAIL.receipt.
+# refuse DETAIL COMMAND...: runs a command whose transaction a policy must refuse, and saves its result as DETAIL.json.
 refuse() {
     local id
-    expect_exit 6 quipu tx put "${@:2}" > "$scratch/refused.json"
-    jq --compact-output --exit-status --arg detail "$1" 'select(.detail == $detail) | {id, height, detail}' \
-        "$scratch/refused.json" >> refusals.ndjson
-    id=$(jq --raw-output .id "$scratch/refused.json")
-    record content 0 . tx show "$id"
-    [[ $1 != insufficient_funds ]] || quipu receipt get "$id" --out overdraft.receipt
-}
-
-# The key and the value of a transfer of 127 cents or fewer, in hex: transfer_bytes ID PAYER PAYEE CENTS.
-# `quipu asset` would not send most of the instructions that must be refused.
-transfer_bytes() {
-    name() { printf '%02x' ${#1}; printf %s "$1" | od -An -tx1 | tr -d ' \n'; }
-    printf '00%s%s %s0200%s0000%s00%02x' "$(name "$2")" "$(name "$1")" "$(name EUR)" "$(name "$2")" "$(name "$3")" "$4"
+    expect_exit 6 "${@:2}" > "$scratch/$1.json"
+    id=$(jq --raw-output .id "$scratch/$1.json")
+    jq --compact-output --arg detail "$1" '{id, height, detail: $detail}' "$scratch/$1.json" >> refusals.ndjson
+    record content 0 "$without_prose" tx show "$id"
 }
 
 add_policies() {
@@ -58,25 +73,25 @@ add_policies() {
 }
 
 write_assets() {
-    quipu asset define EUR --decimals 2 --namespace cash
-    for name in alice bob; do as $name open $name; done
-    as client issue 100 --to alice
-    refuse insufficient_funds --namespace cash --key bob.key --hex $(transfer_bytes overdraft bob alice 1)
-    as alice transfer 12.50 --from alice --to bob --id invoice-17 > "$scratch/payment.json"
-    refuse not_owner --namespace cash --key bob.key --hex $(transfer_bytes theft alice bob 100)
-    refuse id_used --namespace cash --key alice.key --hex $(transfer_bytes invoice-17 alice bob 100)
-    for id in posted voided open; do as alice hold 5 --from alice --to bob --id $id --for ${century_hours}h; done
-    as bob post posted --from alice --amount 4
-    as bob void voided --from alice
-    quipu tx put --key alice.key --hex $(transfer_bytes look-alike alice bob 100) > "$scratch/look-alike.json"
+    instruct client define "('define', euro)"
+    for name in alice bob; do instruct $name account "('open', $name)"; done
+    instruct client issue "('transfer', (client, alice, 10000))"
+    refuse insufficient_funds instruct bob overdraft "('transfer', (bob, alice, 1))"
+    instruct alice invoice-17 "('transfer', (alice, bob, 1250))" > "$scratch/payment.json"
+    refuse not_owner instruct bob theft "('transfer', (alice, bob, 100))"
+    refuse id_used instruct alice invoice-17 "('transfer', (alice, bob, 1250))"
+    for id in posted voided open; do instruct alice $id "('hold', ((alice, bob, 500), far))"; done
+    instruct bob post "('post', ('posted', (alice, bob, 400)))"
+    instruct bob void "('void', ('voided', alice, bob))"
+    instruct alice look-alike "('transfer', (alice, bob, 100))" default > "$scratch/look-alike.json"
 }
 
 write_keys() {
     quipu tx put contract hash --namespace notary
-    refuse already_written contract other --namespace notary
+    refuse already_written quipu tx put contract other --namespace notary
     quipu tx put plot deed --namespace deeds --key alice.key
     quipu owner transfer plot --to bob --namespace deeds --key alice.key
-    refuse not_owner plot mine --namespace deeds --key alice.key
+    refuse not_owner quipu tx put plot mine --namespace deeds --key alice.key
 }
 
 record_level_1_content() {
@@ -90,26 +105,21 @@ record_level_1_content() {
     done
     record content 0 . scan --namespace cash.balance --at "$paid_at"
     record content 0 . history plot --namespace deeds.owner
-    for name in alice bob client; do
-        record content 0 'del(.height)' asset statement $name --asset EUR --namespace cash
-    done
-    record content 0 . asset balance alice --asset EUR --namespace cash --at "$paid_at"
+    record content 0 . history --hex $alice_balance --namespace cash.balance
 }
 
 save_level_1_files() {
-    quipu receipt get "$(jq --raw-output .transaction "$scratch/payment.json")" --out payment.receipt
-    quipu receipt get "$(jq --raw-output .id "$scratch/look-alike.json")" --out look-alike.receipt
+    cp "$scratch/insufficient_funds.json" "$scratch/overdraft.json"
     for name in payment overdraft look-alike; do
+        quipu receipt get "$(jq --raw-output .id "$scratch/$name.json")" --out $name.receipt
         record files 0 "$without_prose" receipt verify $name.receipt --genesis genesis.toml
     done
-    as alice balance alice --proof --out balance.proof
+    quipu get --hex $alice_balance --namespace cash.balance --proof --out balance.proof
     record files 0 "$without_prose" proof verify balance.proof --genesis genesis.toml
     quipu namespace add later --policy write-once --writers everyone --administrator acme.key \
         --sign unsent.request --expires-in ${century_hours}h
     for name in policy unsent; do record files 0 'del(.changes)' request show $name.request; done
 }
-
-without_prose=.
 
 create_level_1_fixture() {
     mkdir expected

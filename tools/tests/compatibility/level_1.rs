@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use quipu_ledger::asset::AssetAction;
 use quipu_ledger::store::Store;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
+use crate::payments::{name, payment, submit_command};
 use crate::run::web::python_is_there;
 use crate::run::{CommandOutput, said};
 
@@ -41,18 +43,24 @@ fn a_node_continues_in_format_2() {
 
 fn node_continues(fixture: &Fixture) {
     let run = |code, line: &str| -> Value { fixture.quipu(&Vec::from_iter(line.split(' '))).expect(code).json() };
-    let asset = |line: &str| run(0, &format!("asset {line} --asset EUR --namespace cash"));
+    let instruct = |code, member, id, action| run(code, &submit_command(fixture.dir(), member, id, action));
     fixture.replay("stopped-verify");
     let cluster = Cluster::start(fixture, "stopped");
     fixture.replay("content");
 
-    asset("post open --from alice --key bob.key");
-    asset("transfer 12.50 --from alice --to bob --id invoice-17 --key alice.key");
+    let (hold, held) = (name("open"), payment("alice", "bob", 500));
+    instruct(0, "bob", "last", AssetAction::Post { hold, payment: held });
+    let pay = |payer, payee, cents| AssetAction::Transfer(payment(payer, payee, cents));
     assert_eq!(
-        asset("balance bob")["available"],
-        "21.50",
-        "12.50 once, and holds of 4 and 5"
+        instruct(6, "alice", "invoice-17", pay("alice", "bob", 1))["detail"],
+        "id_used"
     );
+    // Bob has received 12.50, and 4 and 5 out of holds.
+    assert_eq!(
+        instruct(6, "bob", "all", pay("bob", "alice", 2151))["detail"],
+        "insufficient_funds"
+    );
+    instruct(0, "bob", "all", pay("bob", "alice", 2150));
     assert_eq!(
         run(6, "tx put contract other --namespace notary")["detail"],
         "already_written"

@@ -40,6 +40,7 @@ mod fixture;
 mod forged;
 mod json;
 mod level_1;
+mod payments;
 mod released;
 #[path = "../run/mod.rs"]
 mod run;

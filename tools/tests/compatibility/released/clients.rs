@@ -2,8 +2,11 @@
 
 use std::process::Command;
 
+use quipu_ledger::asset::AssetAction;
+
 use super::network::{current, released, status_of};
 use super::source;
+use crate::payments::{account, euro, payment, submit_command};
 use crate::run::network::Network;
 use crate::run::web::Web;
 use crate::run::{said, text};
@@ -68,18 +71,24 @@ assert.equal(toHex(proven.transaction.id), payment);
 await assert.rejects(client.submit(put("contract", "other", "notary")), Failed);
 "#;
 
-/// Makes a payment with today's CLI on an upgraded chain, and uses that chain with each released client.
+/// Makes a payment on an upgraded chain, and uses that chain with each released client.
 pub(super) fn pay_and_verify(network: &Network) {
     let run = |line: &str| current(network, line).expect(0).json();
-    let asset = |line: &str| run(&format!("asset {line} --namespace cash"));
+    let instruct = |id, action| run(&submit_command(network.dir(), "client", id, action));
     run("namespace add cash --policy assets --writers everyone");
     run("namespace add notary --policy write-once --writers everyone");
-    asset("define EUR --decimals 2");
-    asset("open client/alice --asset EUR");
-    asset("open client/bob --asset EUR");
-    asset("issue 100 --to client/alice --asset EUR");
-    let paid = asset("transfer 12.50 --from client/alice --to client/bob --id invoice-17 --asset EUR");
-    let (id, height) = (text(&paid["transaction"]), text(&paid["height"]));
+    instruct("define", AssetAction::Define(euro()));
+    instruct("alice", AssetAction::Open(account("client/alice")));
+    instruct("bob", AssetAction::Open(account("client/bob")));
+    instruct(
+        "issue",
+        AssetAction::Transfer(payment("client", "client/alice", 10_000)),
+    );
+    let paid = instruct(
+        "invoice-17",
+        AssetAction::Transfer(payment("client/alice", "client/bob", 1250)),
+    );
+    let (id, height) = (text(&paid["id"]), text(&paid["height"]));
     use_released_cli(network, &id, &height);
 
     let url = text(&status_of(network, "node1")["http"]);

@@ -15,6 +15,7 @@ use super::network::{
 use crate::cluster::NODES;
 use crate::fixture::tip;
 use crate::json::number;
+use crate::payments::network_id;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, text};
 
@@ -26,8 +27,7 @@ pub(super) struct Requests<'a> {
 
 impl<'a> Requests<'a> {
     pub(super) fn new(network: &'a Network) -> Self {
-        let genesis = current(network, "genesis show genesis.toml").expect(0).json();
-        let id = NetworkId(text(&genesis["network"]).parse().unwrap());
+        let id = network_id(network.dir());
         Self { network, id }
     }
 
