@@ -47,7 +47,10 @@ fn forge(fixture: &Fixture, height: Height, dir: &str) {
     let last = tip.header();
     let header = tip.next(last.term, last.time, last.proposer, forged, &body);
     let key = key_file::read(&fixture.path("stopped/node1/node.key"), None).unwrap();
-    append(&rules::seal(header, body, &key).unwrap());
+    let block = rules::seal(header, body, &key).unwrap();
+    append(&block);
+    // An export ends at the last block that the store knows to be committed.
+    executor.execute(&block).unwrap();
     store.flush().unwrap();
 }
 

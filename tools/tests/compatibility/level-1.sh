@@ -104,8 +104,8 @@ record_level_1_content() {
         record content 0 'del(.height)' scan --namespace $namespace
     done
     record content 0 . scan --namespace cash.balance --at "$paid_at"
-    record content 0 . history plot --namespace deeds.owner
-    record content 0 . history --hex $alice_balance --namespace cash.balance
+    record content 0 'del(.height)' history plot --namespace deeds.owner
+    record content 0 'del(.height)' history --hex $alice_balance --namespace cash.balance
 }
 
 save_level_1_files() {
