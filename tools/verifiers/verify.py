@@ -1843,6 +1843,41 @@ def check_state_proof(data, zero, trust=None):
     return proof, *read_answer(proof, entries), certified, signed, voters, moment
 
 
+BalanceProof = structure(
+    version=only(u8, lambda version: version == 130, "a version"),
+    policy=StateProof,
+    definition=StateProof,
+    balance=StateProof,
+)
+
+
+def read_account_key(state_key: bytes) -> Any:
+    """The assets namespace, the account and the asset that a state key would stand for, or None."""
+    name, key = state_key[1 : 1 + state_key[0]].decode(errors="replace"), state_key[1 + state_key[0] :]
+    base, record = name.removesuffix(COMPANION_SUFFIXES["assets"]), decode_or_none(RecordKey, key)
+    return (base, *record[1]) if base != name and record and record[0] == "account" else None
+
+
+def check_balance_proof(data: bytes, zero: Block, trust: Any = None) -> tuple[Any, Any]:
+    """Section 21. Returns the asset's definition, and what `check_state_proof` returns for the balance."""
+    _, *parts = decode(BalanceProof, data, 9 * 2**20)
+    policy, definition, balance = (check_state_proof(encode(StateProof, part), zero, trust) for part in parts)
+    kind, asked = balance[0].question
+    expect(kind == "key" and read_account_key(asked), "it is not about an account")
+    name, _, asset = read_account_key(asked)
+
+    def value(proven: Any, key: bytes, what: str) -> bytes:
+        proof, answer, *_ = proven
+        is_shown = proof.question == ("key", key) and key in answer
+        expect(is_shown and answer[key][1].height <= balance[0].height, f"it does not show {what} at that height")
+        return bytes(answer[key][0])
+
+    recorded = value(policy, state_key_of(SYSTEM_NAMESPACE, b"policy/" + name.encode()), "a policy")
+    expect(recorded == encode(Policy, "assets"), "its namespace does not have the assets policy")
+    record = state_key_of(name + COMPANION_SUFFIXES["assets"], encode(RecordKey, ("asset", asset)))
+    return decode(Definition, value(definition, record, "the asset's definition")), balance
+
+
 # --- Section 16: evidence -------------------------------------------------------------------------------------------
 
 
@@ -2057,8 +2092,8 @@ def account_text(account: Any) -> str:
 
 
 def amount_text(units: int, decimals: int) -> str:
-    whole, fraction = divmod(units, 10**decimals)
-    return f"{whole}.{fraction:0{decimals}}" if decimals else str(whole)
+    whole, fraction = divmod(abs(units), 10**decimals)
+    return "-" * (units < 0) + (f"{whole}.{fraction:0{decimals}}" if decimals else str(whole))
 
 
 def payment_text(payment: Any, asset: str, definition: Any) -> str:
@@ -2117,13 +2152,23 @@ def say_instructions(operations: list[Any], is_applied: bool) -> None:
 
 def say_balance(state_key: bytes, value: bytes) -> None:
     """Prints a proven entry as a balance, if it has the form of one."""
-    name, key = state_key[1 : 1 + state_key[0]].decode(errors="replace"), state_key[1 + state_key[0] :]
-    record, balance = decode_or_none(RecordKey, key), decode_or_none(Balance, value)
-    base = name.removesuffix(COMPANION_SUFFIXES["assets"])
-    if base != name and record and record[0] == "account" and balance:
-        account, asset = record[1]
+    place, balance = read_account_key(state_key), decode_or_none(Balance, value)
+    if place and balance:
+        name, account, asset = place
         amounts = f"{balance.available} available and {balance.held} held, in the smallest unit of {name_text(asset)}"
-        say("balance", f"{account_text(account)} has {amounts}, if {name_text(base)} has the assets policy")
+        say("balance", f"{account_text(account)} has {amounts}, if {name_text(name)} has the assets policy")
+
+
+def balance_text(state_key: bytes, answer: dict[bytes, Any], definition: Any) -> str:
+    """Says what a balance proof shows."""
+    name, account, asset = read_account_key(state_key)
+    asset = name_text(asset)
+    had = f"no {asset} account"
+    if answer:
+        balance = decode(Balance, answer[state_key][0])
+        available, held = (amount_text(units, definition.decimals) for units in balance[:2])
+        had = f"{available} {asset} available and {held} {asset} held"
+    return f"{account_text(account)} had {had} (namespace {name}, issuer {account_text(definition.issuer)})"
 
 
 def say_recoveries(blocks):
@@ -2196,14 +2241,19 @@ def run_receipt(options, _, zero):
 
 def run_proof(options, _, zero):
     with open(options.file, "rb") as file:
-        proof, answer, is_part, certified, signed, voters, moment = check_state_proof(
-            file.read(3 * 2**20 + 1), read_block(zero), options.trust
-        )
+        data = file.read(9 * 2**20 + 1)
+    if data[:1] == b"\x82":  # version 130
+        definition, proven = check_balance_proof(data, read_block(zero), options.trust)
+    else:
+        definition, proven = None, check_state_proof(data, read_block(zero), options.trust)
+    proof, answer, is_part, certified, signed, voters, moment = proven
     if options.max_age is not None:
         expect(moment is not None, "it is of an earlier state, and does not say what came later")
         expect_recent(moment, options.max_age)
     kind, asked = proof.question
-    if kind == "key":
+    if definition:
+        what, answer = balance_text(asked, answer, definition), {}
+    elif kind == "key":
         asked = shown(asked[1 + asked[0] :]) + " in " + asked[1 : 1 + asked[0]].decode(errors="replace")
         what = asked + (" held:" if answer else " held nothing")
     else:

@@ -5,7 +5,8 @@
 #   genesis.toml, *.key    a network of two organisations and one node; `client` issues EUR to `alice` and `bob`
 #   stopped/node1          the node's directory, with the namespaces cash (assets), deeds (owned) and notary (write-once)
 #   backup, chain.export   a backup and an export of that chain
-#   *.receipt, *.proof     receipts of a payment, an overdraft and look-alike bytes, and the proof of a balance
+#   *.receipt              receipts of a payment, an overdraft and look-alike bytes
+#   *.proof                a balance proof, and state proofs of the records that it consists of
 #   policy.request         the sent request that added `cash`: upgrade, policy and membership change, signed by both
 #   unsent.request         a request for another namespace, signed by acme alone and valid for 100 years
 #   refusals.ndjson        the id, height and detail of each refused transaction
@@ -106,6 +107,8 @@ record_level_1_content() {
     record content 0 . scan --namespace cash.balance --at "$paid_at"
     record content 0 'del(.height)' history plot --namespace deeds.owner
     record content 0 'del(.height)' history --hex $alice_balance --namespace cash.balance
+    record content 0 . asset balance alice --asset EUR --namespace cash --at "$paid_at"
+    record content 0 'del(.height)' asset statement alice --asset EUR --namespace cash
 }
 
 save_level_1_files() {
@@ -114,8 +117,14 @@ save_level_1_files() {
         quipu receipt get "$(jq --raw-output .id "$scratch/$name.json")" --out $name.receipt
         record files 0 "$without_prose" receipt verify $name.receipt --genesis genesis.toml
     done
-    quipu get --hex $alice_balance --namespace cash.balance --proof --out balance.proof
-    record files 0 "$without_prose" proof verify balance.proof --genesis genesis.toml
+    quipu asset balance alice --asset EUR --namespace cash --proof --out balance.proof
+    quipu get --hex $alice_balance --namespace cash.balance --proof --out record.proof
+    expect_exit 4 quipu get --hex $alice_balance --namespace cash.balance --proof --at 1 --out early.proof
+    quipu get policy/cash --namespace quipu.system --proof --out policy.proof
+    quipu get --hex 0003455552 --namespace cash.balance --proof --out definition.proof
+    for name in balance record; do
+        record files 0 "$without_prose" proof verify $name.proof --genesis genesis.toml
+    done
     quipu namespace add later --policy write-once --writers everyone --administrator acme.key \
         --sign unsent.request --expires-in ${century_hours}h
     for name in policy unsent; do record files 0 'del(.changes)' request show $name.request; done

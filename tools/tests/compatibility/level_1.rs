@@ -116,11 +116,35 @@ fn the_independent_verifier_says_what_was_paid() {
         assert_says("receipt", "look-alike.receipt", &["\nnot proven "]);
         let balance =
             "alice has 7850 available and 500 held, in the smallest unit of EUR, if cash has the assets policy";
+        assert_says("proof", "record.proof", &[balance]);
+        let balance = "alice had 78.50 EUR available and 5.00 EUR held (namespace cash, issuer client)";
         assert_says("proof", "balance.proof", &[balance]);
+        refuses_mismatched_parts(&fixture);
         assert_says(
             "export",
             "chain.export",
             &["cash: assets", "deeds: owned", "notary: write-once"],
         );
+    }
+}
+
+/// Each part of these balance proofs is true, but together they prove no balance.
+fn refuses_mismatched_parts(fixture: &Fixture) {
+    for (parts, problem) in [
+        (["definition", "definition", "record"], "does not show a policy"),
+        (["policy", "record", "record"], "does not show the asset's definition"),
+        (
+            ["policy", "definition", "early"],
+            "does not show a policy at that height",
+        ),
+        (["policy", "definition", "definition"], "is not about an account"),
+    ] {
+        let parts = parts.map(|name| std::fs::read(fixture.path(&format!("{name}.proof"))).unwrap());
+        std::fs::write(fixture.path("mixed.proof"), [vec![130], parts.concat()].concat()).unwrap();
+        let refused = verify_with_python(fixture, "proof", "mixed.proof").expect(3);
+        assert!(refused.err.contains(problem), "{}", refused.err);
+        fixture
+            .quipu(&["proof", "verify", "mixed.proof", "--genesis", "genesis.toml"])
+            .expect(3);
     }
 }
