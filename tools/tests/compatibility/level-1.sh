@@ -15,8 +15,8 @@
 numbers=(1)
 # The record key of alice's account in EUR.
 alice_balance=010005616c6963650003455552
-# Later versions may reword these fields.
-without_prose='del(.. | .words?, .message?, .text?)'
+# Later versions may reword the words for an instruction.
+without_prose='del(.. | .text?)'
 
 create_level_1_genesis() {
     for name in acme bank client alice bob; do quipu key generate $name.key; done
@@ -100,7 +100,7 @@ record_level_1_content() {
     wait_until_converged
     height=$(quipu block show | jq --raw-output .height)
     paid_at=$(jq --raw-output .height "$scratch/payment.json")
-    record content 0 . watch --from 0 --limit $((height + 1))
+    record content 0 "$without_prose" watch --from 0 --limit $((height + 1))
     for namespace in cash cash.balance deeds deeds.owner notary quipu.system; do
         record content 0 'del(.height)' scan --namespace $namespace
     done
@@ -127,7 +127,7 @@ save_level_1_files() {
     done
     quipu namespace add later --policy write-once --writers everyone --administrator acme.key \
         --sign unsent.request --expires-in ${century_hours}h
-    for name in policy unsent; do record files 0 'del(.changes)' request show $name.request; done
+    for name in policy unsent; do record files 0 'del(.changes, .warnings)' request show $name.request; done
 }
 
 create_level_1_fixture() {
