@@ -3,6 +3,7 @@
 mod admission;
 mod assets;
 mod chain;
+mod forged;
 mod governance;
 mod keys;
 mod model;
@@ -13,3 +14,4 @@ mod spec_vectors;
 mod store;
 mod store_chain;
 mod store_copies;
+mod text;
