@@ -32,13 +32,19 @@ fn clients_in_other_languages_sign_read_watch_and_verify() {
 }
 
 /// Gives `old.balance` a record that looks like Alice's balance in EUR, before `old` gets the policy and that asset.
-const FORGE_A_BALANCE: &str = "
+/// `former.owner` likewise names Alice as the owner of `plot`.
+const FORGE_RECORDS: &str = "
     export QUIPU_NETWORK=net
     quipu namespace add old.balance --writers everyone
     quipu tx put --hex 010005616c6963650003455552 c8010000 --namespace old.balance
     quipu tx delete --hex 010005616c6963650003455552 --namespace old.balance
     quipu namespace remove old.balance
-    quipu namespace add old --policy assets --writers everyone";
+    quipu namespace add old --policy assets --writers everyone
+    quipu namespace add former.owner --writers everyone
+    quipu tx put --hex 706c6f74 0005616c696365 --namespace former.owner
+    quipu tx delete plot --namespace former.owner
+    quipu namespace remove former.owner
+    quipu namespace add former --policy owned --writers everyone";
 
 /// The languages share one network, and each has its own assets and keys.
 #[test]
@@ -47,7 +53,7 @@ fn every_client_and_example_works_with_policies_and_assets() {
     let network = run::network::Network::up(1);
     let project = Project::new(&network);
     project.run(&set_up_commands().join("\n"));
-    project.run(FORGE_A_BALANCE);
+    project.run(FORGE_RECORDS);
     let test = |folder: &str, command: &str| {
         let variables = "QUIPU_POLICIES_DIR=$PWD QUIPU_POLICIES_NODE=$URL";
         project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));

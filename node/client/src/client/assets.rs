@@ -21,6 +21,8 @@ pub struct Assets {
     client: Client,
     namespace: Namespace,
     balances: Namespace,
+    /// The height of the block that set the policy. Entries written up to there are ordinary data.
+    since: Height,
     timeout: Duration,
 }
 
@@ -100,13 +102,14 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn assets(&self, namespace: &Namespace, timeout: Duration) -> Result<Option<Assets>, ReadError> {
-        let policy = self.policy(namespace, timeout).await?;
-        let policy = policy.filter(|policy| *policy == Policy::Assets);
-        let balances = policy.and_then(|policy| policy.companion(namespace));
-        Ok(balances.map(|balances| Assets {
+        let Some((Policy::Assets, since)) = self.policy_record(namespace, timeout).await? else {
+            return Ok(None);
+        };
+        Ok(Policy::Assets.companion(namespace).map(|balances| Assets {
             client: self.clone(),
             namespace: namespace.clone(),
             balances,
+            since,
             timeout,
         }))
     }
@@ -248,7 +251,8 @@ impl Assets {
         at: Option<Height>,
     ) -> Result<Option<Found<T>>, ReadError> {
         let key = codec::encode(key);
-        let (Some(entry), height) = self.client.read_entry(namespace, &key, at, self.timeout).await? else {
+        let (entry, height) = self.client.read_entry(namespace, &key, at, self.timeout).await?;
+        let Some(entry) = entry.filter(|entry| entry.version.height > self.since) else {
             return Ok(None);
         };
         Ok(Some(Found {
@@ -267,6 +271,7 @@ impl Assets {
         let Listing { items, next, height } = self.client.scan(&self.balances, prefix, options, self.timeout).await?;
         let items = items
             .iter()
+            .filter(|entry| entry.version.height > self.since)
             .map(|entry| join(decode(&entry.key)?, decode(&entry.value)?).ok_or(ReadError::Mismatch));
         let items = items.collect::<Result<_, _>>()?;
         Ok(Listing { items, next, height })

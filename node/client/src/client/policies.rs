@@ -52,18 +52,25 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn policy(&self, namespace: &Namespace, timeout: Duration) -> Result<Option<Policy>, ReadError> {
+        Ok(self.policy_record(namespace, timeout).await?.map(|(policy, _)| policy))
+    }
+
+    /// Reads a policy and the height of the block that set it. Up to that height the companion was an ordinary
+    /// namespace, whose writers could imitate any record.
+    pub(super) async fn policy_record(
+        &self,
+        namespace: &Namespace,
+        timeout: Duration,
+    ) -> Result<Option<(Policy, Height)>, ReadError> {
         let key = policy_key(namespace);
-        if self
-            .read_entry(&system_namespace(), key.key(), None, timeout)
-            .await?
-            .0
-            .is_none()
-        {
+        let (Some(record), _) = self.read_entry(&system_namespace(), key.key(), None, timeout).await? else {
             return Ok(None);
-        }
+        };
         // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
         match self.governance(timeout).await {
-            Ok(governance) => Ok(governance.policy(namespace)),
+            Ok(governance) => Ok(governance
+                .policy(namespace)
+                .map(|policy| (policy, record.version.height))),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
             Err(error) => Err(error),
         }
@@ -98,6 +105,14 @@ impl Client {
         let Some(owners) = Policy::Owned.companion(namespace) else {
             return Ok(None);
         };
+        if let Some(at) = at
+            && self
+                .policy_record(namespace, timeout)
+                .await?
+                .is_none_or(|(_, since)| at <= since)
+        {
+            return Ok(None);
+        }
         let (entry, _) = self.read_entry(&owners, key, at, timeout).await?;
         let owner = entry.map(|entry| Owner::decode(&entry.value).map_err(|_| ReadError::Mismatch));
         owner.transpose()

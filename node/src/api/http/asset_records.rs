@@ -71,7 +71,7 @@ pub(super) struct AssetNamespace {
 
 /// The paging parameters of a list of records.
 pub(super) struct ListQuery {
-    cursor: PageCursor<Vec<u8>>,
+    pub(super) cursor: PageCursor<Vec<u8>>,
     limit: u32,
     pub(super) consistency: Consistency,
 }
@@ -99,10 +99,15 @@ impl ListQuery {
 }
 
 impl AssetNamespace {
-    /// Checks the policy of `name` by a read at `consistency`; see [`Api::require_policy`].
-    pub(super) async fn open(api: &Api, name: Namespace, consistency: Consistency) -> Result<Self, Problem> {
+    /// Checks the policy of `name` for reads at the height `at`; see [`Api::require_policy`].
+    pub(super) async fn open(
+        api: &Api,
+        name: Namespace,
+        at: Option<Height>,
+        consistency: Consistency,
+    ) -> Result<Self, Problem> {
         Ok(Self {
-            balances: api.require_policy(&name, Policy::Assets, consistency).await?,
+            balances: api.require_policy(&name, Policy::Assets, at, consistency).await?,
             name,
             membership: api.service.members.now(),
         })

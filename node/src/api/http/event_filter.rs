@@ -93,11 +93,11 @@ impl InstructionFilter {
             .ok_or_else(|| Problem::invalid("'asset', 'account' and 'owner' need the 'namespace' of the assets"))?;
         // A policy is never removed, so only a refusal needs the leader's confirmation.
         if api
-            .require_policy(namespace, Policy::Assets, Consistency::Local)
+            .require_policy(namespace, Policy::Assets, None, Consistency::Local)
             .await
             .is_err()
         {
-            api.require_policy(namespace, Policy::Assets, Consistency::Linearizable)
+            api.require_policy(namespace, Policy::Assets, None, Consistency::Linearizable)
                 .await?;
         }
         let membership = api.service.members.now();

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Api;
-use super::problem::{INTERNAL, Problem, WRONG_POLICY};
+use super::problem::{INTERNAL, NOT_FOUND, Problem, WRONG_POLICY};
 use super::routes::state::{not_executed, unexpected_response};
 
 /// The records of policies as they were after the block at `height`.
@@ -48,10 +48,14 @@ pub(super) fn decode_record<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Re
 impl Api {
     /// Checks that `namespace` has `policy`, and returns its companion. The check is a read at `consistency`, so the
     /// caller's further reads of the local store have that consistency too.
+    ///
+    /// `at` is the height of those reads. Before the policy it has no records: the companion was an ordinary namespace
+    /// then, whose writers could imitate any record.
     pub(super) async fn require_policy(
         &self,
         namespace: &Namespace,
         policy: Policy,
+        at: Option<Height>,
         consistency: Consistency,
     ) -> Result<Namespace, Problem> {
         let request = RequestBody::Get {
@@ -63,17 +67,21 @@ impl Api {
         let ResponseBody::Value { entry, .. } = self.call(request).await? else {
             return Err(unexpected_response());
         };
-        let has_policy = entry.is_some_and(|entry| entry.value.as_slice() == codec::encode(&policy));
-        let companion = policy.companion(namespace);
-        companion
-            .filter(|_| has_policy && is_upgraded(&self.service.store))
-            .ok_or_else(|| {
-                let detail = format!(
-                    "there is no namespace '{namespace}' with the policy '{}'",
-                    policy.name()
-                );
-                Problem::new(WRONG_POLICY, detail)
-            })
+        let record = entry.filter(|entry| entry.value.as_slice() == codec::encode(&policy));
+        let record = record.filter(|_| is_upgraded(&self.service.store));
+        let Some((record, companion)) = record.zip(policy.companion(namespace)) else {
+            let detail = format!(
+                "there is no namespace '{namespace}' with the policy '{}'",
+                policy.name()
+            );
+            return Err(Problem::new(WRONG_POLICY, detail));
+        };
+        let since = record.version.height;
+        if at.is_some_and(|at| at < since) {
+            let detail = format!("'{namespace}' has no records before block {since}, which gave it its policy");
+            return Err(Problem::new(NOT_FOUND, detail));
+        }
+        Ok(companion)
     }
 
     /// Opens the local records as of the block `at`, or of the last executed block.

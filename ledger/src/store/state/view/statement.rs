@@ -7,6 +7,7 @@ use crate::asset::{
 };
 use crate::block::Block;
 use crate::codec;
+use crate::governance::{policy_key, system_namespace};
 use crate::operation::{Namespace, Version};
 use crate::policy::{Name, Policy};
 use crate::state::StateKey;
@@ -49,6 +50,9 @@ impl ReadView<'_> {
             asset,
             record: StateKey::new(&balances, &key),
         };
+        // Before the policy, the companion was an ordinary namespace, and this key may have held anything.
+        let policy = self.get(&system_namespace(), policy_key(namespace).key())?;
+        let after = after.max(policy.map(|policy| policy.version));
         // The first version is the opening of the account, which is not a posting.
         let history = self.history(&balances, &key, after, limit.saturating_add(1), usize::MAX)?;
         reader.page(&history, limit).map(Some)

@@ -93,7 +93,7 @@ pub(in crate::api::http) async fn list(
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (owner, query) = (params.take_bytes("owner")?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, query.consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let owner = owner
         .map(|owner| names::owner(&owner, &namespace.membership))
         .transpose()?;
@@ -139,7 +139,7 @@ pub(in crate::api::http) async fn get(
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, at, consistency).await?;
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
     let records = api.records(at)?;
     let (definition, _) = namespace.definition(&records, &asset)?;
@@ -188,7 +188,7 @@ pub(in crate::api::http) async fn holds(
     let (owner, account) = (params.take_bytes("owner")?, params.take_bytes("account")?);
     let query = ListQuery::from_params(&api, &mut params)?;
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, query.consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let membership = &*namespace.membership;
     let owner = owner.map(|owner| names::owner(&owner, membership)).transpose()?;
     let account = account

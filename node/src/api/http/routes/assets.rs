@@ -73,7 +73,7 @@ pub(in crate::api::http) async fn list(
 ) -> Result<Response, Problem> {
     let (namespace, query) = (params.dotted_namespace(2)?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, query.consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
     let page = namespace
         .list(&api, RecordKey::ASSETS.to_vec(), &query, &|_, _| true)
         .await?;
@@ -113,7 +113,7 @@ pub(in crate::api::http) async fn get(
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, at, consistency).await?;
     let records = api.records(at)?;
     memory.json(&AssetAtHeight {
         asset: namespace.asset_view(&records, &asset, namespace.definition(&records, &asset)?)?,

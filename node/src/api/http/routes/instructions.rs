@@ -62,7 +62,7 @@ pub(in crate::api::http) async fn get(
     let (namespace, id) = (params.dotted_namespace(2)?, params.name(4, "id")?);
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, consistency).await?;
+    let namespace = AssetNamespace::open(&api, namespace, None, consistency).await?;
     let owner = names::owner(&params.dotted_segment(3, "owner")?, &namespace.membership)?;
     let (id, records) = (InstructionId { owner, id }, api.records(None)?);
     let (instruction, version): (Instruction, _) =

@@ -51,7 +51,7 @@ pub(in crate::api::http) async fn get(
     let (namespace, key) = (params.dotted_namespace(2)?, params.dotted_key()?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
-    let owners = api.require_policy(&namespace, Policy::Owned, consistency).await?;
+    let owners = api.require_policy(&namespace, Policy::Owned, at, consistency).await?;
     let records = api.records(at)?;
     let (owner, version): (Owner, _) = records.get(&owners, &key)?.ok_or_else(|| {
         Problem::new(

@@ -86,7 +86,7 @@ pub(in crate::api::http) async fn get(
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
     params.reject_unknown()?;
-    let namespace = AssetNamespace::open(&api, namespace, cursor.consistency(&api, consistency)).await?;
+    let namespace = AssetNamespace::open(&api, namespace, cursor.at, cursor.consistency(&api, consistency)).await?;
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
     let records = api.records(cursor.at)?;
     let ((definition, _), height) = (namespace.definition(&records, &asset)?, records.height);
