@@ -9,7 +9,7 @@ import unittest
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from itertools import islice
+from itertools import count, islice
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -156,7 +156,7 @@ class Live(unittest.TestCase):
         self.assertEqual(again, first | {"repeated": True})
         self.assertEqual(bob.instruction("alice", "py-1")["transaction"], first["id"])
         error = self.refused("id_used", alice.transfer, 11, payee="bob", id="py-1")
-        self.assertRegex(str(error), "payment of 11.00 py-retry from alice to bob .* for something else")
+        self.assertRegex(str(error), "payment of 11.00 py-retry from alice to bob .* could pay twice")
         self.refused("not_owner", bob.transfer, 10, payer="alice", payee="bob", id="py-1")
         error = self.refused("insufficient_funds", alice.transfer, 91, payee="bob", id="py-2")
         self.assertEqual(error.detail_message, "the payer's available balance is too low")
@@ -177,12 +177,22 @@ class Live(unittest.TestCase):
         postings = [(line["counterparty"], line["amount"], line["balance"]) for line in bob.statement("alice")]
         expected = [("mint", "100.00", "100.00"), ("bob", "-10.00", "90.00"), ("bob", "-5.00", "85.00")]
         self.assertEqual(postings, expected)
+        self.assertEqual([line["balance"] for line in bob.statement("alice", after=first["height"])], ["85.00"])
+
+        # The node answers before the repetition is certified.
+        late = quipu.Failed(error.result | {"reason": "requirement_failed", "certified": False})
+        with mock.patch.object(alice.client, "submit", side_effect=late):
+            with mock.patch.object(alice.client, "receipt", wraps=alice.client.receipt) as receipt:
+                self.assertTrue(alice.transfer(10, payee="bob", id="py-1", wait="certified")["repeated"])
+        receipt.assert_called_once_with(error.result["id"])
 
     def test_holds_are_posted_or_voided_and_only_payments_are_followed(self) -> None:
         mint, alice, bob = self.bank("py-hold")
         deadline = datetime.now(UTC) + timedelta(hours=1)
         holds = [alice.operations.hold(20, payee="bob", id=id, deadline=deadline) for id in ["py-a", "py-b", "py-c"]]
         start = assets.submit(alice.client, *holds)["height"]
+        with mock.patch.object(alice.client, "find", wraps=alice.client.find) as find:
+            self.assertEqual((assets.submit(alice.client, *holds)["height"], find.call_count), (start, 2))
         self.assertEqual([hold["id"] for hold in bob.holds("bob")], ["py-a", "py-b", "py-c"])
         self.assertEqual(list(bob.holds("mint")), [])
         self.refused("not_owner", alice.void, "py-a", payer="alice")
@@ -191,6 +201,7 @@ class Live(unittest.TestCase):
         self.assertEqual([bob.void("py-b", payer="alice")["repeated"] for _ in range(2)], [False, True])
         self.refused("unknown_hold", bob.post, "py-b", payer="alice")
         self.assertRaisesRegex(assets.UnknownRecord, "has no hold 'py-d'", bob.post, "py-d", payer="alice")
+        self.assertRaisesRegex(assets.UnknownRecord, "has no hold 'py-c'", bob.post, "py-c", payer="alice/savings")
         self.assertRaisesRegex(ValueError, "time zone", alice.hold, 1, payee="bob", id="x", deadline=datetime.now())
         bob.transfer(1, payee="alice", id="py-refund")
         bob.post("py-c", payer="alice")
@@ -202,6 +213,25 @@ class Live(unittest.TestCase):
         proven = bob.proven_balance("mint", GENESIS, max_age=600)
         self.assertEqual((proven.available, proven.time > time.time() * 1000 - 600_000), ("-100.00", True))
         self.assertIsNone(bob.proven_balance("bob/closed", GENESIS).available)
+        # A node that lies about the membership cannot pass another owner's proof for Alice's.
+        lie = {"members": [], "organisations": [{"name": "alice"}]}
+        with mock.patch.object(mint.client, "network", return_value=lie):
+            proven = assets.Asset(mint.client, "cash", "py-hold").proven_balance("alice", GENESIS)
+        self.assertEqual((proven.account, proven.available), ("organisation:alice", None))
+
+    def test_the_payer_voids_an_expired_hold(self) -> None:
+        mint, alice, bob = self.bank("py-expiry")
+        for attempt in count():
+            deadline = time.time() + 0.25 * 2**attempt
+            try:
+                alice.hold(30, payee="bob", id="py-brief", deadline=int(deadline * 1000))
+                break
+            except quipu.Failed as failed:
+                self.assertEqual(failed.detail, "deadline_passed")
+        time.sleep(max(0, deadline - time.time()))
+        self.refused("deadline_passed", bob.post, "py-brief", payer="alice")
+        self.assertEqual([alice.void("py-brief", payer="alice")["repeated"] for _ in range(2)], [False, True])
+        self.assertEqual(alice.balance("alice")["available"], "100.00")
 
     def test_an_organisation_keeps_many_accounts_with_any_names_and_38_digits(self) -> None:
         alice, bob = (assets.Asset(connect(member), "cash", "py/€ ?") for member in ["alice", "bob"])
@@ -239,13 +269,19 @@ class Live(unittest.TestCase):
             self.assertEqual(proven(id).payments, [])
             self.assertRegex(str(proven(id)), words)
 
-    def test_a_record_from_before_the_policy_is_no_proven_balance(self) -> None:
+    def test_a_record_from_before_the_policy_counts_for_nothing(self) -> None:
         euro = assets.Asset(connect("mint"), "old", "EUR")
         euro.define(decimals=2)
         key = verify.encode(verify.RecordKey, ("account", ((("member", "alice"), None), "EUR")))
         height = next(euro.client.history(key, "old.balance"))["version"]["height"]
+        forged = next(euro.client.history("plot", "former.owner"))
         with self.assertRaisesRegex(quipu.Wrong, "before the namespace had"):
             euro.proven_balance("alice", GENESIS, at=height)
+        self.assertIsNone(euro.balance("alice", at=height))
+        self.assertIsNone(policies.OwnedKeys(euro.client, "former").owner("plot", at=forged["version"]["height"]))
+        assets.Asset(connect("alice"), "old", "EUR").open()
+        euro.issue(5, payee="alice", id="py-old")
+        self.assertEqual([posting["balance"] for posting in euro.statement("alice")], ["5.00"])
         plain = assets.Asset(euro.client, "land", "EUR")
         self.assertRaisesRegex(quipu.Wrong, "does not have the policy", plain.proven_balance, "alice", GENESIS)
         with self.assertRaises(quipu.Refused) as caught:

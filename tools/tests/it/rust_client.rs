@@ -6,12 +6,13 @@ mod hello;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_client::crypto::id::TimeMs;
 use quipu_client::crypto::key_file;
 use quipu_client::genesis::ceremony;
-use quipu_client::ledger::asset::{Account, Amount, AssetAction, InstructionId, Payment};
+use quipu_client::ledger::asset::{Account, Amount, AssetAction, InstructionId, Payment, RecordKey};
+use quipu_client::ledger::codec;
 use quipu_client::ledger::operation::{Condition, Namespace, Operation};
 use quipu_client::ledger::policy::{Detail, Name};
 use quipu_client::ledger::result::Outcome;
@@ -171,7 +172,7 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     assert_eq!((again.id, again.version), (first.id, first.version));
 
     let other_amount = alice.apply(&pay(&asset, "rust-1", 101)).await;
-    assert!(format!("{}", other_amount.as_ref().unwrap_err()).ends_with("for something else; choose another id"));
+    assert!(format!("{}", other_amount.as_ref().unwrap_err()).ends_with("a new id could pay twice"));
     assert_eq!(detail(other_amount), Some(Detail::IdUsed));
     let other_delivery = [pay(&asset, "rust-1", 100), vec![put("notary", "rust-other")]].concat();
     assert_eq!(detail(alice.apply(&other_delivery).await), Some(Detail::IdUsed));
@@ -188,7 +189,10 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     );
 
     let (payment, deadline) = (payment(200), TimeMs(u64::MAX));
-    let hold = AssetAction::Hold { payment, deadline };
+    let hold = AssetAction::Hold {
+        payment: payment.clone(),
+        deadline,
+    };
     alice.instruct(&asset, name("rust-hold"), hold).await.unwrap();
     let void = AssetAction::Void {
         hold: name("rust-hold"),
@@ -198,4 +202,51 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     bob.instruct(&asset, name("rust-void"), void).await.unwrap();
     let balance = cash.balance(&from, asset.name(), None).await.unwrap().unwrap().value;
     assert_eq!((balance.available, balance.held), (8650, 0));
+    void_an_expired_hold(&alice, &asset, payment).await;
+    ignore_records_before_the_policy(&client, &from).await;
+}
+
+/// The payer takes back a hold, which it can do only after the deadline.
+async fn void_an_expired_hold(payer: &Writer, asset: &Asset, payment: Payment) {
+    let name = |text: &str| Name::new(text).unwrap();
+    let mut lifetime = Duration::from_millis(250);
+    loop {
+        let deadline = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + lifetime;
+        let (payment, deadline) = (payment.clone(), TimeMs(deadline.as_millis().try_into().unwrap()));
+        let hold = AssetAction::Hold { payment, deadline };
+        match payer.instruct(asset, name("rust-brief"), hold).await {
+            Err(WriteError::Failed {
+                detail: Some(Detail::DeadlinePassed),
+                ..
+            }) => lifetime *= 2,
+            placed => break assert!(!placed.unwrap().repeated),
+        }
+    }
+    tokio::time::sleep(lifetime).await;
+    let (hold, Payment { from, to, .. }) = (name("rust-brief"), payment);
+    let void = AssetAction::Void { hold, from, to };
+    for repeated in [false, true] {
+        let voided = payer.instruct(asset, name("rust-expired"), void.clone()).await;
+        assert_eq!(voided.unwrap().repeated, repeated);
+    }
+}
+
+/// `old.balance` and `former.owner` held look-alikes of a balance and of an owner before they became companions.
+async fn ignore_records_before_the_policy(client: &Client, alice: &Account) {
+    let namespace = |text| Namespace::new(text).unwrap();
+    let forged_at = async |companion: &Namespace, key: &[u8]| {
+        let history = client.history(companion, key, &ReadOptions::default(), TIMEOUT).await;
+        Some(history.unwrap().items[0].version.height)
+    };
+    let (old, euro) = (
+        client.assets(&namespace("old"), TIMEOUT).await,
+        Name::new("EUR").unwrap(),
+    );
+    let (old, record) = (old.unwrap().unwrap(), RecordKey::Account(alice.clone(), euro.clone()));
+    let mut then = ReadOptions::default();
+    then.at = forged_at(old.balances(), &codec::encode(&record)).await;
+    assert_eq!(old.balance(alice, &euro, then.at).await.unwrap(), None);
+    assert_eq!(old.accounts(&then).await.unwrap().items, []);
+    let at = forged_at(&namespace("former.owner"), b"plot").await;
+    assert_eq!(client.owner(&namespace("former"), b"plot", at, TIMEOUT).await, Ok(None));
 }

@@ -8,7 +8,7 @@ use quipu_crypto::random;
 use quipu_ledger::asset::{AssetAction, InstructionId, instructions_in};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Operation, Version};
-use quipu_ledger::policy::{Detail, Name};
+use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
@@ -70,7 +70,10 @@ pub enum WriteError {
 
 fn explain(reason: Reason, detail: Option<Detail>) -> String {
     match detail {
-        Some(Detail::IdUsed) => format!("{} for something else; choose another id", Detail::IdUsed),
+        Some(Detail::IdUsed) => format!(
+            "{}; look up its instruction, because a new id could pay twice",
+            Detail::IdUsed
+        ),
         Some(detail) => detail.to_string(),
         None => reason.to_string(),
     }
@@ -90,19 +93,19 @@ impl Client {
 }
 
 impl Writer {
-    /// Submits one instruction with its guards. `id` is among the ids of the acting owner, which for a void is the
-    /// payee's. It is safe to repeat the call after any error: an id pays at most once.
+    /// Submits one instruction with its guards. `id` is among the ids of the acting owner. For a void, that is the
+    /// payee's owner if the signer acts for it, and otherwise the signer, who can void only an expired hold. It is safe
+    /// to repeat the call after any error: an id pays at most once.
     ///
     /// # Errors
     /// [`WriteError`].
     pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
         let instruction = asset.instruction(action);
         let owner = match &instruction.action {
-            AssetAction::Void { to, .. } => Some(&to.owner),
-            _ => instruction.acting_owner(),
+            AssetAction::Void { to, .. } => self.voiding_owner(&to.owner).await?,
+            _ => instruction.acting_owner().cloned(),
         };
         let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
-        let owner = owner.clone();
         let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id });
         self.apply(&[&[put][..], asset.guards()].concat()).await
     }
@@ -132,6 +135,15 @@ impl Writer {
         let detail = self.client.detail(&status, self.timeout).await.ok().flatten();
         let id = status.id;
         Err(WriteError::Failed { id, reason, detail })
+    }
+
+    /// The owner under whose ids the signer voids a hold for `payee`. `None` if the signer's name is too long for one.
+    async fn voiding_owner(&self, payee: &Owner) -> Result<Option<Owner>, ReadError> {
+        let membership = self.client.membership(self.timeout).await?;
+        Ok(match membership.member(&self.key.public()) {
+            Some(signer) if !payee.is_represented_by(signer) => Name::new(signer.name.as_str()).ok().map(Owner::Member),
+            _ => Some(payee.clone()),
+        })
     }
 
     /// Signs and submits. If a node rejects the expiry, no node has accepted the transaction, so signing again is safe.

@@ -8,7 +8,7 @@ import { decode, fromHex, toHex } from "./encoding.js";
 import { guards } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put } from "./operations.js";
-import { type Directory, checkedName, ownerText, segment } from "./owners.js";
+import { type Directory, accountText, checkedName, ownerText, segment } from "./owners.js";
 import { type Account, type Action, Definition, Instruction, InstructionId, type Owner } from "./records.js";
 import { readInstruction } from "./submit.js";
 
@@ -43,7 +43,7 @@ export interface HoldOptions extends PaymentOptions {
   deadline: Date | number;
 }
 
-/** A hold is named by its id, among those of its payer's owner. `id` is that of the new instruction. */
+/** A hold is named by its id and its payer's account. `id` is that of the new instruction. */
 export interface SettleOptions {
   payer: string;
   id?: string;
@@ -157,14 +157,17 @@ export class AssetOperations {
 
   /** The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated. */
   async #held(hold: string, payer: string) {
-    const { owner } = await this.#directory.account(payer);
+    const account = await this.#directory.account(payer);
     const stored = await readInstruction(this.#client, this.#namespace, {
-      owner,
+      owner: account.owner,
       id: checkedName(hold, "a hold's id"),
     });
     const instruction = stored && decode(Instruction, fromHex(stored.value));
-    if (instruction?.asset === this.#name && instruction.action[0] === "hold") return instruction.action[1].payment;
-    const [who, id, asset] = [ownerText(owner), hold, this.#name].map((name) => JSON.stringify(name));
+    if (instruction?.asset === this.#name && instruction.action[0] === "hold") {
+      const { payment } = instruction.action[1];
+      if (accountText(payment.payer) === accountText(account)) return payment;
+    }
+    const [who, id, asset] = [accountText(account), hold, this.#name].map((name) => JSON.stringify(name));
     throw new UnknownRecord("unknown_hold", `${who} has no hold ${id} in ${asset}`);
   }
 }

@@ -34,11 +34,15 @@ import type {
 } from "./responses.js";
 import { type SubmitOptions, readInstruction, submitInstructions } from "./submit.js";
 
+const LAST_POSITION = 2 ** 32 - 1;
+
 /** Reads the state after the block at this height, instead of the latest. */
 type At = { at?: string };
 
 /** An account after the block at `height`. `available` and `held` are null if it was not open. */
 export interface ProvenBalance {
+  /** The one that was proven: a member as `NAME`, and an organisation as `organisation:NAME`. */
+  account: string;
   available: string | null;
   held: string | null;
   issuer: string;
@@ -121,10 +125,14 @@ export class Asset {
     return this.client.find(`${this.#path}/accounts/${segment(await this.#explicit(account))}`, { at });
   }
 
-  /** An account's postings up to one height, oldest first. Throws `Refused` if it is not open. */
-  async *statement(account: string, { at }: At = {}): AsyncGenerator<Posting> {
+  /**
+   * An account's postings up to one height, oldest first, or only those of the blocks after the height `after`. Throws
+   * `Refused` if it is not open.
+   */
+  async *statement(account: string, { at, after }: At & { after?: string } = {}): AsyncGenerator<Posting> {
     const path = `${this.#path}/accounts/${segment(await this.#explicit(account))}/statement`;
-    yield* pages<Posting>(this.client, path, "postings", { at });
+    const start = after === undefined ? undefined : `${after}.${LAST_POSITION}`;
+    yield* pages<Posting>(this.client, path, "postings", { at, after: start });
   }
 
   /** All accounts, or those of one owner, at one height. */
@@ -167,6 +175,8 @@ export class Asset {
   /**
    * Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Throws `Wrong`
    * if they do not prove it. The options are those of `verifyProof`.
+   *
+   * The node says whether a bare name is a member or an organisation. Give the prefix, or check `account`.
    */
   async provenBalance(
     account: string,
@@ -182,7 +192,8 @@ export class Asset {
       proofs.push(proof);
       return verifyProof(proof, zero, key, { ...options, namespace, ...(trust && { trust }) });
     };
-    const key = RecordKey.write(["account", { account: await this.#directory.account(account), asset: this.name }]);
+    const parsed = await this.#directory.account(account);
+    const key = RecordKey.write(["account", { account: parsed, asset: this.name }]);
     const policy = await prove(SYSTEM_NAMESPACE, `policy/${this.namespace}`);
     const asset = await prove(`${this.namespace}.balance`, assetKey(this.name));
     const balance = await prove(`${this.namespace}.balance`, key, demands);
@@ -196,6 +207,7 @@ export class Asset {
     const { issuer, decimals } = decode(Definition, toBytes(asset.value));
     const record = balance.value === null ? null : decode(Balance, toBytes(balance.value));
     return {
+      account: accountText(parsed),
       available: record && formatAmount(record.available, decimals),
       held: record && formatAmount(record.held, decimals),
       issuer: accountText(issuer),

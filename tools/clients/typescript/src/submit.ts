@@ -38,9 +38,14 @@ export async function submitInstructions(
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
     // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
     const earlier = await findEarlier(client, operations);
-    if (earlier) return earlier;
+    if (earlier) {
+      // A receipt waits for a certificate, which covers all earlier blocks too.
+      if (options.wait === "certified" && !error.result.certified) await client.receipt(error.result.id);
+      return earlier;
+    }
     if (error.detail !== "id_used") throw error;
-    const message = "the owner has already used this id for something else; choose another id";
+    // The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
+    const message = "the owner has already used this id; look up its instruction, because a new id could pay twice";
     throw new Failed({ ...error.result, detail_message: message }, operations);
   }
 }
@@ -68,6 +73,8 @@ async function findEarlier(client: Client, operations: Operation[]): Promise<App
     earlier ??= { id: stored.transaction, ...stored.version, repeated: true };
     if (stored.version.height !== earlier.height || stored.version.position !== earlier.position) return null;
     instructions.add(operation);
+    // The transaction shows all other writes at once. Only without its block is each instruction read.
+    if (earlier.id !== null) break;
   }
   if (earlier === undefined) return null;
   const others = operations.filter(([kind], index) => kind !== "require" && !instructions.has(index));

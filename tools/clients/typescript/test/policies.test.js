@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import test from "node:test";
+import { setTimeout } from "node:timers/promises";
 
 import * as quipu from "quipu-client";
 
@@ -170,7 +171,7 @@ test("a repeated payment pays once, and only an equal one succeeds", live, async
   assert.deepEqual(await alice.transfer(10n, order), { ...first, repeated: true });
   assert.equal((await bob.instruction("alice", "ts-1")).transaction, first.id);
   const used = await refused("id_used", alice.transfer(11n, order));
-  assert.match(used.message, /payment of 11.00 ts-retry from alice to bob .* for something else/);
+  assert.match(used.message, /payment of 11.00 ts-retry from alice to bob .* could pay twice/);
   await refused("not_owner", bob.transfer(10n, { ...order, payer: "alice" }));
   const overdraft = await refused("insufficient_funds", alice.transfer(91n, { payee: "bob", id: "ts-2" }));
   assert.equal(overdraft.detailMessage, "the payer's available balance is too low");
@@ -197,11 +198,13 @@ test("a repeated payment pays once, and only an equal one succeeds", live, async
   assert.deepEqual(postings, ["mint 100.00 100.00", "bob -10.00 90.00", "bob -5.00 85.00"]);
 });
 
-test("holds are posted or voided, and only payments are followed", live, async () => {
+test("holds are posted or voided, and only payments are followed", live, async (t) => {
   const { alice, bob } = await bank("ts-hold");
   const [ids, deadline, payer] = [["ts-a", "ts-b", "ts-c"], new Date(Date.now() + 3_600_000), "alice"];
   const holds = await Promise.all(ids.map((id) => alice.operations.hold(20n, { payee: "bob", id, deadline })));
   const { height } = await submitInstructions(alice.client, holds);
+  const find = t.mock.method(alice.client, "find");
+  assert.deepEqual([(await submitInstructions(alice.client, holds)).height, find.mock.callCount()], [height, 1]);
   assert.deepEqual(
     (await take(bob.holds({ account: "bob" }))).map(({ id }) => id),
     ids,
@@ -213,6 +216,7 @@ test("holds are posted or voided, and only payments are followed", live, async (
   assert.deepEqual(await twice(() => bob.void("ts-b", { payer })), [false, true]);
   await refused("unknown_hold", bob.post("ts-b", { payer }));
   await assert.rejects(bob.post("ts-d", { payer }), { name: "UnknownRecord", detail: "unknown_hold" });
+  await assert.rejects(bob.post("ts-c", { payer: "alice/savings" }), { name: "UnknownRecord" });
   await bob.transfer(1n, { payee: "alice", id: "ts-refund" });
   await bob.post("ts-c", { payer });
   const followed = await take(bob.payments({ payee: "bob", from: height }), 2);
@@ -226,6 +230,34 @@ test("holds are posted or voided, and only payments are followed", live, async (
   assert.deepEqual([then.available, then.held, then.issuer, then.height], ["40.00", "60.00", "mint", BigInt(height)]);
   assert.equal((await bob.provenBalance("mint", genesis, { maxAgeMs: 600_000 })).available, "-100.00");
   assert.equal((await bob.provenBalance("bob/closed", genesis)).available, null);
+  // A node that lies about the membership cannot pass another owner's proof for Alice's.
+  t.mock.method(bob.client, "network", async () => ({ members: [], organisations: [{ name: "alice" }] }));
+  const other = await new Asset(bob.client, "cash", "ts-hold").provenBalance("alice", genesis);
+  assert.deepEqual([other.account, other.available], ["organisation:alice", null]);
+});
+
+test("the payer voids an expired hold", live, async (t) => {
+  const { alice, bob } = await bank("ts-expiry");
+  let hold, deadline;
+  for (let lifetime = 250; !hold; lifetime *= 2) {
+    deadline = Date.now() + lifetime;
+    const placing = alice.hold(30n, { payee: "bob", id: "ts-brief", deadline });
+    hold = await placing.catch((error) => assert.equal(error.detail, "deadline_passed"));
+  }
+  await setTimeout(Math.max(0, deadline + 10 - Date.now()));
+  const { result } = await refused("deadline_passed", bob.post("ts-brief", { payer: "alice" }));
+  assert.deepEqual(await twice(() => alice.void("ts-brief", { payer: "alice" })), [false, true]);
+  const postings = await take(alice.statement("alice", { after: hold.height }));
+  assert.deepEqual(
+    postings.map(({ kind, available }) => `${kind} ${available}`),
+    ["void 100.00"],
+  );
+
+  // The node answers before the repetition is certified.
+  t.mock.method(alice.client, "submit", () => Promise.reject(new quipu.Failed({ ...result, certified: false })));
+  const receipt = t.mock.method(alice.client, "receipt");
+  assert.equal((await alice.void("ts-brief", { payer: "alice", wait: "certified" })).repeated, true);
+  assert.deepEqual(receipt.mock.calls[0]?.arguments, [result.id]);
 });
 
 test("an organisation keeps many accounts, with any names and 38 digits", live, async () => {

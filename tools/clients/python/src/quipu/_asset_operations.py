@@ -8,7 +8,7 @@ from blake3 import blake3
 from quipu import InvalidType, InvalidValue, verify
 from quipu._amounts import Amount, parse_amount
 from quipu._instructions import guards
-from quipu._owners import Account, Directory, Owner, checked_name, owner_text, segment
+from quipu._owners import Account, Directory, Owner, account_text, checked_name, segment
 from quipu._submit import read_instruction
 from quipu.responses import Operation
 
@@ -92,12 +92,12 @@ class AssetOperations:
 
     def _held(self, hold: str, payer: str) -> Any:
         """The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated."""
-        owner, _ = self._directory.account(payer)
-        if stored := read_instruction(self._client, self._namespace, owner, checked_name(hold, "a hold's id")):
+        account = self._directory.account(payer)
+        if stored := read_instruction(self._client, self._namespace, account[0], checked_name(hold, "a hold's id")):
             asset, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(stored["value"]))
-            if (asset, kind) == (self._name, "hold"):
+            if (asset, kind) == (self._name, "hold") and content.payment.payer == account:
                 return content.payment
-        raise UnknownRecord("unknown_hold", f"{owner_text(owner)!r} has no hold {hold!r} in {self._name!r}")
+        raise UnknownRecord("unknown_hold", f"{account_text(account)!r} has no hold {hold!r} in {self._name!r}")
 
 
 class UnknownRecord(InvalidValue):

@@ -7,6 +7,9 @@ from quipu._instructions import Operations, combine, decode_puts
 from quipu._owners import Owner, explicit_text, segment
 from quipu.responses import Applied, Operation
 
+# The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
+_ID_USED = "the owner has already used this id; look up its instruction, because a new id could pay twice"
+
 
 class Options(TypedDict, total=False):
     """The options of `Client.submit`. The outcome is always awaited."""
@@ -29,11 +32,13 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
     except quipu.Failed as failed:
         # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
+            if options.get("wait") == "certified" and not failed.result["certified"]:
+                client.receipt(failed.result["id"])  # waits for a certificate, which covers all earlier blocks too
             return earlier
         if failed.detail != "id_used":
             raise
         result = failed.result.copy()
-        result["detail_message"] = "the owner has already used this id for something else; choose another id"
+        result["detail_message"] = _ID_USED
         raise quipu.Failed(result, operations) from None
     return {"id": result["id"], "height": result["height"], "position": result["position"], "repeated": False}
 
@@ -46,7 +51,7 @@ def read_instruction(client: quipu.Client, namespace: str, owner: Owner, id: str
 def _find_earlier(client: quipu.Client, operations: list[Operation]) -> Applied | None:
     """Finds the transaction that stored the instructions among `operations`, if it also made all their other writes."""
     first = None
-    others = {index: operation for index, operation in enumerate(operations) if operation[0] != "require"}
+    unmatched = {index: operation for index, operation in enumerate(operations) if operation[0] != "require"}
     for put in decode_puts(operations):
         try:
             stored = read_instruction(client, put.namespace, *put.id)
@@ -54,10 +59,13 @@ def _find_earlier(client: quipu.Client, operations: list[Operation]) -> Applied 
             if refused.code in ("wrong_policy", "no_route"):
                 continue  # ordinary data
             raise
-        first, (_, (_, _, value)) = first or stored, others.pop(put.operation)
+        first, (_, (_, _, value)) = first or stored, unmatched.pop(put.operation)
         if stored is None or stored["value"] != value.hex() or stored["version"] != first["version"]:
             return None
-    if first is None or others and not _has_written(client, first["transaction"], list(others.values())):
+        # The transaction shows all other writes at once. Only without its block is each instruction read.
+        if first["transaction"] is not None:
+            break
+    if first is None or unmatched and not _has_written(client, first["transaction"], list(unmatched.values())):
         return None
     height, position = first["version"]["height"], first["version"]["position"]
     return {"id": first["transaction"], "height": height, "position": position, "repeated": True}

@@ -56,6 +56,8 @@ __all__ = [
     "verify_payments",
 ]
 
+_LAST_POSITION = 2**32 - 1
+
 
 class ProvenBalance(NamedTuple):
     """An account after the block at `height`. `available` and `held` are None if it was not open."""
@@ -66,6 +68,7 @@ class ProvenBalance(NamedTuple):
     height: int
     time: int | None  # as in `quipu.ProvenValue`
     proofs: list[bytes]  # of the policy, the definition and the account, for `quipu proof verify`
+    account: str  # the one that was proven: a member as `NAME`, and an organisation as `organisation:NAME`
 
 
 def list_assets(client: quipu.Client, namespace: str, at: int | str | None = None) -> Iterator[AssetRecord]:
@@ -148,9 +151,13 @@ class Asset:
         record: AccountRecord | None = self.client.find(path, at=quipu._checked_height(at, "at"))
         return record
 
-    def statement(self, account: str, at: int | str | None = None) -> Iterator[Posting]:
-        """An account's postings up to one height, oldest first. Raises `quipu.Refused` if it is not open."""
-        return _pages(self.client, f"{self._account_path(account)}/statement", "postings", at)
+    def statement(
+        self, account: str, at: int | str | None = None, *, after: int | str | None = None
+    ) -> Iterator[Posting]:
+        """An account's postings up to one height, oldest first, or only those of the blocks after the height `after`.
+        Raises `quipu.Refused` if it is not open."""
+        start = None if quipu._checked_height(after, "after") is None else f"{after}.{_LAST_POSITION}"
+        return _pages(self.client, f"{self._account_path(account)}/statement", "postings", at, after=start)
 
     def accounts(self, owner: str | None = None, at: int | str | None = None) -> Iterator[AccountRecord]:
         """All accounts, or those of one owner, at one height."""
@@ -197,7 +204,9 @@ class Asset:
         trust: tuple[int | str, str] | None = None,
     ) -> ProvenBalance:
         """Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Raises
-        `quipu.Wrong` if they do not prove it. The options are those of `quipu.verify_proof`."""
+        `quipu.Wrong` if they do not prove it. The options are those of `quipu.verify_proof`.
+
+        The node says whether a bare name is a member or an organisation. Give the prefix, or check `account`."""
         proofs: list[bytes] = []
 
         def prove(namespace: str, key: bytes, at: Any = None, max_age: float | None = None) -> quipu.ProvenValue:
@@ -205,7 +214,8 @@ class Asset:
             proofs.append(self.client.proof(key, namespace, at, None if max_age is None else max_age / 2))
             return quipu.verify_proof(proofs[-1], genesis, key, namespace, at=at, max_age=max_age, trust=trust)
 
-        key = verify.encode(verify.RecordKey, ("account", (self._directory.account(account), self.name)))
+        parsed = self._directory.account(account)
+        key = verify.encode(verify.RecordKey, ("account", (parsed, self.name)))
         policy = prove(SYSTEM_NAMESPACE, f"policy/{self.namespace}".encode())
         asset = prove(f"{self.namespace}.balance", asset_key(self.name))
         balance = prove(f"{self.namespace}.balance", key, at, quipu._checked_seconds(max_age, "max_age"))
@@ -222,7 +232,8 @@ class Asset:
         if balance.value is not None:
             record = verify.decode(verify.Balance, quipu.as_bytes(balance.value))
             available, held = format_amount(record.available, decimals), format_amount(record.held, decimals)
-        return ProvenBalance(available, held, account_text(issuer), balance.height, balance.time, proofs)
+        height, time = balance.height, balance.time
+        return ProvenBalance(available, held, account_text(issuer), height, time, proofs, account_text(parsed))
 
     def _account_path(self, account: str) -> str:
         return f"{self._path}/accounts/{segment(explicit_text(self._directory.account(account)))}"
@@ -235,6 +246,6 @@ def _pages(client: quipu.Client, path: str, field: str, at: int | str | None, **
         if page["next"] is None:
             return
         height = page["height"]
-        page = client.ask(path, at=at, after=page["next"], **query)
+        page = client.ask(path, at=at, **query | {"after": page["next"]})
         if page["height"] != height:
             raise quipu.BadResponse(f"a list at height {height} got a page of height {page['height']}")
