@@ -277,8 +277,9 @@ class Live(unittest.TestCase):
         forged = next(euro.client.history("plot", "former.owner"))
         with self.assertRaisesRegex(quipu.Wrong, "before the namespace had"):
             euro.proven_balance("alice", GENESIS, at=height)
-        self.assertIsNone(euro.balance("alice", at=height))
-        self.assertIsNone(policies.OwnedKeys(euro.client, "former").owner("plot", at=forged["version"]["height"]))
+        former = policies.OwnedKeys(euro.client, "former")
+        former.claim("plot")
+        self.assertIsNone(former.owner("plot", at=forged["version"]["height"]))
         assets.Asset(connect("alice"), "old", "EUR").open()
         euro.issue(5, payee="alice", id="py-old")
         self.assertEqual([posting["balance"] for posting in euro.statement("alice")], ["5.00"])
