@@ -223,11 +223,15 @@ impl<'l> PendingLog<'l> {
 impl ReadView<'_> {
     /// The level and the policies that are in force for the block after the view's height.
     ///
-    /// This reads membership blocks and verifies approvals, so keep the result rather than ask for each transaction.
+    /// At level 0, this reads the membership blocks, which show whether the chain can be upgraded.
     ///
     /// # Errors
     /// If a system record or a membership block is corrupt, or [`StoreError::is_upgrade_needed`].
     pub fn governance(&self) -> Result<Governance, StoreError> {
+        let level = self.store().level_at(self.height());
+        if level > Level::INITIAL && level <= Level::HIGHEST {
+            return self.with_policies(Governance::upgraded(level));
+        }
         let (governance, upgrades) = self.read_governance(self.height())?;
         upgrades.into_iter().try_for_each(check_implemented)?;
         Ok(governance)
@@ -236,13 +240,9 @@ impl ReadView<'_> {
     /// The governance with which execution resumes. It takes the level from [`meta::LEVEL`], so that a damaged old
     /// membership block cannot prevent a start. `membership` is the one in force.
     pub(super) fn recorded_governance(&self, membership: &Membership) -> Result<Governance, StoreError> {
-        let upgrades = self.store().upgrades();
-        if let Some(last) = upgrades.iter().rfind(|upgrade| upgrade.height <= self.height()) {
-            return self.with_policies(Governance::upgraded(last.level));
-        }
         // If the record was lost, the state still shows the level.
         let levels = self.scan(&system_namespace(), LEVEL_PREFIX.as_bytes(), None, 1, MAX_BLOCK_BYTES)?;
-        match levels.items.is_empty() {
+        match levels.items.is_empty() && self.store().level_at(self.height()) == Level::INITIAL {
             true => Ok(Governance::genesis(membership)),
             false => self.governance(),
         }

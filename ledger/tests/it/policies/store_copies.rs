@@ -559,4 +559,7 @@ fn an_upgraded_store_starts_with_a_damaged_old_membership_block() {
     let block = chain.blocks.last().unwrap();
     store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
     assert_eq!(executor.execute(block).unwrap().executed, chain.executor().executed());
+    // Any member can ask for this, so it must not read every membership block either.
+    let governance = store.view().unwrap().governance().unwrap();
+    assert_eq!(governance.policy(&namespace("cash")), Some(Policy::Assets));
 }
