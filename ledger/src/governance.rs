@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::request::is_approved_request;
 pub use self::request::{Approved, GovernanceAction, GovernanceRequest, Upgrade};
+pub(crate) use self::upgrades::is_unapproved_upgrade;
 pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
 use crate::membership::Membership;
 use crate::operation::Namespace;

@@ -42,10 +42,15 @@ pub fn check_rights(body: &TransactionBody, membership: &Membership) -> Result<(
 /// whatever depends on a policy, which the node may not have executed yet. `is_upgraded` says whether the node's log has
 /// an upgrade. Until then, this is [`check_rights`], except that it passes a request that has its approvals.
 ///
+/// An upgrade needs its approvals at every level, because nodes verify them on the path that replicates blocks.
+///
 /// # Errors
 /// [`Reason::UnknownMember`] or [`Reason::NotPermitted`].
 pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgraded: bool) -> Result<(), Reason> {
     let member = membership.member(&body.sender).ok_or(Reason::UnknownMember)?;
+    if is_upgraded && governance::is_unapproved_upgrade(body, membership) {
+        return Err(Reason::NotPermitted { operation: 0 });
+    }
     let is_admissible = |operation: &Operation| {
         let is_granted = |namespace: &Namespace| is_granted(operation, namespace, member, membership);
         let namespace = operation.namespace();

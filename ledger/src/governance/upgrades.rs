@@ -1,11 +1,12 @@
 //! Which transactions of a block are upgrades that count. The leader, the log, execution and the verifiers all decide
 //! this here, so that they cannot disagree.
 
-use super::{Governance, LEVEL_PREFIX, Level, SYSTEM_NAMESPACE};
+use super::{Approved, Governance, LEVEL_PREFIX, Level, SYSTEM_NAMESPACE, Upgrade};
 use crate::block::{Block, Header};
 use crate::membership::Membership;
 use crate::operation::Operation;
 use crate::policy::Detail;
+use crate::rules::check_approvals;
 use crate::transaction::{SignedTransaction, TransactionBody};
 
 /// What a transaction that puts under an upgrade's key does in its block.
@@ -33,7 +34,25 @@ pub fn may_be_upgrade(body: &TransactionBody) -> bool {
     upgrade_put(body).is_some()
 }
 
+/// The upgrade that the transaction carries, unchecked.
+fn decode_upgrade(body: &TransactionBody) -> Option<Approved<Upgrade>> {
+    Approved::decode(upgrade_put(body)?.1).ok()
+}
+
+/// Whether the transaction carries an upgrade that lacks the approvals that `membership` requires.
+pub(crate) fn is_unapproved_upgrade(body: &TransactionBody, membership: &Membership) -> bool {
+    decode_upgrade(body)
+        .is_some_and(|found| check_approvals(membership, &found.request.hash(), &found.approvals).is_err())
+}
+
 impl Governance {
+    /// False if [`Self::check_upgrade`] cannot succeed, whatever the approvals are. This verifies no signature, so a
+    /// member cannot slow down replication by repeating the approved upgrade that it has read from the state.
+    #[must_use]
+    pub fn may_be_raised_by(&self, body: &TransactionBody) -> bool {
+        self.is_upgradable && decode_upgrade(body).is_some_and(|found| found.request.level > self.level)
+    }
+
     /// Decides whether a transaction in the block with `header` is a valid upgrade that raises the level, and to which
     /// one. Returns `None` if it is not a single put under an upgrade's key, or if its sender or its own expiry makes
     /// it fail anyway.
@@ -83,7 +102,8 @@ impl Governance {
     /// The levels to which `block` raises the chain, in ascending order.
     pub(crate) fn levels_raised_by(&self, block: &Block, membership: &Membership) -> impl Iterator<Item = Level> {
         let bodies = block.transactions().iter().map(SignedTransaction::body);
-        let verdicts = self.judge_upgrades(bodies, block.header(), membership);
+        let candidates = bodies.filter(|body| self.may_be_raised_by(body));
+        let verdicts = self.judge_upgrades(candidates, block.header(), membership);
         verdicts.filter_map(|verdict| match verdict? {
             UpgradeVerdict::Raises(level) => Some(level),
             UpgradeVerdict::Superseded(_) | UpgradeVerdict::Invalid(_) => None,

@@ -13,7 +13,7 @@ use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{Slot, TimeMs, TransactionId};
 use quipu_ledger::block::Header;
 use quipu_ledger::execute::check_rights;
-use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE, UpgradeVerdict, may_be_upgrade};
+use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE, may_be_upgrade};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::transaction::VerifiedTransaction;
 
@@ -140,17 +140,13 @@ impl Replica {
             time,
             ..tip.header().clone()
         };
-        let bodies = transactions.iter().map(|transaction| transaction.body());
-        let verdicts = self
-            .governance
-            .at_tip()
-            .judge_upgrades(bodies, &header, tip.membership());
-        let level = |verdict| match verdict? {
-            // A superseded upgrade would count if the one before it were held.
-            UpgradeVerdict::Raises(level) | UpgradeVerdict::Superseded(level) => Some(level),
-            UpgradeVerdict::Invalid(_) => None,
+        let governance = self.governance.at_tip();
+        // Each is checked on its own, because a superseded upgrade would count if the one before it were held.
+        let level = |transaction: &VerifiedTransaction| {
+            let body = Some(transaction.body()).filter(|body| governance.may_be_raised_by(body))?;
+            governance.check_upgrade(body, &header, tip.membership())?.ok()
         };
-        verdicts.map(level).collect()
+        transactions.iter().map(level).collect()
     }
 
     /// The nodes that are not known to implement `level`, if there are any.

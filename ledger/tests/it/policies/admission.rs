@@ -19,6 +19,17 @@ fn check(chain: &mut Chain, sender: u8, operations: Vec<Operation>) -> [Result<(
 }
 
 #[test]
+fn only_an_upgrade_above_the_level_needs_its_approvals_verified_on_append() {
+    let mut chain = Chain::upgraded(2);
+    let needs_verification = [1, 2].map(|level| {
+        let upgrade = chain.upgrade(level).to_put();
+        let transaction = chain.sign(CAROL, [upgrade]);
+        chain.governance.may_be_raised_by(transaction.body())
+    });
+    assert_eq!(needs_verification, [false, true]);
+}
+
+#[test]
 fn level_0_admits_only_approved_requests_beyond_what_the_release_does() {
     let mut chain = Chain::new(2);
     chain.grant("deeds", &[Grant::Everyone]);
@@ -43,6 +54,14 @@ fn level_0_admits_only_approved_requests_beyond_what_the_release_does() {
         }
         .to_put()
     };
+    let forged = Approved {
+        approvals: upgrade.approvals.clone(),
+        ..chain.upgrade(2)
+    };
+    for unapproved in [with_approvals(0), with_approvals(1), forged.to_put()] {
+        assert_eq!(check(&mut chain, CAROL, vec![unapproved]), [refused(0); 3]);
+    }
+
     let half_approved_request = Approved {
         approvals: request.approvals[..1].to_vec(),
         ..request.clone()
@@ -50,8 +69,6 @@ fn level_0_admits_only_approved_requests_beyond_what_the_release_does() {
     let misplaced = put_bytes(SYSTEM_NAMESPACE, b"level/2", &quipu_ledger::codec::encode(&upgrade));
     let depend_on_state = [
         vec![put(SYSTEM_NAMESPACE, "level/1", "junk")],
-        vec![with_approvals(0)],
-        vec![with_approvals(1)],
         vec![half_approved_request.to_put()],
         vec![misplaced],
         vec![upgrade.to_put(), put("deeds", "key", "value")],
