@@ -2,14 +2,18 @@
 //! program's level.
 
 use std::fs::{self, File};
+use std::time::{Duration, Instant};
 
 use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_client::protocol::RequestBody;
+use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::hash::{Context, Hasher};
 use quipu_crypto::key_file;
 use quipu_ledger::backup::{BackupManifest, FileRecord, MANIFEST_FILE};
 use quipu_ledger::block::{Block, Body, Items};
+use quipu_ledger::codec;
 use quipu_ledger::export::{ExportReader, ExportWriter};
-use quipu_ledger::governance::{Approved, Level, Upgrade};
+use quipu_ledger::governance::{Approved, Level, Upgrade, system_namespace};
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{LogChange, Store};
@@ -177,6 +181,49 @@ fn reuse_the_names_of_an_organisation(network: &Network) {
     );
 }
 
+#[test]
+fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
+    let network = run::network::Network::up(1);
+    let run = |code, line: &str| network.quipu(&Vec::from_iter(line.split(' '))).expect(code);
+    run(0, "network upgrade --sign upgrade");
+
+    // This version refuses to list the namespace, so the test sends the change as an earlier release would.
+    run(0, "namespace add zone --writers everyone --sign change");
+    let mut file = RequestFile::read_bundle(&network.path("change")).unwrap();
+    let namespaces = &mut file.signed.change.as_mut().unwrap().request.membership.namespaces;
+    namespaces.last_mut().unwrap().name = system_namespace();
+    let administrator = key_file::read(&network.path("administrator.key"), None).unwrap();
+    file.signed.approve("development", &administrator);
+    let request = codec::encode(file.signed.change.as_ref().unwrap());
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let nodes = Vec::from_iter(file.membership().nodes.iter().map(Endpoint::from));
+        let client = Client::new(nodes, &administrator, ClientSettings::default()).unwrap();
+        let (started, wait) = (Instant::now(), Duration::from_secs(60));
+        while client
+            .membership(wait)
+            .await
+            .unwrap()
+            .rights(&system_namespace())
+            .is_none()
+        {
+            let request = request.clone();
+            let response = client.call(RequestBody::Change { request }, wait).await;
+            assert!(started.elapsed() < wait, "{response:?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    });
+    run(0, "namespace remove quipu.system");
+
+    for line in [
+        "network upgrade",
+        "request send upgrade",
+        "namespace add cash --policy assets --writers everyone",
+    ] {
+        assert_eq!(error_of(&run(6, line))["detail"], "not_upgradable", "{line}");
+    }
+    assert_eq!(run(0, "network status").json()["level"], "0");
+}
+
 /// The block after `blocks`, with an approved upgrade to a level that does not exist yet.
 fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
     let key = |file: &str| key_file::read(&network.path(file), None).unwrap();
@@ -256,6 +303,8 @@ fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
             "{line}: {message}"
         );
     }
+    let node = run::daemon::daemon(network.dir(), &["run", "--dir", "node1"]).expect(1);
+    assert!(node.err.contains("upgrade needed: block"), "{}", node.err);
     assert!(
         ["copy", "again", "spare"]
             .iter()
