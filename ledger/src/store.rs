@@ -74,6 +74,7 @@ struct StoreInner {
     missing: Mutex<MissingRanges>,
     /// The valid upgrades in the log, as in [`meta::LEVEL`]. Held while that record is written.
     upgrades: Mutex<Vec<RequiredLevel>>,
+    initial_governance: Mutex<level::InitialGovernanceCache>,
     /// The heights of the snapshots being served, which limit pruning.
     snapshot_pins: Mutex<Vec<Height>>,
     /// Held while writing derived records, because backfill and execution may index the same transaction id.
@@ -204,6 +205,7 @@ impl Store {
             }),
             missing: Mutex::new(MissingRanges::read(&database)?),
             upgrades: Mutex::new(upgrades),
+            initial_governance: Mutex::default(),
             snapshot_pins: Mutex::default(),
             derived_write_lock: Mutex::new(()),
             poison: OnceLock::new(),

@@ -4,6 +4,7 @@
 //! program refuses the store before it could execute the block by the wrong rules. The record follows the log, and is
 //! durable before the upgrade is executed. The level and the policies *in force* are read from the state.
 
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
 
@@ -23,6 +24,10 @@ use crate::transaction::SignedTransaction;
 
 /// More upgrades than any chain has. It bounds the read if members have filled the system namespace at level 0.
 const MAX_UPGRADES: usize = 256;
+
+/// The hash of a membership block, and the governance after it at level 0. The hash covers all earlier blocks, so no
+/// truncation makes an entry wrong.
+pub(super) type InitialGovernanceCache = Option<(Hash, Governance)>;
 
 /// Whether a transaction of the block has the shape of an upgrade. This is cheap, and checks no approval.
 pub(crate) fn may_upgrade(block: &Block) -> bool {
@@ -211,11 +216,16 @@ impl<'l> PendingLog<'l> {
     /// Reads the membership blocks up to `height`, newest first, until one lists the system namespace.
     fn initial_governance(&self, height: Height) -> Result<Governance, StoreError> {
         let mut at = self.header(height)?.membership.min(height);
+        let (cache, newest) = (&self.store.0.initial_governance, self.header(at)?.hash());
+        if let Some((_, governance)) = cache.lock().clone().filter(|(hash, _)| *hash == newest) {
+            return Ok(governance);
+        }
         let mut governance = Governance::genesis(&self.membership(at)?);
         while let Some(below) = at.previous().filter(|_| governance.is_upgradable()) {
             at = self.header(below)?.membership.min(below);
             governance.on_membership(&self.membership(at)?);
         }
+        *cache.lock() = Some((newest, governance.clone()));
         Ok(governance)
     }
 }
@@ -223,7 +233,7 @@ impl<'l> PendingLog<'l> {
 impl ReadView<'_> {
     /// The level and the policies that are in force for the block after the view's height.
     ///
-    /// At level 0, this reads the membership blocks, which show whether the chain can be upgraded.
+    /// At level 0, the first call after a membership change reads all membership blocks.
     ///
     /// # Errors
     /// If a system record or a membership block is corrupt, or [`StoreError::is_upgrade_needed`].
