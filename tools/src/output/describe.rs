@@ -4,7 +4,8 @@
 
 use quipu_client::protocol::Rejection;
 use quipu_ledger::display::escape_inline;
-use quipu_ledger::operation::{Condition, Operation};
+use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 
 use super::instructions;
@@ -78,10 +79,23 @@ pub(crate) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
     if let Some(instruction) = found.find(|found| Some(found.operation) == index) {
         return format!(" ({instruction})");
     }
+    if let Some(guard) = instructions::guard_text(index, operations) {
+        return format!(" ({guard})");
+    }
     let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
     failed
         .map(|failed| format!(" ({})", operation(failed)))
         .unwrap_or_default()
+}
+
+/// The namespace whose owners `namespace` holds, provided that it has the policy `owned`.
+pub(crate) fn owned_base(namespace: &Namespace) -> Option<Namespace> {
+    Policy::base_of(namespace).filter(|base| Policy::Owned.companion(base).as_ref() == Some(namespace))
+}
+
+/// The owner that `value` encodes, if `namespace` has the name of an owned namespace's companion.
+pub(crate) fn encoded_owner(namespace: &Namespace, value: &[u8]) -> Option<Owner> {
+    owned_base(namespace).and_then(|_| Owner::decode(value).ok())
 }
 
 /// A key or value in quotes, escaped and shortened.

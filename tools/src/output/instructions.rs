@@ -4,7 +4,7 @@
 //! applied. Anyone can put the same bytes into an ordinary namespace, where they pay nothing. An `outcome` of `None`
 //! stands for a transaction that has not been executed.
 
-use quipu_ledger::asset::{AssetAction, FoundInstruction, instructions_in};
+use quipu_ledger::asset::{AssetAction, FoundInstruction, guards, instructions_in};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
@@ -18,6 +18,44 @@ pub(crate) fn guarded(operations: &[Operation]) -> Vec<FoundInstruction> {
     let mut found = instructions_in(operations);
     found.retain(|found| found.definition.is_some());
     found
+}
+
+/// The two guards of an instruction that has them: on the namespace's policy, and on the asset's definition.
+fn guards_of(found: &FoundInstruction) -> Option<[Operation; 2]> {
+    guards(&found.namespace, &found.instruction.asset, found.definition.as_ref()?)
+}
+
+/// The operations that [`lines`] does not put into words: all but the guarded instructions and their guards.
+pub(crate) fn other_operations(operations: &[Operation]) -> Vec<&Operation> {
+    let found = guarded(operations);
+    let guards = Vec::from_iter(found.iter().filter_map(guards_of).flatten());
+    let is_instruction = |index: u32| found.iter().any(|found| found.operation == index);
+    let others = (0..)
+        .zip(operations)
+        .filter(|(index, it)| !is_instruction(*index) && !guards.contains(it));
+    others.map(|(_, operation)| operation).collect()
+}
+
+/// What the operation at `index` requires, if it is the guard of an instruction.
+pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option<String> {
+    let operation = operations.get(usize::try_from(index?).ok()?)?;
+    guarded(operations).iter().find_map(|found| {
+        let [policy_guard, definition_guard] = guards_of(found)?;
+        let (namespace, asset) = (&found.namespace, &found.instruction.asset);
+        if *operation == policy_guard {
+            return Some(format!("require {namespace} to have the policy `assets`"));
+        }
+        let definition = found.definition.as_ref().filter(|_| *operation == definition_guard)?;
+        let (issuer, decimals) = (&definition.issuer, definition.decimals);
+        let cap = definition
+            .cap
+            .map(|cap| format!("a cap of {}", decimals.format(cap.units())));
+        Some(format!(
+            "require {asset} in {namespace} to have the issuer {issuer}, {} decimal places and {}",
+            decimals.places(),
+            cap.as_deref().unwrap_or("no cap")
+        ))
+    })
 }
 
 /// A line for each instruction. Each starts with a line break.

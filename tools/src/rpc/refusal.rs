@@ -12,7 +12,7 @@ use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 
 use crate::error::{CliError, ExitKind};
-use crate::output::describe;
+use crate::output::{describe, instructions};
 use crate::rpc::block::failure_reason;
 
 /// The hint for a put into an assets namespace that is not an instruction.
@@ -73,9 +73,12 @@ pub(crate) fn require_applied(
         status.id,
         reason_text(reason, detail, operations)
     );
-    let index = describe::failed_operation(status.outcome).and_then(|index| usize::try_from(index).ok());
+    let index = describe::failed_operation(status.outcome);
+    let is_guard = instructions::guard_text(index, operations).is_some();
+    let index = index.and_then(|index| usize::try_from(index).ok());
     let hint = match (detail, index.and_then(|index| operations.get(index)), reason) {
         (Some(detail), Some(operation), _) => detail_hint(detail, operation),
+        _ if is_guard => "sign it again with the issuer, decimal places and cap that `quipu asset list` shows",
         (_, _, Reason::RequirementFailed { .. }) => "read the key again, and retry if the change still applies",
         (_, _, Reason::NotPermitted { .. }) => "`quipu namespace list` shows who may write to each namespace",
         _ => "create and sign a new transaction",

@@ -125,6 +125,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
         words.contains("\nmade          payment of 12.50 EUR from alice to bob") && made == true,
         "{words}"
     );
+    assert!(!words.contains("\noperation "), "{words}");
     let (words, made) = receipt(&theft);
     assert!(
         words.contains("\nNOT made      payment") && words.contains("its policy") && made == false,
@@ -142,6 +143,25 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
         words.contains("has the form of") && !words.contains("payment") && made.is_null(),
         "{words}"
     );
+
+    assert!(words.contains("\noperation     in default, set "), "{words}");
+
+    let payment = json!({"op": "transfer", "namespace": "cash", "asset": "EUR", "amount": "1", "to": "mint"});
+    let condition = json!({"op": "require", "key": "order", "present": true});
+    bank.write("mixed.json", &json!([payment, condition]).to_string());
+    let mixed = bank.run("tx apply mixed.json --key alice.key").expect(6).json();
+    let (words, _) = receipt(&text(&mixed["id"]));
+    assert_eq!(words.matches("\noperation ").count(), 1, "{words}");
+    assert!(words.contains("(require 'order' in default to be present)"), "{words}");
+
+    bank.ok("asset define BIG --decimals 0 --namespace cash --issuer alice/mint --key alice.key");
+    bank.ok("asset open --asset BIG --namespace cash --key alice.key");
+    let issue = format!(
+        "asset issue {} --to alice --asset BIG --namespace cash --key alice.key",
+        "9".repeat(38)
+    );
+    bank.ok(&issue);
+    bank.refuses(&issue, "cap_exceeded", "more than 38 digits");
 
     check_proofs(&bank, &text(&first["height"]));
     check_offline_signing(&bank);
@@ -194,8 +214,15 @@ fn check_proofs(bank: &Bank, height: &str) {
 fn check_offline_signing(bank: &Bank) {
     let sign = "asset issue 1 --to bob EUR! --key mint.key --offline --issuer mint";
     bank.ok(&format!("{sign} --decimals 4 --save wrong.signed"));
-    bank.run("tx submit wrong.signed").expect(6);
-    bank.ok(&format!("{sign} --decimals 2 --save right.signed"));
+    let wrong = bank.fails(
+        6,
+        "tx submit wrong.signed",
+        "the issuer mint, 4 decimal places and no cap",
+    );
+    assert!(wrong.err.contains("quipu asset list"), "{}", wrong.err);
+    bank.ok(&format!(
+        "{sign} --decimals 2 --id cold --memo float --save right.signed"
+    ));
     assert!(
         bank.text("tx show right.signed --offline")
             .contains("requests      issue of 1.00 EUR")
@@ -204,7 +231,18 @@ fn check_offline_signing(bank: &Bank) {
         bank.run("tx show right.signed").expect(4).json()["instructions"][0]["made"],
         false
     );
-    bank.ok("tx submit right.signed");
+    let first = bank.ok("tx submit right.signed");
+    assert_eq!(first["instructions"][0]["made"], true);
+    let receipt = bank.text(&format!("receipt get {} --out receipt", text(&first["id"])));
+    assert!(receipt.contains("\nmemo          float\n"), "{receipt}");
+
+    // Signed again under its id, the payment is a repeat. Another amount is a refusal.
+    let sign = format!("{sign} --decimals 2 --id cold --save");
+    bank.ok(&format!("{sign} again.signed"));
+    let again = bank.ok("tx submit again.signed");
+    assert_eq!((&again["already"], &again["id"]), (&json!(true), &first["id"]));
+    bank.ok(&format!("{sign} other.signed").replace("issue 1", "issue 2"));
+    bank.refuses("tx submit other.signed", "id_used", "needs a new id");
     assert_eq!(bank.balance("bob"), "13.50 + 0.00");
 }
 
@@ -262,6 +300,11 @@ fn holds_are_found_by_their_id_and_files_of_instructions_are_atomic() {
     bank.refuses(apply, "not_owner", "operation 0, line 1");
     assert_eq!(bank.ok("owner show plot --namespace deeds")["owner"], "bob");
     assert_eq!(bank.balance("alice"), "80.00 + 0.00");
+
+    let pay = "asset transfer 1 --to bob EUR! --key alice.key";
+    assert!(bank.ok(pay)["warnings"].is_null());
+    bank.ok("member revoke bob");
+    assert!(text(&bank.ok(pay)["warnings"][0]).contains("bob is no longer in the network"));
 }
 
 #[test]

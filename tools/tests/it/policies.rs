@@ -215,8 +215,15 @@ fn sign_offline(network: &Network) {
         0,
         "owner transfer cold --to bob --namespace deeds --key alice.key --offline --save gift",
     );
-    run(network, 0, "tx submit gift");
+    let gift = text(&run(network, 0, "tx submit gift").json()["id"]);
     assert_eq!(owner(network, "cold"), "bob");
+
+    let plain = |arguments: &[&str]| said(&mut network.plain(arguments)).expect(0).out;
+    let history = plain(&["history", "cold", "--namespace", "deeds.owner"]);
+    let owners = Vec::from_iter(history.lines().filter_map(|line| line.split('\t').nth(2)));
+    assert_eq!(owners, ["alice", "bob"]);
+    let receipt = plain(&["receipt", "get", &gift, "--out", "gift.receipt"]);
+    assert!(receipt.contains("(the encoded owner bob)"), "{receipt}");
 }
 
 fn import_into_owned(network: &Network) {

@@ -68,7 +68,10 @@ fn proven_json(proven: &VerifiedReceipt) -> Value {
 fn operation_text(operation: &Operation) -> String {
     match operation {
         Operation::Put { namespace, key, value } => {
-            format!("in {namespace}, set {} to {}", escape_inline(key), escape_inline(value))
+            // The receipt does not prove the namespace's policy, so this says only what the bytes are.
+            let owner = describe::encoded_owner(namespace, value).map(|owner| format!(" (the encoded owner {owner})"));
+            let (key, value) = (escape_inline(key), escape_inline(value));
+            format!("in {namespace}, set {key} to {value}{}", owner.unwrap_or_default())
         }
         Operation::Delete { namespace, key } => format!("in {namespace}, delete {}", escape_inline(key)),
         Operation::Require {
@@ -89,17 +92,22 @@ fn operation_text(operation: &Operation) -> String {
 
 fn proven_text(proven: &VerifiedReceipt) -> String {
     let body = proven.transaction.body();
+    let others = instructions::other_operations(&body.operations);
     let mut claim = proven.to_string();
     if let Outcome::Failed(reason) = proven.outcome {
-        claim = claim.replacen(
-            &reason.to_string(),
-            &describe::possible_causes(reason, &body.operations),
-            1,
-        );
+        let mut causes = describe::possible_causes(reason, &body.operations);
+        // If operations are left out below, the reader cannot count to the one that failed.
+        if others.len() < body.operations.len() {
+            causes += &describe::suffix(describe::failed_operation(proven.outcome), &body.operations);
+        }
+        claim = claim.replacen(&reason.to_string(), &causes, 1);
     }
     let words = instructions::lines(&body.operations, Some(proven.outcome));
     let mut text = format!("proven        {claim}{words}\nsender        {}", body.sender);
-    for operation in &body.operations {
+    if !body.memo.is_empty() {
+        text.push_str(&format!("\nmemo          {}", escape_inline(&body.memo)));
+    }
+    for operation in others {
         text.push_str(&format!("\noperation     {}", operation_text(operation)));
     }
     text + &certification::text_lines(&proven.certified)

@@ -12,7 +12,7 @@ mod instruct;
 mod list;
 pub(super) mod plan;
 mod reader;
-mod repeat;
+pub(super) mod repeat;
 mod statement;
 
 use clap::Subcommand;

@@ -5,13 +5,14 @@ use quipu_client::protocol::VersionEntry;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::Version;
+use quipu_ledger::policy::{Owner, Policy};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::data::scan::read_options;
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with_fields};
+use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::{READ_TIMEOUT, Session};
@@ -60,7 +61,12 @@ impl History {
                 let page = json!({"next": next.map(|next| next.to_string()), "height": height.to_string()});
                 return output.line(with_fields(page, [("entries", entries)]));
             }
-            for line in origins.map_versions(&versions, entry_line).await? {
+            let holds_owners = match describe::owned_base(namespace) {
+                Some(base) => session.client.policy(&base, timeout).await? == Some(Policy::Owned),
+                None => false,
+            };
+            let line = |version: &_, origin: Option<&_>| entry_line(version, origin, holds_owners);
+            for line in origins.map_versions(&versions, line).await? {
                 output.line(line)?;
             }
             if let Some(next) = next {
@@ -83,10 +89,14 @@ impl History {
     }
 }
 
-/// Six columns, separated by tabs: version, transaction id, value, time, sender and operations.
-fn entry_line(version: &VersionEntry, origin: Option<&TransactionOrigin>) -> String {
-    let value = version.value.as_ref();
-    let value = value.map_or_else(|| "(deleted)".to_owned(), |value| escape_inline(value));
+/// Six columns, separated by tabs: version, transaction id, value, time, sender and operations. In the companion of an
+/// owned namespace, the value is the owner's name.
+fn entry_line(version: &VersionEntry, origin: Option<&TransactionOrigin>, holds_owners: bool) -> String {
+    let value = match version.value.as_deref().map(|value| (value, Owner::decode(value))) {
+        Some((_, Ok(owner))) if holds_owners => owner.to_string(),
+        Some((value, _)) => escape_inline(value),
+        None => "(deleted)".to_owned(),
+    };
     let origin = TransactionOrigin::history_columns(origin);
     format!("{}\t{}\t{value}\t{origin}", version.version, version.id)
 }

@@ -45,6 +45,10 @@ impl Refusal<'_> {
             (Detail::NotOwner, _) => self.not_owner(context).await?,
             (Detail::UnknownPayer, _) => context.no_account(namespace, asset, &payment?.from),
             (Detail::UnknownPayee, _) => context.no_account(namespace, asset, &payment?.to),
+            (Detail::CapExceeded, _) if self.refused.definition.cap.is_none() => (
+                format!("the amount of {asset} issued would have more than 38 digits"),
+                "what is paid back to the issuer can be issued again".to_owned(),
+            ),
             (Detail::InsufficientFunds | Detail::CapExceeded, _) => self.shortfall(context, payment?).await?,
             (Detail::SameAccount, _) => (
                 format!("{} is both the payer and the payee", context.show(&payment?.from)),

@@ -3,6 +3,8 @@
 //!
 //! The transaction has the claims for new owned keys first, then the user's steps, then each guard once.
 
+use std::collections::BTreeSet;
+
 use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -13,7 +15,7 @@ use serde_json::{Value, json};
 use super::context::{AssetContext, shell_word};
 use super::draft::{Draft, Prepared};
 use super::explain::Refusal;
-use super::repeat::{self, Repeat};
+use super::repeat;
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::{Executed, SendArgs};
 use crate::commands::data::tx::status_text;
@@ -132,23 +134,46 @@ impl<'s> Plan<'s> {
             }
             let text =
                 executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
-            return self.print(&executed, &self.json(status, sent, false), &text, output);
+            let (mut json, warnings) = (self.json(status, sent), self.frozen_payees());
+            for warning in &warnings {
+                output.note(format_args!("warning: {warning}"));
+            }
+            if !warnings.is_empty() {
+                json = with_fields(json, [("warnings", json!(warnings))]);
+            }
+            return self.print(&executed, &json, &text, output);
         };
         let writes = self.steps.iter().filter(|step| step.instruction.is_none());
         let writes = Vec::from_iter(writes.flat_map(|step| &step.operations).filter(|it| it.writes()));
         let repeat = repeat::find(&mut self.context, &instructions_of(&self.steps), &writes).await;
         match repeat.map_err(|failure| self.with_retry_hint(failure))? {
-            Some(repeat) => self.report_repeat(&executed, &repeat, output),
+            Some(repeat) => {
+                let (json, first_line, rest) = repeat.report(Some(&self.context.membership));
+                self.print(
+                    &executed,
+                    &json,
+                    &(executed.certification.text(first_line) + &rest),
+                    output,
+                )
+            }
             None => self.report_refusal(&executed, index, output).await,
         }
+    }
+
+    /// A warning for each payee whose owner has left the network. The ledger still credits its account.
+    fn frozen_payees(&self) -> BTreeSet<String> {
+        let payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
+        let frozen = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
+        let warning = |payee| format!("the owner of {payee} is no longer in the network, so nobody can spend from it");
+        frozen.map(|payment| warning(self.context.show(&payment.to))).collect()
     }
 
     fn has_no_instruction(&self) -> bool {
         instructions_of(&self.steps).is_empty()
     }
 
-    fn json(&self, status: &TransactionStatus, operations: &[Operation], is_repeat: bool) -> Value {
-        let json = with_fields(status_json(status), [("already", json!(is_repeat))]);
+    fn json(&self, status: &TransactionStatus, operations: &[Operation]) -> Value {
+        let json = with_fields(status_json(status), [("already", json!(false))]);
         instructions::add_to(json, operations, Some(status.outcome), Some(&self.context.membership))
     }
 
@@ -156,22 +181,6 @@ impl<'s> Plan<'s> {
         let json = executed.certification.add_to(json.clone());
         output.done(&json, text, "the instructions were made")?;
         executed.certification.check()
-    }
-
-    /// Reports the transaction that made the instructions, since that is the one with the receipt.
-    fn report_repeat(&self, executed: &Executed, repeat: &Repeat, output: Output) -> Result<(), CliError> {
-        let (json, first_line) = match &repeat.original {
-            Some((status, operations)) => (self.json(status, operations, true), status_text(status) + " earlier"),
-            None => (
-                json!({"id": null, "status": "applied", "reason": null, "height": null, "already": true}),
-                "applied earlier".to_owned(),
-            ),
-        };
-        let operations = repeat.original.as_ref().map(|(_, operations)| operations.as_slice());
-        let words = instructions::lines(operations.unwrap_or_default(), Some(Outcome::Applied));
-        let first_line = executed.certification.text(first_line);
-        let text = format!("{first_line}{words}\nalready made; nothing was changed or paid again");
-        self.print(executed, &json, &text, output)
     }
 
     /// Reports that the operation with this index in the transaction failed.
@@ -220,7 +229,7 @@ impl<'s> Plan<'s> {
             ("failed_operation", json!(number.to_string())),
             ("failed_line", json!(line)),
         ];
-        let json = with_fields(with_detail(self.json(status, sent, false), detail), fields);
+        let json = with_fields(with_detail(self.json(status, sent), detail), fields);
         let (id, version) = (status.id, status.version);
         let text = format!(
             "{id}  height {}  position {}  refused",

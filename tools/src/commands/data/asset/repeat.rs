@@ -1,20 +1,54 @@
 //! Recognises that a refused transaction only repeated an earlier one, which is a success for the user.
 
+use std::time::Duration;
+
 use quipu_client::ReadOptions;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
 use quipu_ledger::asset::{AssetAction, RecordKey};
 use quipu_ledger::codec;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::result::Outcome;
+use serde_json::{Value, json};
 
 use super::context::AssetContext;
 use super::draft::Prepared;
+use crate::commands::data::tx::status_text;
 use crate::error::CliError;
+use crate::output::format::with_fields;
+use crate::output::instructions;
+use crate::rpc::block::status_json;
 use crate::rpc::origin::fetch::OriginFetcher;
+use crate::session::Session;
 
 /// Instructions that were made before.
-pub(super) struct Repeat {
+pub(crate) struct Repeat {
     /// The transaction that made the last of them, and its operations. `None` if the nodes have pruned it.
-    pub(super) original: Option<(TransactionStatus, Vec<Operation>)>,
+    original: Option<(TransactionStatus, Vec<Operation>)>,
+}
+
+impl Repeat {
+    /// Looks up the transaction that made `put`, an instruction that the ledger is known to hold.
+    pub(crate) async fn of_put(session: &Session, put: &Operation, timeout: Duration) -> Self {
+        let original = first_writer(session, put.namespace(), put.key(), timeout).await;
+        Self { original }
+    }
+
+    /// The JSON, the first line and the further lines of the result. They show the transaction that made the
+    /// instructions, since that is the one with the receipt.
+    pub(crate) fn report(&self, membership: Option<&Membership>) -> (Value, String, String) {
+        const ALREADY: &str = "\nalready made; nothing was changed or paid again";
+        let Some((status, operations)) = &self.original else {
+            let json = json!({"id": null, "status": "applied", "reason": null, "height": null, "already": true});
+            return (json, "applied earlier".to_owned(), ALREADY.to_owned());
+        };
+        let json = with_fields(status_json(status), [("already", json!(true))]);
+        (
+            instructions::add_to(json, operations, Some(Outcome::Applied), membership),
+            status_text(status) + " earlier",
+            instructions::lines(operations, Some(Outcome::Applied)) + ALREADY,
+        )
+    }
 }
 
 /// Returns `Some` if every instruction is already in effect, and the transaction that made the last one also made all
@@ -32,7 +66,7 @@ pub(super) async fn find(
         last = Some(record);
     }
     let Some((namespace, key)) = last else { return Ok(None) };
-    let original = first_writer(context, &namespace, &key).await;
+    let original = first_writer(context.session, &namespace, &key, context.timeout).await;
     let was_made = |write: &&Operation| original.as_ref().is_some_and(|(_, made)| made.contains(write));
     Ok(other_writes.iter().all(was_made).then_some(Repeat { original }))
 }
@@ -63,11 +97,11 @@ async fn record_of(
 }
 
 async fn first_writer(
-    context: &AssetContext<'_>,
+    session: &Session,
     namespace: &Namespace,
     key: &[u8],
+    timeout: Duration,
 ) -> Option<(TransactionStatus, Vec<Operation>)> {
-    let (session, timeout) = (context.session, context.timeout);
     let mut first = ReadOptions::default();
     first.limit = 1;
     let history = session.client.history(namespace, key, &first, timeout).await.ok()?;

@@ -73,6 +73,8 @@ pub(super) struct BulkSummary {
     pub(super) last: Option<TransactionStatus>,
     /// The cause if a policy refused `last`.
     pub(super) last_detail: Option<Detail>,
+    /// Whether `last` was refused only because the ledger already holds what it writes.
+    pub(super) last_is_repeat: bool,
 }
 
 /// The settings and resources of a bulk submission.
@@ -267,6 +269,7 @@ impl BulkRun<'_> {
         let (counter, reason) = match &finished.status {
             FinalStatus::Executed(status) => {
                 (summary.last, summary.last_detail) = (Some(*status), finished.detail);
+                summary.last_is_repeat = finished.is_repeat;
                 match status.outcome {
                     _ if finished.is_repeat => (&mut summary.already_executed, None),
                     _ if self

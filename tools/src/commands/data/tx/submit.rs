@@ -6,18 +6,21 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::result::Outcome;
 
-use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
+use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter, BulkSummary};
 use super::signed_file::SignedFileReader;
 use super::wait::WaitArgs;
 use super::{outcome_text, status_sentence};
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::data::asset::repeat::Repeat;
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::output::json::with_detail;
 use crate::output::progress::Progress;
+use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::refusal::require_applied;
 use crate::rpc::signer::TransactionSigner;
@@ -55,7 +58,8 @@ impl Submit {
             return Err(CliError::general("empty", text));
         };
         let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
-        let (summary, result, certification) = session.run(async {
+        let operations = last.body().operations.as_slice();
+        let (summary, result, repeat, certification) = session.run(async {
             let before = current_executed_height(&session, global.timeout).await?;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
@@ -66,16 +70,30 @@ impl Submit {
                 progress: Progress::new(output, "submitting", count),
             };
             let (summary, result) = submitter.run(source).await;
-            Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
+            let repeat = match repeated_instruction(&summary, operations).filter(|_| count == 1) {
+                Some(put) => Some(Repeat::of_put(&session, put, global.timeout.unwrap_or(READ_TIMEOUT)).await),
+                None => None,
+            };
+            Ok((summary, result, repeat, self.wait.wait_for_all(&session, global).await?))
         })?;
+        if let Some(repeat) = repeat {
+            let (json, first_line, rest) = repeat.report(None);
+            let text = certification.text(first_line) + &rest;
+            output.done(&certification.add_to(json), text, "the instructions were made")?;
+            return certification.check();
+        }
         if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
             let json = with_fields(
                 with_detail(status_json(&status), summary.last_detail),
                 [("already", (summary.already_executed == 1).into())],
             );
-            let text = certification.text(outcome_text(&status, summary.last_detail, &last.body().operations));
+            let json = instructions::add_to(json, operations, Some(status.outcome), None);
+            let mut text = certification.text(outcome_text(&status, summary.last_detail, operations));
+            if status.outcome == Outcome::Applied {
+                text += &instructions::lines(operations, Some(status.outcome));
+            }
             output.done(&certification.add_to(json), text, status_sentence(&status))?;
-            require_applied(&status, summary.last_detail, &last.body().operations)?;
+            require_applied(&status, summary.last_detail, operations)?;
             return certification.check();
         }
         output.done(
@@ -92,6 +110,13 @@ impl Submit {
         summary.check()?;
         certification.check()
     }
+}
+
+/// The instruction whose id was already used, if the last transaction only repeated what the ledger holds.
+fn repeated_instruction<'o>(summary: &BulkSummary, operations: &'o [Operation]) -> Option<&'o Operation> {
+    let is_repeat = summary.last_is_repeat && summary.last_detail == Some(Detail::IdUsed);
+    let index = describe::failed_operation(summary.last.filter(|_| is_repeat)?.outcome)?;
+    operations.get(usize::try_from(index).ok()?)
 }
 
 fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> BulkItem {
