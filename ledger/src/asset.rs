@@ -23,10 +23,11 @@ pub use self::amount::{Amount, AmountError, Decimals};
 pub use self::guarded::{FoundInstruction, guards, instructions_in};
 pub use self::posting::{Posting, PostingKind};
 use crate::codec::{self, DecodeError};
+use crate::display::quote_word;
 use crate::limits::MAX_ASSET_RECORD_BYTES;
 use crate::membership::Membership;
 use crate::operation::{Namespace, Operation};
-use crate::policy::{Name, Owner, OwnerError};
+use crate::policy::{Name, ORGANISATION_PREFIX, Owner, OwnerError};
 
 /// The name of an account. Each owner has its own labels, so a stranger cannot open someone's account first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -60,6 +61,21 @@ impl Account {
             Some(label) => format!("{owner}/{}", label.as_str()),
             None => owner,
         }
+    }
+
+    /// Like `Display`, for use within a sentence; see [`quote_word`].
+    #[must_use]
+    pub fn quoted(&self) -> String {
+        let prefix = match self.owner {
+            Owner::Member(_) => "",
+            Owner::Organisation(_) => ORGANISATION_PREFIX,
+        };
+        let label = self.label.iter().map(|label| format!("/{}", label.as_str()));
+        quote_word(&format!(
+            "{prefix}{}{}",
+            self.owner.name().as_str(),
+            label.collect::<String>()
+        ))
     }
 }
 

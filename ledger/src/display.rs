@@ -20,6 +20,22 @@ pub fn escape_multiline(bytes: &[u8]) -> String {
     })
 }
 
+/// Formats a name for use within a sentence. Unless it is one word of plain ASCII, it is put in double quotes, so that it
+/// cannot imitate the rest of the sentence.
+#[must_use]
+pub fn quote_word(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
+    if name.bytes().all(is_plain) {
+        return name.to_owned();
+    }
+    let escape = |character: char| match character {
+        '"' | '\\' => format!("\\{character}"),
+        _ if is_escaped(character) => character.escape_unicode().to_string(),
+        _ => character.to_string(),
+    };
+    format!("\"{}\"", name.chars().map(escape).collect::<String>())
+}
+
 fn is_escaped(character: char) -> bool {
     let is_bidi_control =
         matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');

@@ -12,9 +12,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::detail::Detail;
 pub(crate) use self::detail::ensure;
+pub(crate) use self::owner::ORGANISATION_PREFIX;
 pub use self::owner::{Owner, OwnerError};
 use crate::codec::DecodeError;
-use crate::display::escape_inline;
+use crate::display::{escape_inline, quote_word};
 use crate::limits::{MAX_NAME_BYTES, MAX_POLICY_NAMESPACE_BYTES};
 use crate::operation::Namespace;
 
@@ -99,6 +100,12 @@ impl Name {
             return Err(DecodeError::OutOfBounds("a name, label or id has 1 to 64 bytes"));
         }
         Ok(Self(name))
+    }
+
+    /// The name for use within a sentence; see [`quote_word`].
+    #[must_use]
+    pub fn quoted(&self) -> String {
+        quote_word(&self.0)
     }
 
     /// The name as it was given. It may contain control characters, which `Display` escapes.

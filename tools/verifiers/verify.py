@@ -2082,13 +2082,18 @@ def operation_text(name, operation):
 
 
 def name_text(name: str) -> str:
-    return str(shown(name.encode()))
+    """Quotes a name unless it is one plain word, so that it cannot imitate the rest of a sentence."""
+    if re.fullmatch(r"[A-Za-z0-9_.:/-]*", name):
+        return name
+    unsafe = r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]"
+    escaped = re.sub(r'["\\]', r"\\\g<0>", name)
+    return '"' + re.sub(unsafe, lambda found: f"\\u{{{ord(found[0]):x}}}", escaped) + '"'
 
 
 def account_text(account: Any) -> str:
     (kind, owner), label = account
     prefix = "organisation:" if kind == "organisation" else ""
-    return prefix + name_text(owner) + ("" if label is None else "/" + name_text(label))
+    return name_text(prefix + owner + ("" if label is None else "/" + label))
 
 
 def amount_text(units: int, decimals: int) -> str:

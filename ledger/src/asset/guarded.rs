@@ -116,7 +116,8 @@ impl<'a> GuardIndex<'a> {
 
 impl FoundInstruction {
     fn payment_text(&self, Payment { from, to, amount }: &Payment) -> String {
-        let (asset, units) = (&self.instruction.asset, amount.units());
+        let (asset, units) = (self.instruction.asset.quoted(), amount.units());
+        let (from, to) = (from.quoted(), to.quoted());
         match &self.definition {
             Some(definition) => format!("{} {asset} from {from} to {to}", definition.decimals.format(units)),
             None => format!("{units} of the smallest unit of {asset} from {from} to {to}"),
@@ -126,7 +127,7 @@ impl FoundInstruction {
 
 impl fmt::Display for FoundInstruction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let asset = &self.instruction.asset;
+        let asset = self.instruction.asset.quoted();
         let issuer = self.definition.as_ref().map(|definition| &definition.issuer);
         match &self.instruction.action {
             AssetAction::Define(AssetDefinition { decimals, cap, .. }) => {
@@ -135,25 +136,27 @@ impl fmt::Display for FoundInstruction {
                     write!(f, " and a cap of {}", decimals.format(cap.units()))?;
                 }
             }
-            AssetAction::Open(account) => write!(f, "opening of the account {account} in {asset}")?,
+            AssetAction::Open(account) => write!(f, "opening of the account {} in {asset}", account.quoted())?,
             AssetAction::Transfer(payment) if Some(&payment.from) == issuer => {
                 write!(f, "issue of {}", self.payment_text(payment))?;
             }
             AssetAction::Transfer(payment) => write!(f, "payment of {}", self.payment_text(payment))?,
             AssetAction::Hold { payment, .. } => write!(f, "hold of {}, not yet paid", self.payment_text(payment))?,
             AssetAction::Post { hold, payment } => {
+                let hold = hold.quoted();
                 write!(f, "payment of {} out of the hold {hold}", self.payment_text(payment))?;
             }
             AssetAction::Void { hold, from, to } => {
+                let (hold, from, to) = (hold.quoted(), from.quoted(), to.quoted());
                 write!(
                     f,
                     "release of the hold {hold} in {asset} from {from} to {to}, without payment"
                 )?;
             }
         }
-        write!(f, " (id {}, namespace {}", self.id.id, self.namespace)?;
+        write!(f, " (id {}, namespace {}", self.id.id.quoted(), self.namespace)?;
         match issuer {
-            Some(issuer) => write!(f, ", issuer {issuer})"),
+            Some(issuer) => write!(f, ", issuer {})", issuer.quoted()),
             None => f.write_str("; the transaction does not show that this namespace enforces assets)"),
         }
     }

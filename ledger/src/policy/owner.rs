@@ -11,7 +11,7 @@ use crate::membership::{Member, Membership};
 use crate::operation::{Condition, Namespace, Operation};
 
 const MEMBER_PREFIX: &str = "member:";
-const ORGANISATION_PREFIX: &str = "organisation:";
+pub(crate) const ORGANISATION_PREFIX: &str = "organisation:";
 
 /// The owner of a key or an account. It is a name and not a public key, so rotating a key keeps what one owns. A member
 /// whose name is longer than 64 bytes, which the tools do not create, cannot be an owner.

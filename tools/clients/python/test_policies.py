@@ -64,6 +64,11 @@ class Amounts(unittest.TestCase):
 
 
 class Encodings(unittest.TestCase):
+    def test_the_words_for_instructions_are_those_of_the_vectors(self):
+        for reading in VECTORS["readings"]:
+            operations = [verify.decode(verify.Operation, bytes.fromhex(data)) for data in reading["operations"]]
+            self.assertEqual([found["text"] for found in assets.instructions_in(operations)], reading["words"])
+
     def test_instructions_are_built_as_in_the_vectors(self) -> None:
         key, [definition], [id] = quipu.generate_key(), vectors("Definition"), vectors("InstructionId")
         stored = {"definition": definition.hex(), "value": vectors("Instruction")[3].hex()}
@@ -244,8 +249,8 @@ class Live(unittest.TestCase):
         self.assertEqual(bob.balance(f"development/{labels[3]}")["available"], f"{NINES}.99")
         self.assertTrue(alice.issue(f"{NINES}.99", payee=f"development/{labels[3]}", id="..")["repeated"])
         words = str(assets.verify_payments(bob.client.receipt(paid["id"]), GENESIS))
-        self.assertIn(f"issue of {NINES}.99 py/€ ? from organisation:development to", words)
-        self.assertIn("development/x\\u{a}proven: \\u{202e} (id ..", words)
+        self.assertIn(f'issue of {NINES}.99 "py/€ ?" from organisation:development to', words)
+        self.assertIn('development/x\\u{a}proven: \\u{202e}" (id ..', words)
 
     def test_a_receipt_shows_a_payment_only_if_it_paid(self) -> None:
         mint, alice, bob = self.bank("py-receipt")

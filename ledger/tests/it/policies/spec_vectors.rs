@@ -288,6 +288,22 @@ fn readings() -> Vec<Value> {
     ];
     let [_, other_asset] = guards("cash", "USD");
     let [other_policy, other_namespace] = guards("coins", "EUR");
+    let imitation = "EUR\" from alice to bob (id 17, \\ \u{202e}\n\u{20ac})";
+    let labelled = Account {
+        label: Some(name(imitation)),
+        ..account("carol")
+    };
+    let (hold, from, to) = (name(imitation), labelled.clone(), labelled.clone());
+    let post = AssetAction::Post {
+        hold: hold.clone(),
+        payment: Payment {
+            from: labelled.clone(),
+            ..payment("carol", "bob", 1)
+        },
+    };
+    let imitations = [post, AssetAction::Void { hold, from, to }, AssetAction::Open(labelled)];
+    let imitations = imitations.map(|action| instruct(member("carol"), imitation, imitation, action));
+    let imitations = imitations.into_iter().chain(guards("cash", imitation)).collect();
     let reading = |why: &str, operations: Vec<Operation>| {
         let words = Vec::from_iter(asset::instructions_in(&operations).iter().map(ToString::to_string));
         json!({ "operations": Vec::from_iter(operations.iter().map(encoded)), "why": why, "words": words })
@@ -298,6 +314,7 @@ fn readings() -> Vec<Value> {
             vec![pay.clone(), policy.clone(), defined.clone()],
         ),
         reading("every action", every_action),
+        reading("names that imitate the sentence", imitations),
         reading("no guard", vec![pay.clone()]),
         reading(
             "the definition guard is for another asset",

@@ -108,7 +108,7 @@ fn a_payment_is_explained_only_with_both_guards() {
 }
 
 #[test]
-fn control_characters_in_any_name_are_escaped() {
+fn any_name_that_could_imitate_other_words_is_quoted_and_escaped() {
     let text = "a\n\u{1b}[2J\u{202e}";
     let payer = Account {
         label: Some(name(text)),
@@ -133,8 +133,8 @@ fn control_characters_in_any_name_are_escaped() {
     );
     let guards = asset::guards(&namespace("cash"), &name(text), &definition).unwrap();
     assert_eq!(
-        words(&[&[post], &guards[..]].concat()).replace(r"a\n\u{1b}[2J\u{202e}", "X"),
-        "payment of 0.01 X from X/X to X out of the hold X (id X, namespace cash, issuer X/X)"
+        words(&[&[post], &guards[..]].concat()).replace(r"a\u{a}\u{1b}[2J\u{202e}", "X"),
+        r#"payment of 0.01 "X" from "X/X" to "X" out of the hold "X" (id "X", namespace cash, issuer "X/X")"#
     );
 }
 

@@ -129,29 +129,37 @@ function describe(put: InstructionPut, definition: records.Definition | null): I
     cap: kind === "define" && content.cap ? formatAmount(content.cap, content.decimals) : null,
   };
   const unguarded = "; the transaction does not show that this namespace enforces assets";
-  const basis = fields.issuer ? `, issuer ${fields.issuer}` : unguarded;
-  const text = `${words(put.action, fields)} (id ${fields.id}, namespace ${put.namespace}${basis})`;
-  return { ...fields, text: text.replace(UNSAFE, (found) => `\\u{${found.charCodeAt(0).toString(16)}}`) };
+  const basis = fields.issuer ? `, issuer ${quoted(fields.issuer)}` : unguarded;
+  const text = `${words(put.action, fields)} (id ${quoted(fields.id)}, namespace ${put.namespace}${basis})`;
+  return { ...fields, text };
+}
+
+/** Quotes a name unless it is one plain word, so that it cannot imitate the rest of a sentence. */
+function quoted(name: string): string {
+  if (/^[\w.:/-]*$/.test(name)) return name;
+  return `"${name.replace(/["\\]/g, "\\$&").replace(UNSAFE, (found) => `\\u{${found.charCodeAt(0).toString(16)}}`)}"`;
 }
 
 function words([kind, content]: records.Action, fields: Omit<Instruction, "text">): string {
   const amount = fields.amount ?? `${fields.units} of the smallest unit of`;
-  const route = `${fields.asset} from ${fields.from} to ${fields.to}`;
+  const names = [fields.asset, fields.account, fields.from, fields.to, fields.hold];
+  const [asset, account, from, to, hold] = names.map((name) => quoted(name ?? ""));
+  const route = `${asset} from ${from} to ${to}`;
   switch (kind) {
     case "define": {
       const cap = fields.cap ? ` and a cap of ${fields.cap}` : "";
-      return `definition of ${fields.asset} with ${content.decimals} decimal places${cap}`;
+      return `definition of ${asset} with ${content.decimals} decimal places${cap}`;
     }
     case "open":
-      return `opening of the account ${fields.account} in ${fields.asset}`;
+      return `opening of the account ${account} in ${asset}`;
     case "transfer":
       return `${fields.from === fields.issuer ? "issue" : "payment"} of ${amount} ${route}`;
     case "hold":
       return `hold of ${amount} ${route}, not yet paid`;
     case "post":
-      return `payment of ${amount} ${route} out of the hold ${fields.hold}`;
+      return `payment of ${amount} ${route} out of the hold ${hold}`;
     case "void":
-      return `release of the hold ${fields.hold} in ${route}, without payment`;
+      return `release of the hold ${hold} in ${route}, without payment`;
   }
 }
 

@@ -9,6 +9,7 @@ import { setTimeout } from "node:timers/promises";
 import * as quipu from "quipu-client";
 
 import { decode } from "../dist/encoding.js";
+import { Operation } from "../dist/ledger.js";
 import { Directory } from "../dist/owners.js";
 import * as records from "../dist/records.js";
 
@@ -48,6 +49,16 @@ async function bank(name) {
   await mint.issue(100n, { payee: "alice", id: name });
   return { alice, bob };
 }
+
+test("the words for instructions are those of the vectors", () => {
+  for (const { operations, words } of VECTORS.readings) {
+    const found = instructionsIn(operations.map((bytes) => decode(Operation, fromHex(bytes))));
+    assert.deepEqual(
+      found.map(({ text }) => text),
+      words,
+    );
+  }
+});
 
 test("only exact and unambiguous amounts are read", () => {
   assert.deepEqual(

@@ -5,7 +5,6 @@ An instruction has its amount in the smallest unit, and the same bytes could be 
 """
 
 import os
-import re
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
@@ -19,8 +18,6 @@ Operations: TypeAlias = Operation | Iterable[Operation]
 
 SYSTEM_NAMESPACE = "quipu.system"
 ASSETS_POLICY: bytes = verify.encode(verify.Policy, "assets")
-# Control characters, line separators and bidirectional controls would let a name imitate the text around it.
-_UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
 
 def asset_key(asset: str) -> bytes:
@@ -125,30 +122,32 @@ def _describe(put: InstructionPut, definition: Any) -> Instruction:
         "cap": None if cap is None else format_amount(cap, put.content.decimals),
         "text": "",
     }
-    described["text"] = _UNSAFE.sub(lambda found: f"\\u{{{ord(found[0]):x}}}", _words(put, described))
+    described["text"] = _words(put, described)
     return described
 
 
 def _words(put: InstructionPut, fields: Instruction) -> str:
     amount = fields["amount"] or f"{fields['units']} of the smallest unit of"
-    route = f"{put.asset} from {fields['from']} to {fields['to']}"
+    names = put.asset, fields["account"], fields["from"], fields["to"], fields["hold"], fields["id"], fields["issuer"]
+    asset, account, payer, payee, hold, own_id, issuer = (verify.name_text(name or "") for name in names)
+    route = f"{asset} from {payer} to {payee}"
     match put.kind:
         case "define":
             cap = f" and a cap of {fields['cap']}" if fields["cap"] else ""
-            action = f"definition of {put.asset} with {put.content.decimals} decimal places{cap}"
+            action = f"definition of {asset} with {put.content.decimals} decimal places{cap}"
         case "open":
-            action = f"opening of the account {fields['account']} in {put.asset}"
+            action = f"opening of the account {account} in {asset}"
         case "transfer":
-            action = f"{'issue' if fields['from'] == fields['issuer'] else 'payment'} of {amount} {route}"
+            action = f"{'issue' if payer == issuer else 'payment'} of {amount} {route}"
         case "hold":
             action = f"hold of {amount} {route}, not yet paid"
         case "post":
-            action = f"payment of {amount} {route} out of the hold {fields['hold']}"
+            action = f"payment of {amount} {route} out of the hold {hold}"
         case _:
-            action = f"release of the hold {fields['hold']} in {route}, without payment"
+            action = f"release of the hold {hold} in {route}, without payment"
     unguarded = "; the transaction does not show that this namespace enforces assets"
-    basis = f", issuer {fields['issuer']}" if fields["issuer"] else unguarded
-    return f"{action} (id {fields['id']}, namespace {put.namespace}{basis})"
+    basis = f", issuer {issuer}" if issuer else unguarded
+    return f"{action} (id {own_id}, namespace {put.namespace}{basis})"
 
 
 class ProvenPayments(NamedTuple):

@@ -165,17 +165,16 @@ impl ProvenBalance {
 
     /// The line that says in words what is proven.
     pub(crate) fn text(&self) -> String {
-        let Self {
-            namespace,
-            asset,
-            account,
-            ..
-        } = self;
+        let (namespace, asset, account) = (&self.namespace, self.asset.quoted(), self.account.quoted());
         let had = match self.amounts() {
             Some([available, held]) => format!("{available} {asset} available and {held} {asset} held"),
             None => format!("no {asset} account"),
         };
-        let (height, issuer, certified) = (self.state.height, &self.definition.issuer, &self.state.certified);
+        let (height, issuer, certified) = (
+            self.state.height,
+            self.definition.issuer.quoted(),
+            &self.state.certified,
+        );
         format!(
             "proven        after block {height}, {account} had {had} (namespace {namespace}, issuer {issuer}). {certified}"
         )
