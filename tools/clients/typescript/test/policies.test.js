@@ -292,7 +292,7 @@ test("an organisation keeps many accounts, with any names and 38 digits", live, 
   assert.equal((await alice.issue(`${NINES}.99`, order)).repeated, true);
   const { text } = quipu.verifyPayments(await bob.client.receipt(paid.id), await bob.client.genesis());
   assert.ok(text.startsWith(`proven: issue of ${NINES}.99 .. from organisation:development to`), text);
-  assert.ok(text.includes("development/x\\u{a}proven: \\u{202e} (id ."), text);
+  assert.ok(text.includes('development/x\\u{a}proven: \\u{202e}" (id .'), text);
 });
 
 test("a receipt shows a payment only if it paid", live, async () => {
