@@ -17,6 +17,7 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     let line = line.context("README.md has no line that starts with `cargo install`")?;
     let build = setup::target_directory(root)?.join("install");
     std::fs::create_dir_all(&build)?;
+    forget_own_crates(&build.join("quipu-build/release/.fingerprint"))?;
     let prefix = tempfile::tempdir()?;
     println!("$ {line}");
     let mut shell = Command::new("sh");
@@ -35,6 +36,17 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     let twice = compiled_twice(&lines);
     ensure!(twice.is_empty(), "both programs compiled: {}", twice.join(", "));
     manual_test::check(root, "docs/tutorial.md", &prefix.path().join("bin"))
+}
+
+/// Makes cargo compile our crates again. It would take those of an earlier commit from the same URL for up to date.
+fn forget_own_crates(fingerprints: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(fingerprints).into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("quipu-") {
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// The packages that cargo compiled for the first program, and again for the second.
