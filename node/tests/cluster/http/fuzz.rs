@@ -95,6 +95,8 @@ fn every_answer_is_one_that_the_description_has() {
             "--generation-database",
             "none",
         ]);
+        // The generator discards values that cannot be a path segment, and with three segments that is most examples.
+        words.extend(["--suppress-health-check", "filter_too_much"]);
         words.extend(["--no-color", "--continue-on-failure"]);
         let found = python(&[&words, phases].concat());
         let text = String::from_utf8_lossy(&found.stdout);
