@@ -11,7 +11,7 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::state::Maps;
+use crate::generated::maps::Maps;
 use crate::{fixture, model};
 
 proptest! {

@@ -18,11 +18,11 @@ mod aged;
 #[cfg(feature = "store")]
 mod chain;
 mod fixture;
+mod generated;
 #[cfg(feature = "store")]
 mod lies;
 mod model;
 mod python;
-mod state;
 
 // Tests.
 mod backup;

@@ -6,8 +6,8 @@ use quipu_ledger::execute::{Parallelism, execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
 use crate::fixture::{delete, put, require};
+use crate::generated::maps::Maps;
 use crate::model;
-use crate::state::Maps;
 
 /// Threads that are made for each job.
 pub struct Threads(pub usize);

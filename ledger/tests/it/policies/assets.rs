@@ -18,7 +18,7 @@ use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 
 use super::chain::{ALICE, BOB, CAROL, Chain, account, member, name, namespace, payment, put_bytes, refused};
 use crate::fixture::{delete, put};
-use crate::state::Maps;
+use crate::generated::maps::Maps;
 
 fn instruct(owner: &str, id: &str, action: AssetAction) -> Operation {
     let id = InstructionId {

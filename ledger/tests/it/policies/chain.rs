@@ -2,31 +2,23 @@
 
 use std::convert::Infallible;
 
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Term, TimeMs};
 use quipu_crypto::lthash::LtHash;
-use quipu_crypto::signature::Signature;
-use quipu_ledger::asset::{Account, Amount, Payment};
 use quipu_ledger::block::{Block, HEADER_VERSION};
-use quipu_ledger::execute::{Effects, ExecuteError, GovernedView, Sequential, execute_governed};
+use quipu_ledger::execute::{Effects, ExecuteError, Sequential, execute_governed};
 use quipu_ledger::governance::{Approved, Governance, GovernanceAction, GovernanceRequest, Level, Upgrade};
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
-use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::{Detail, Name, Owner, Policy};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::fixture;
+use crate::generated::maps::Maps;
+pub use crate::generated::names::*;
 use crate::parallel::Threads;
-use crate::state::Maps;
-
-/// The senders. Alice belongs to `org-0`, Bob and Carol to `org-1`, and the stranger is not a member.
-pub const ALICE: u8 = 0;
-pub const BOB: u8 = 1;
-pub const CAROL: u8 = 2;
-pub const STRANGER: u8 = 9;
 
 /// The outcome of a transaction, with the detail of a failure.
 pub type Verdict = Result<(), (Reason, Option<Detail>)>;
@@ -43,60 +35,6 @@ pub fn refused_at(operation: u32, detail: Detail) -> Verdict {
         _ => Reason::RequirementFailed { operation },
     };
     Err((reason, Some(detail)))
-}
-
-pub fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
-}
-
-pub fn member(text: &str) -> Owner {
-    Owner::Member(name(text))
-}
-
-/// A member's account without a label.
-pub fn account(owner: &str) -> Account {
-    Account {
-        owner: member(owner),
-        label: None,
-    }
-}
-
-pub fn payment(from: &str, to: &str, units: u128) -> Payment {
-    Payment {
-        from: account(from),
-        to: account(to),
-        amount: Amount::new(units).unwrap(),
-    }
-}
-
-pub fn namespace(text: &str) -> Namespace {
-    Namespace::new(text).unwrap()
-}
-
-pub fn put_bytes(space: &str, key: &[u8], value: &[u8]) -> Operation {
-    Operation::Put {
-        namespace: namespace(space),
-        key: key.to_vec(),
-        value: value.to_vec(),
-    }
-}
-
-/// The approvals of the first `count` organisations. The membership needs two.
-pub fn approvals(hash: &Hash, count: u8) -> Vec<(String, Signature)> {
-    let approve = |number| (format!("org-{number}"), fixture::administrator_key(number).sign(hash));
-    (0..count).map(approve).collect()
-}
-
-impl GovernedView for Maps {
-    fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
-        Ok(Vec::from_iter(
-            keys.iter().map(|key| Some(self.state.get(key)?.value.clone())),
-        ))
-    }
-
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
-        Ok(self.state.keys().all(|key| key.namespace() != namespace.as_str()))
-    }
 }
 
 pub struct Chain {

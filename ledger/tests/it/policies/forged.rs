@@ -14,10 +14,10 @@ use quipu_ledger::{codec, transfer};
 
 use super::chain::{ALICE, BOB, CAROL, member, put_bytes};
 use super::spec::{define_assets, has_python, transfer, verify as verify_with_python};
-use super::spec_chain::ExportedChain;
 use super::store_chain::{copy_of, create};
 use crate::fixture::raw::Raw;
 use crate::fixture::{delete, put};
+use crate::generated::chain::ExportedChain;
 
 /// The position of the first forged transaction in its block.
 const POSITION: usize = 3;

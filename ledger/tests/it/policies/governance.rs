@@ -14,8 +14,8 @@ use quipu_ledger::result::Reason;
 
 use super::chain::{ALICE, BOB, CAROL, Chain, STRANGER, Verdict, approvals, namespace, put_bytes, refused};
 use crate::fixture::{self, delete, put, require};
+use crate::generated::maps::Maps;
 use crate::model;
-use crate::state::Maps;
 
 const NOT_PERMITTED: Verdict = Err((Reason::NotPermitted { operation: 0 }, None));
 

@@ -8,8 +8,6 @@ mod governance;
 mod keys;
 mod model;
 mod spec;
-mod spec_chain;
-mod spec_random;
 mod spec_vectors;
 mod store;
 mod store_chain;

@@ -17,9 +17,9 @@ use quipu_ledger::result::{Outcome, Reason};
 use serde_json::json;
 
 use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member, payment};
-use super::spec_chain::{ExportedChain, approve_request, grant, instruct};
-use super::spec_random::Traffic;
 use crate::fixture;
+use crate::generated::chain::{ExportedChain, approve_request, grant, instruct};
+use crate::generated::traffic::Traffic;
 
 /// A Python script, by its path from this crate. `-P` keeps the slow BLAKE3 of `tests/independent` off the module path.
 fn python(script: &str) -> Command {

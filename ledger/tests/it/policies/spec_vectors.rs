@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::chain::{ALICE, BOB, account, member, name, namespace, payment, put_bytes};
-use super::spec_chain::{ExportedChain, approve_request, encoded, instruct};
+use crate::generated::chain::{ExportedChain, approve_request, encoded, instruct};
 use crate::{fixture, python};
 
 const MAX_AMOUNT: &str = "99999999999999999999999999999999999999";

@@ -7,8 +7,8 @@ use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Name, Owner, OwnerError};
 
 use super::chain::{account, member, name, namespace, payment};
-use super::spec_chain::instruct;
 use crate::fixture;
+use crate::generated::chain::instruct;
 
 /// Has the member `alice`, and three organisations: `org-0` has no namesake, `org-1` has a member of its own name, and
 /// a member of `org-1` is named `org-2`.

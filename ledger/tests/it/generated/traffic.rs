@@ -11,8 +11,8 @@ use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::chain::{ALICE, BOB, CAROL, STRANGER, member, name, namespace, put_bytes};
-use super::spec_chain::{ExportedChain, approve_request, approve_upgrade, instruct};
+use super::chain::{ExportedChain, approve_request, approve_upgrade, instruct};
+use super::names::{ALICE, BOB, CAROL, STRANGER, member, name, namespace, put_bytes};
 use crate::fixture;
 
 const NAMESPACES: [&str; 11] = [

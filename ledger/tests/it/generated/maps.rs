@@ -1,14 +1,14 @@
 //! In-memory state for execution without a store. It changes only through effects, each of which must match the current
 //! state.
-#![allow(dead_code, missing_docs, unreachable_pub)] // each test target uses its own part
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use quipu_crypto::hash::Hash;
 use quipu_ledger::block::Block;
-use quipu_ledger::execute::{Effects, ReplayKey, StateView, replay_boundary};
+use quipu_ledger::execute::{Effects, GovernedView, ReplayKey, StateView, replay_boundary};
 use quipu_ledger::journal::{self, InMemoryEntries, Journal};
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
 
 /// A state in maps, changed by effects alone.
@@ -63,5 +63,17 @@ impl Maps {
         let first = effects.first.iter().map(|position| usize::try_from(*position).unwrap());
         self.recent
             .extend(first.map(|position| ReplayKey::of(&block.transactions()[position])));
+    }
+}
+
+impl GovernedView for Maps {
+    fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
+        Ok(Vec::from_iter(
+            keys.iter().map(|key| Some(self.state.get(key)?.value.clone())),
+        ))
+    }
+
+    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
+        Ok(self.state.keys().all(|key| key.namespace() != namespace.as_str()))
     }
 }

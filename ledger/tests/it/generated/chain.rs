@@ -8,6 +8,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, Term, TimeMs};
 use quipu_ledger::asset::{AssetAction, Instruction, InstructionId};
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
+use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec;
 use quipu_ledger::execute::{Effects, ExecutionProgress, Sequential, execute_governed};
 use quipu_ledger::export::ExportWriter;
@@ -15,14 +16,15 @@ use quipu_ledger::governance::{Approved, Governance, GovernanceAction, Governanc
 use quipu_ledger::membership::{ChangeRequest, Grant, Membership, NamespaceRights, SignedRequest};
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Owner, Policy};
+use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
 
-use super::chain::{ALICE, CAROL, approvals, name, namespace};
+use super::maps::Maps;
+use super::names::{ALICE, CAROL, approvals, name, namespace};
 use crate::fixture;
-use crate::state::Maps;
 
 const NETWORK_NAME: &str = "levels";
 
@@ -35,6 +37,10 @@ pub struct ExportedChain {
     pub commits: bool,
     /// Whether new blocks are executed as if there were no policies, as dishonest voters might.
     pub ignores_policies: bool,
+    /// Whether each new block of transactions carries the certificate of the block this many heights below it.
+    pub certificate_lag: Option<usize>,
+    /// A false outcome to record for this position of the next block. The headers commit to it.
+    pub false_outcome: Option<(usize, Outcome)>,
     pub blocks: Vec<Block>,
     /// The execution commitment and the outcomes after each block, from block 1 on.
     pub results: Vec<(ExecutionCommitment, Vec<Outcome>)>,
@@ -68,6 +74,8 @@ impl ExportedChain {
             details: BTreeMap::new(),
             commits: true,
             ignores_policies: false,
+            certificate_lag: None,
+            false_outcome: None,
             tip: ChainTip::genesis(&genesis).unwrap(),
             blocks: vec![genesis],
             results: Vec::new(),
@@ -174,7 +182,32 @@ impl ExportedChain {
     }
 
     pub fn append(&mut self, transactions: Vec<SignedTransaction>) -> Vec<Outcome> {
-        self.execute(self.next_block(fixture::transactions_of(transactions)))
+        let mut body = fixture::transactions_of(transactions);
+        let certified = self.certificate_lag.and_then(|lag| self.blocks.len().checked_sub(lag));
+        body.certificate = certified.map(|height| self.certificate(height));
+        self.execute(self.next_block(body))
+    }
+
+    /// The voter's certificate of a block.
+    pub fn certificate(&self, height: usize) -> Certificate {
+        let header = self.blocks[height].header();
+        fixture::certificate(header, header.term, &[(0, false, fixture::node_key(0))])
+    }
+
+    /// Appends an empty block that commits to all results, as the leader of a quiet network does, and certifies it.
+    pub fn finish(&mut self) -> Certificate {
+        self.commits = true;
+        self.append(Vec::new());
+        self.certificate(self.height())
+    }
+
+    /// Every block with its outcomes.
+    pub fn recorded(&self) -> Vec<RecordedBlock> {
+        let outcomes = [Vec::new()]
+            .into_iter()
+            .chain(self.results.iter().map(|(_, outcomes)| outcomes.clone()));
+        let pair = |(block, outcomes): (&Block, _)| RecordedBlock::new(block.clone(), outcomes).unwrap();
+        self.blocks.iter().zip(outcomes).map(pair).collect()
     }
 
     /// Appends a last block without executing it.
@@ -199,10 +232,14 @@ impl ExportedChain {
             self.governance = Governance::genesis(membership);
         }
         let governed = execute_governed(&Sequential, &self.maps, &block, membership, &self.governance).unwrap();
-        let effects = Effects {
+        let mut effects = Effects {
             changes: governed.all_changes(),
             ..governed.effects.clone()
         };
+        if let Some((position, outcome)) = self.false_outcome.take() {
+            effects.results[position].outcome = outcome;
+            effects.leaves[position] = effects.results[position].leaf();
+        }
         self.maps.take(&block, &effects);
         let has_journal = membership.parameters.state_proofs;
         let state_root = if has_journal { self.maps.root() } else { Hash::ZERO };
