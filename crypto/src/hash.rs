@@ -89,6 +89,10 @@ pub enum Context {
     UpgradeRequest,
     /// The message that an administrator signs to request a change in the system namespace.
     GovernanceRequest,
+    /// The checksum of a part of an archive: its manifest, or a frame or the index of a segment.
+    ArchiveChecksum,
+    /// The digest of the context after a block, by which neighbouring segments of an archive are compared.
+    ChainContext,
 }
 
 impl Context {
@@ -170,6 +174,8 @@ impl Context {
             Self::BatchCoefficients => "quipu v1 batch coefficients",
             Self::UpgradeRequest => "quipu v1 upgrade request",
             Self::GovernanceRequest => "quipu v1 governance request",
+            Self::ArchiveChecksum => "quipu v1 archive checksum",
+            Self::ChainContext => "quipu v1 chain context",
         }
     }
 }

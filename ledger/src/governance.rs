@@ -108,6 +108,22 @@ impl Governance {
         }
     }
 
+    /// Rebuilds a governance from what its accessors return.
+    pub(crate) fn restore(level: Level, is_upgradable: bool, policies: &[(Namespace, Policy)]) -> Self {
+        let mut governance = Self {
+            level: Level::INITIAL,
+            is_upgradable,
+            namespaces: BTreeMap::new(),
+        };
+        if level > Level::INITIAL {
+            governance.on_upgrade(level);
+        }
+        for (namespace, policy) in policies {
+            governance.on_policy(namespace, *policy);
+        }
+        governance
+    }
+
     /// The chain's protocol level.
     #[must_use]
     pub const fn level(&self) -> Level {

@@ -65,6 +65,7 @@
 //! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
 //! | [`export`] | The file format for a whole chain |
+//! | [`recorded`] | Blocks with their recorded outcomes, and following a chain of them without executing it |
 //! | [`sync`] | The data that nodes exchange during state sync |
 //! | [`range`], [`display`] | The key range of a scan, and safe display of keys and values |
 //!
@@ -146,6 +147,7 @@ pub mod prover;
 pub mod quorum;
 pub mod range;
 pub mod receipt;
+pub mod recorded;
 pub mod recovery;
 pub mod result;
 pub mod rules;

@@ -339,7 +339,7 @@ impl ChainTip {
         Ok(())
     }
 
-    fn check_parent_link(&self, header: &Header) -> Result<(), BlockValidationError> {
+    pub(crate) fn check_parent_link(&self, header: &Header) -> Result<(), BlockValidationError> {
         if header.version != self.header.version {
             return Err(BlockValidationError::WrongVersion(header.version));
         }

@@ -1,5 +1,7 @@
 //! Arguments that several commands share.
 
+pub(crate) mod archive;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -82,7 +82,7 @@ const LAYERS: &[Layers] = &[
             "sync",
             "evidence proof",
             "journal receipt",
-            "execute export",
+            "execute export recorded",
             "asset",
             "governance",
             "rules",

@@ -1,0 +1,127 @@
+//! Where an archive is stored: the interface to storage, and the names by which users choose it.
+
+mod directory;
+mod s3;
+
+use std::fmt;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub use s3::{S3Credentials, S3Settings};
+
+use crate::error::ArchiveError;
+
+/// The maximum number of files in a listing. That many full segments hold ten billion blocks.
+const MAX_LISTED: usize = 10_000_000;
+
+/// A flat set of named files. A call about a file that does not exist fails with [`io::ErrorKind::NotFound`], and no
+/// other failure has that kind. It is displayed as the name of the place.
+pub trait Backend: fmt::Display + Send + Sync {
+    /// Lists the files whose names start with `prefix`, in any order.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>>;
+
+    /// Reads a range of a file. The result is shorter if the file ends inside the range.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>>;
+
+    /// Reads the last `length` bytes of a file, or all of a shorter one. Also returns the file's size.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    fn read_tail(&self, name: &str, length: u64) -> io::Result<(Vec<u8>, u64)>;
+
+    /// Creates or replaces a file, atomically and durably.
+    ///
+    /// # Errors
+    /// If `contents` or the storage fails. The file is then either unchanged or complete.
+    fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()>;
+
+    /// Deletes a file.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    fn delete(&self, name: &str) -> io::Result<()>;
+}
+
+/// A file in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredObject {
+    /// The name within the archive.
+    pub name: String,
+    /// The size in bytes.
+    pub bytes: u64,
+}
+
+/// The place of an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Location {
+    /// A directory, which may be a mounted network file system.
+    Directory(PathBuf),
+    /// The objects under a prefix in an S3 bucket.
+    S3 {
+        /// The bucket's name.
+        bucket: String,
+        /// The prefix, without a slash at either end. It may be empty.
+        prefix: String,
+    },
+}
+
+impl Location {
+    /// Parses `s3://BUCKET/PREFIX` or the path of a directory.
+    ///
+    /// # Errors
+    /// If the text is empty, is a URL of another kind, or has no valid bucket name.
+    pub fn parse(text: &str) -> Result<Self, ArchiveError> {
+        let expected = "the place of an archive is a directory or s3://BUCKET/PREFIX";
+        match text.split_once("://") {
+            Some(("s3", path)) => s3::parse_location(path),
+            Some((scheme, _)) if !scheme.contains('/') => Err(ArchiveError::Settings(format!(
+                "{expected}, not a URL that starts with {}://",
+                scheme.escape_debug()
+            ))),
+            _ if text.is_empty() => Err(ArchiveError::Settings(format!("{expected}, and cannot be empty"))),
+            _ => Ok(Self::Directory(text.into())),
+        }
+    }
+
+    /// Prepares access to the place, without contacting it. `s3` is called only for a place in S3.
+    ///
+    /// # Errors
+    /// If the settings are not usable.
+    pub fn connect(
+        &self,
+        s3: impl FnOnce() -> Result<S3Settings, ArchiveError>,
+    ) -> Result<Arc<dyn Backend>, ArchiveError> {
+        Ok(match self {
+            Self::Directory(path) => Arc::new(directory::Directory(path.clone())),
+            Self::S3 { bucket, prefix } => Arc::new(s3::S3::connect(bucket, prefix, s3()?)?),
+        })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(f),
+            Self::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
+            Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+/// Adds a file to a listing, unless that has reached its limit.
+fn add_listed(objects: &mut Vec<StoredObject>, name: String, bytes: u64) -> io::Result<()> {
+    if objects.len() >= MAX_LISTED {
+        return Err(io::Error::other(format!("it lists more than {MAX_LISTED} files")));
+    }
+    objects.push(StoredObject { name, bytes });
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! An archive as a source of blocks for the ledger's verifier.
+
+use quipu_crypto::id::Height;
+use quipu_ledger::verify::{AuditFinding, BlockSource, FindingKind, RawBlock, VerifyReport};
+
+use crate::archive::Archive;
+use crate::error::{ArchiveError, at_block};
+use crate::reader::{ArchiveReader, SegmentReader};
+
+/// Feeds an archive to the verifier. The report is complete only after [`Self::finish`].
+pub struct ArchiveSource {
+    reader: ArchiveReader,
+    /// The last block under a valid seal with a certificate.
+    certified: Option<Height>,
+    /// A failure that says nothing about the archive's validity. The verifier knows only findings, so it is kept here.
+    failure: Option<ArchiveError>,
+}
+
+impl ArchiveSource {
+    /// Starts at block 0.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub fn new(archive: &Archive) -> Result<Self, ArchiveError> {
+        Ok(Self {
+            reader: ArchiveReader::new(archive, Height::ZERO)?,
+            certified: None,
+            failure: None,
+        })
+    }
+
+    /// Ends the reading without a report.
+    ///
+    /// # Errors
+    /// If the storage failed or this program is too old. The finding that ended the reading is then meaningless.
+    pub fn close(self) -> Result<(), ArchiveError> {
+        self.failure.map_or(Ok(()), Err)
+    }
+
+    /// Adds to `report` what the seals prove.
+    ///
+    /// # Errors
+    /// Like [`Self::close`].
+    pub fn finish(self, report: &mut VerifyReport) -> Result<(), ArchiveError> {
+        if self.certified == Some(report.height) {
+            (report.certified, report.committed, report.on_trust) = (self.certified, report.height, 0);
+        }
+        self.close()
+    }
+}
+
+impl BlockSource for ArchiveSource {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
+        let recorded = match self.reader.next_block() {
+            Ok(Some(recorded)) => recorded,
+            Ok(None) => return Ok(None),
+            Err(ArchiveError::Damaged(finding)) => return Err(finding),
+            Err(error) => {
+                let finding = at_block(FindingKind::Truncated, height, &error);
+                self.failure = Some(error);
+                return Err(finding);
+            }
+        };
+        let certificate = self.reader.current().and_then(SegmentReader::certificate);
+        self.certified = certificate.map(|_| height).or(self.certified);
+        let block = recorded.block();
+        Ok(Some(RawBlock {
+            header: block.header_bytes().to_vec(),
+            hash: None,
+            signature: block.signature().copied(),
+            body: Some(block.body_bytes().to_vec()),
+            certificate: certificate.filter(|found| found.height == height).cloned(),
+        }))
+    }
+
+    fn count(&self) -> u64 {
+        self.reader.listing().last().map_or(0, |last| last.next().get())
+    }
+
+    fn committed(&self) -> Height {
+        self.reader.listing().last().unwrap_or_default()
+    }
+
+    fn beyond(&mut self, _: Height) -> Vec<AuditFinding> {
+        self.reader.listing().strays.clone()
+    }
+}

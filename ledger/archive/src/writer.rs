@@ -1,0 +1,321 @@
+//! Appending blocks to an archive.
+//!
+//! A segment is stored in this order: upload it, read it back, raise the count in the manifest, and delete the shorter
+//! segment that it replaces. A writer that is killed at any point therefore leaves a valid archive.
+
+mod draft;
+
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use quipu_crypto::id::Height;
+use quipu_ledger::certificate::Certificate;
+use quipu_ledger::recorded::{ChainContext, RecordedBlock};
+use quipu_ledger::verify::FindingKind;
+
+use self::draft::{Draft, DraftBlock};
+use crate::archive::Archive;
+use crate::error::{ArchiveError, at_block};
+use crate::name::SegmentName;
+use crate::reader::SegmentReader;
+use crate::seal::{MAX_SEAL_BLOCKS, Seal};
+use crate::segment::format::{self, FrameEntry};
+
+/// Appends committed blocks to an archive, and stores each segment as soon as it is full and a certificate covers it.
+///
+/// It keeps the frames of unfinished segments in temporary files. After an error, drop the writer and open a new one.
+pub struct ArchiveWriter {
+    archive: Archive,
+    scratch: PathBuf,
+    /// The context after the last block that was pushed or already stored.
+    context: Option<ChainContext>,
+    /// The segments that are not stored in full yet, in chain order.
+    drafts: VecDeque<Draft>,
+    /// The newest block in `drafts` that is known to be final, with its certificate if the network makes any.
+    certified: Option<(Height, Option<Certificate>)>,
+    stored: Option<Height>,
+    totals: WriterTotals,
+}
+
+/// What a writer has uploaded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriterTotals {
+    /// The number of segments, including those that replaced a shorter one.
+    pub segments: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+}
+
+impl ArchiveWriter {
+    /// Continues the archive at its end, or at its first gap. This reads and checks the segment before that point.
+    /// `scratch` is the directory for temporary files, which need the space of about two segments.
+    ///
+    /// # Errors
+    /// If that segment is damaged, or the storage or the scratch directory fails.
+    pub fn open(archive: Archive, scratch: &Path) -> Result<Self, ArchiveError> {
+        let last = archive.list()?.last();
+        let mut writer = Self {
+            archive,
+            scratch: scratch.to_owned(),
+            context: None,
+            drafts: VecDeque::new(),
+            certified: None,
+            stored: None,
+            totals: WriterTotals::default(),
+        };
+        if let Some(last) = last {
+            writer.resume(SegmentReader::new(writer.archive.segment(last)?)?)?;
+        }
+        Ok(writer)
+    }
+
+    /// Takes the context from the last segment. The frames of a short one are copied, because the caller may have pruned
+    /// those blocks.
+    fn resume(&mut self, mut reader: SegmentReader) -> Result<(), ArchiveError> {
+        let name = reader.segment().name();
+        self.stored = Some(name.last);
+        if name == self.archive.segment_length().segment_of(name.last) {
+            self.context = Some(reader.finish()?);
+            return Ok(());
+        }
+        self.context = reader.context().cloned();
+        let mut entries = reader.segment().index.frames.clone().into_iter();
+        while let Some(recorded) = reader.next_block()? {
+            let stored = reader.last_frame().zip(entries.next());
+            let (frame, entry) = stored.expect("the reader has just decoded this frame");
+            self.add(&recorded, frame, entry)?;
+        }
+        Ok(())
+    }
+
+    /// The archive that is being written.
+    #[must_use]
+    pub const fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// The context after the last block that the writer has. A caller that has no further block should still compare
+    /// this block with its own chain.
+    #[must_use]
+    pub const fn context(&self) -> Option<&ChainContext> {
+        self.context.as_ref()
+    }
+
+    /// The height of the block that [`Self::push`] expects.
+    #[must_use]
+    pub fn next_height(&self) -> Height {
+        self.context().map_or(Height::ZERO, |context| context.height().next())
+    }
+
+    /// The block up to which the archive has no gap. The writer has read only the segments since it was opened.
+    #[must_use]
+    pub const fn stored(&self) -> Option<Height> {
+        self.stored
+    }
+
+    /// What the writer has uploaded.
+    #[must_use]
+    pub const fn totals(&self) -> WriterTotals {
+        self.totals
+    }
+
+    /// Adds the next block, which must be committed. A certificate in its body counts as in [`Self::certify`].
+    ///
+    /// # Errors
+    /// [`ArchiveError::Refused`] if the block does not continue the archive's chain, or a segment's outcomes or
+    /// certificate are wrong. Other errors if storing a segment fails.
+    pub fn push(&mut self, recorded: &RecordedBlock) -> Result<(), ArchiveError> {
+        let blocks = recorded.block().header().network;
+        if blocks != self.archive.network() {
+            let archive = self.archive.network();
+            return Err(ArchiveError::OtherNetwork { archive, blocks });
+        }
+        let (frame, entry) = format::encode_frame(recorded).map_err(ArchiveError::Scratch)?;
+        self.add(recorded, &frame, entry)?;
+        if self
+            .context()
+            .is_some_and(|after| !after.tip().membership().parameters.certificates)
+        {
+            self.certified = Some((recorded.height(), None));
+        }
+        match &recorded.block().body().certificate {
+            Some(certificate) => self.certify(certificate)?,
+            None => self.store_full_segments()?,
+        }
+        if let Some(first) = self.drafts.front().map(|draft| draft.full.last)
+            && usize::try_from(recorded.height().since(first)).is_ok_and(|count| count >= MAX_SEAL_BLOCKS)
+        {
+            let detail = format!("none of the next {MAX_SEAL_BLOCKS} blocks has a certificate that covers it");
+            return Err(ArchiveError::Refused(at_block(
+                FindingKind::NotCertified,
+                first,
+                detail,
+            )));
+        }
+        Ok(())
+    }
+
+    /// Notes the certificate of a block that was pushed. A certificate of any other block is ignored.
+    ///
+    /// # Errors
+    /// Like [`Self::push`].
+    pub fn certify(&mut self, certificate: &Certificate) -> Result<(), ArchiveError> {
+        let is_newer = self
+            .certified
+            .as_ref()
+            .is_none_or(|(height, _)| *height < certificate.height);
+        let block = self.draft_block(certificate.height);
+        if is_newer && block.is_some_and(|block| block.context.tip().id().hash == certificate.hash) {
+            self.certified = Some((certificate.height, Some(certificate.clone())));
+        }
+        self.store_full_segments()
+    }
+
+    /// Stores the blocks that a certificate covers as a short segment, if the archive lacks any of them.
+    ///
+    /// # Errors
+    /// Like [`Self::push`].
+    pub fn flush(&mut self) -> Result<(), ArchiveError> {
+        match self.covered() {
+            Some(last) if Some(last) > self.stored => self.store(last),
+            _ => Ok(()),
+        }
+    }
+
+    fn add(&mut self, recorded: &RecordedBlock, frame: &[u8], entry: FrameEntry) -> Result<(), ArchiveError> {
+        let height = recorded.height();
+        let context = ChainContext::after(self.context(), recorded);
+        let context = context.map_err(|error| match ArchiveError::of_context(height, error) {
+            ArchiveError::Damaged(finding) => ArchiveError::Refused(finding),
+            other => other,
+        })?;
+        let full = self.archive.segment_length().segment_of(height);
+        if self.drafts.back().is_none_or(|draft| draft.full != full) {
+            let draft = Draft::new(full, self.context.clone(), &self.scratch);
+            self.drafts.push_back(draft.map_err(ArchiveError::Scratch)?);
+        }
+        let block = DraftBlock {
+            context: context.clone(),
+            results: recorded.results(),
+            frame: entry,
+        };
+        let draft = self.drafts.back_mut().expect("a draft was just ensured");
+        draft.push(block, frame).map_err(ArchiveError::Scratch)?;
+        self.context = Some(context);
+        Ok(())
+    }
+
+    fn draft_block(&self, height: Height) -> Option<&DraftBlock> {
+        let draft = self.drafts.iter().rfind(|draft| draft.full.first <= height)?;
+        draft.blocks.get(usize::try_from(height.since(draft.full.first)).ok()?)
+    }
+
+    /// The last block of the first draft that can be sealed.
+    fn covered(&self) -> Option<Height> {
+        let (certified, _) = self.certified.as_ref()?;
+        let executed = self.draft_block(*certified)?.context.tip().header().executed.height;
+        self.drafts.front()?.covered(*certified, executed)
+    }
+
+    fn store_full_segments(&mut self) -> Result<(), ArchiveError> {
+        while let Some(last) = self.drafts.front().map(|draft| draft.full.last)
+            && self.certified.as_ref().is_some_and(|(certified, _)| *certified >= last)
+            && self.covered() == Some(last)
+        {
+            self.store(last)?;
+            self.drafts.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Stores the first draft up to `last`, unless another writer has stored at least as much of it.
+    fn store(&mut self, last: Height) -> Result<(), ArchiveError> {
+        let first = self.archive.segment_length().segment_of(last).first;
+        let name = SegmentName { first, last };
+        let versions = self.archive.versions_of(name)?;
+        let longest = versions.iter().copied().max();
+        // This also keeps a node of another chain from replacing a short segment.
+        if let Some(longest) = longest {
+            self.compare(longest.last.min(last))?;
+        }
+        if longest < Some(name) {
+            self.upload(name)?;
+        }
+        let bytes = self.read_back(last)?;
+        if longest < Some(name) {
+            self.totals.segments = self.totals.segments.saturating_add(1);
+            self.totals.bytes = self.totals.bytes.saturating_add(bytes);
+        }
+        self.raise_count(last)?;
+        for shorter in versions.iter().filter(|version| **version < name) {
+            match self.archive.backend.delete(&shorter.to_string()) {
+                // Readers ignore a shorter segment, so storage that forbids deletion is usable.
+                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+                    return Err(self.archive.unavailable(error));
+                }
+                _ => {}
+            }
+        }
+        self.stored = Some(last);
+        Ok(())
+    }
+
+    fn upload(&self, name: SegmentName) -> Result<(), ArchiveError> {
+        let (draft, (certified, certificate)) = Option::zip(self.drafts.front(), self.certified.clone())
+            .expect("only blocks of the first draft that a certificate covers are stored");
+        let blocks = self.drafts.iter().flat_map(|draft| &draft.blocks);
+        let following = blocks.filter(|block| (name.last.next()..=certified).contains(&block.context.height()));
+        let seal = Seal {
+            following: following.map(DraftBlock::to_following).collect(),
+            certificate,
+        };
+        let index = draft.index(name.last, seal).map_err(ArchiveError::Refused)?;
+        let mut contents = draft.contents(&index).map_err(ArchiveError::Scratch)?;
+        let written = self.archive.backend.write(&name.to_string(), &mut contents);
+        written.map_err(|error| self.archive.unavailable(error))
+    }
+
+    /// Reads the whole segment with the block `last`, and returns its size.
+    fn read_back(&self, last: Height) -> Result<u64, ArchiveError> {
+        let segment = self.archive.segment(last)?;
+        let bytes = segment.bytes();
+        let mut reader = SegmentReader::new(segment)?;
+        while let Some(recorded) = reader.next_block()? {
+            if recorded.height() == last {
+                self.check_same(&recorded)?;
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Checks that the stored block at `height` is the writer's.
+    fn compare(&self, height: Height) -> Result<(), ArchiveError> {
+        self.check_same(&self.archive.segment(height)?.block(height)?)
+    }
+
+    fn check_same(&self, stored: &RecordedBlock) -> Result<(), ArchiveError> {
+        let own = self.draft_block(stored.height());
+        if own.is_some_and(|own| own.context.tip().id() == stored.block().id()) {
+            return Ok(());
+        }
+        let detail = "the archive has a different block at this height";
+        Err(ArchiveError::Refused(at_block(
+            FindingKind::Fork,
+            stored.height(),
+            detail,
+        )))
+    }
+
+    /// Records in the manifest that the archive reaches `last`.
+    fn raise_count(&mut self, last: Height) -> Result<(), ArchiveError> {
+        let (backend, length) = (self.archive.backend.clone(), self.archive.segment_length());
+        self.archive = Archive::open_or_create(backend, self.archive.network(), Some(length))?;
+        if self.archive.manifest.last() < Some(last) {
+            self.archive.manifest.blocks = last.next().get();
+            self.archive.write_manifest()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! The options with which commands reach an archive, and the hints for its errors.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use quipu_archive::{Archive, ArchiveError, Backend, Location, S3Credentials, S3Settings};
+
+use crate::error::{CliError, ExitKind};
+use crate::output::format::read_duration;
+
+/// Set on each option, because `next_help_heading` would also apply to the options declared after this group.
+const S3_HEADING: &str = "Options for an archive in S3";
+
+/// How to reach an archive in S3.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct S3Args {
+    /// The URL of an S3-compatible server (default: AWS_ENDPOINT_URL, or else Amazon S3).
+    #[arg(long, help_heading = S3_HEADING, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// The bucket's region (default: AWS_REGION, or else us-east-1).
+    #[arg(long, help_heading = S3_HEADING, value_name = "REGION")]
+    s3_region: Option<String>,
+    /// How to sign requests.
+    #[arg(long, help_heading = S3_HEADING, value_enum, value_name = "KIND", default_value_t)]
+    s3_credentials: CredentialsArg,
+    /// The time limit of one request (default: 30s).
+    #[arg(long, help_heading = S3_HEADING, value_name = "TIME", value_parser = read_duration)]
+    s3_timeout: Option<Duration>,
+}
+
+/// The command-line form of [`S3Credentials`].
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+enum CredentialsArg {
+    /// With the access key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    #[default]
+    Key,
+    /// With the role of the cloud instance, container or pod. This contacts the cloud's metadata service.
+    Role,
+    /// Not at all, for a public bucket.
+    Anonymous,
+}
+
+impl S3Args {
+    /// Prepares access to `place`, a directory or `s3://BUCKET/PREFIX`.
+    pub(crate) fn connect(&self, place: &str) -> Result<Arc<dyn Backend>, ArchiveError> {
+        Location::parse(place)?.connect(|| self.settings())
+    }
+
+    /// Opens the existing archive in `place`.
+    pub(crate) fn open(&self, place: &str) -> Result<Archive, ArchiveError> {
+        Archive::open(self.connect(place)?)
+    }
+
+    fn settings(&self) -> Result<S3Settings, ArchiveError> {
+        let mut settings = S3Settings::new(match self.s3_credentials {
+            CredentialsArg::Key => S3Credentials::from_env()?,
+            CredentialsArg::Role => S3Credentials::Role,
+            CredentialsArg::Anonymous => S3Credentials::Anonymous,
+        });
+        settings.endpoint = self.s3_endpoint.clone().or(settings.endpoint);
+        settings.region = self.s3_region.clone().unwrap_or(settings.region);
+        settings.timeout = self.s3_timeout.unwrap_or(settings.timeout);
+        Ok(settings)
+    }
+}
+
+impl From<ArchiveError> for CliError {
+    fn from(error: ArchiveError) -> Self {
+        let (code, hint) = match &error {
+            ArchiveError::Settings(_) => return Self::usage(error),
+            ArchiveError::NewerFormat(_) | ArchiveError::UpgradeNeeded(_) => return Self::upgrade_needed(error),
+            ArchiveError::Damaged(_) => {
+                return Self::new(ExitKind::Verification, "archive_damaged", error).hint(
+                    "remove the damaged segment, and run `quipu archive create` with a source that has its blocks",
+                );
+            }
+            ArchiveError::Refused(_) => {
+                return Self::new(ExitKind::Verification, "archive_refused", error)
+                    .hint("check the source with `quipu verify`, and compare it with the archive using --against");
+            }
+            ArchiveError::Unavailable { .. } => (
+                "archive_unavailable",
+                "check the place and your access to it, and run the command again",
+            ),
+            ArchiveError::NoArchive(_) => ("no_archive", "`quipu archive create` writes an archive"),
+            ArchiveError::OtherNetwork { .. } => ("other_network", "use a separate place for each network"),
+            ArchiveError::OtherLength(_) => ("segment_blocks", "leave out --segment-blocks, or use a new place"),
+            ArchiveError::Scratch(_) => ("scratch", "set TMPDIR to a directory with 2 GiB of free space"),
+        };
+        Self::general(code, error).hint(hint)
+    }
+}
