@@ -10,6 +10,7 @@
 
 mod amount;
 mod apply;
+mod change;
 mod guarded;
 mod posting;
 
@@ -20,6 +21,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::amount::{Amount, AmountError, Decimals};
+pub(crate) use self::change::RecordChange;
+pub use self::change::{BalanceChange, RunningBalance};
 pub use self::guarded::{FoundInstruction, guards, instructions_in};
 pub use self::posting::{Posting, PostingKind};
 use crate::codec::{self, DecodeError};

@@ -45,8 +45,8 @@ pub(crate) mod in_evidence {
 
 pub(crate) mod in_execute {
     pub use crate::execute::{
-        ExecutionProgress as Progress, KeyChange as Change, KeyWrite as Written, Parallelism as Crew,
-        ReplayKey as Remembered, Sequential as Alone, execute_with as execute_by,
+        ExecutionProgress as Progress, KeyWrite as Written, Parallelism as Crew, ReplayKey as Remembered,
+        Sequential as Alone, execute_with as execute_by,
     };
 }
 

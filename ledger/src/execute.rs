@@ -8,6 +8,7 @@
 //! With a suitable [`Parallelism`], transactions run concurrently under ordered strict two-phase locking. The effects
 //! are the same as those of running them in block order.
 
+mod access;
 mod cell;
 mod governed;
 mod locks;
@@ -21,8 +22,11 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
 
+pub use access::{BlockAccesses, Change, RecordedWrite};
 use cell::{KeyCell, WriteBuffer};
-pub use governed::{ComputedChange, ExecuteError, GovernedEffects, GovernedView, execute_governed};
+pub use governed::{
+    ComputedChange, DetailedOutcome, ExecuteError, GovernedEffects, GovernedView, execute_governed, outcomes,
+};
 pub use parallel::{Parallelism, Sequential};
 use plan::{BlockKeys, BlockOutput, BlockRules, ExecutionPlan, RunOutput};
 use quipu_crypto::hash::Hash;
@@ -251,7 +255,7 @@ fn run_sequentially<'b>(plan: &ExecutionPlan<'b, '_>, mut cells: Vec<KeyCell<'b>
     let execute = |planned| plan.execute_transaction(planned, &mut cells, &mut buffer);
     let outputs = plan.transactions.iter().map(execute).collect();
     let mut difference = LtHash::new();
-    for cell in &cells {
+    for cell in cells.iter().filter(|_| plan.hashes_state()) {
         cell.update_state_hash(plan.digest_mode, &mut difference);
     }
     (outputs, cells, difference)

@@ -258,6 +258,13 @@ fn audit_source(
     audit.verify_blocks()?;
     if let Some(replay) = &mut audit.replay {
         replay.finish()?;
+        let recorded = audit
+            .source
+            .recorded_results()
+            .filter(|_| audit.chain_findings.is_empty());
+        if let Some(finding) = recorded.and_then(|recorded| replay.check_recorded_results(recorded)) {
+            audit.chain_findings.push(finding);
+        }
         audit.report.executed = audit.report.height;
     }
     audit.report_uncertified();

@@ -14,7 +14,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
-use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
+use crate::commands::audit::{evidence, export, import, mapreduce, proof, receipt, verify};
 use crate::commands::data::{asset, block, get, history, owner, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
@@ -183,6 +183,12 @@ pub(crate) enum Command {
     /// hashes and signatures and re-executes every transaction. Prints what was verified and any findings, and exits
     /// with code 3 if verification fails, or with code 7 if the chain has a protocol level that this program lacks.
     Verify(verify::Verify),
+    /// Verify an archive in parallel, as map, shuffle and reduce.
+    ///
+    /// Checks the chain rules, every signature and the outcome of every transaction, with the findings and exit codes of
+    /// `verify`. Unlike `verify` it builds no state, so it uses all cores in bounded memory, and `quipu-spark` can run it
+    /// on a cluster. The report lists the two things that only `verify` checks.
+    Audit(mapreduce::Audit),
     /// Export the whole chain of a stopped node, a copy or a backup to one file.
     ///
     /// Works offline and does not modify the source, which must have every block since the genesis. Never overwrites an
@@ -242,6 +248,7 @@ impl Command {
             Self::Top(command) => command.run(global, *output),
             Self::Doctor(command) => command.run(*output),
             Self::Verify(command) => command.run(global, *output),
+            Self::Audit(command) => command.run(*output),
             Self::Export(command) => command.run(*output),
             Self::Import(command) => command.run(*output),
             Self::Backup(command) => command.run(global, *output),

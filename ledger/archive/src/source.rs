@@ -1,5 +1,6 @@
 //! An archive as a source of blocks for the ledger's verifier.
 
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::verify::{AuditFinding, BlockSource, FindingKind, RawBlock, VerifyReport};
 
@@ -79,6 +80,11 @@ impl BlockSource for ArchiveSource {
 
     fn committed(&self) -> Height {
         self.reader.listing().last().unwrap_or_default()
+    }
+
+    fn recorded_results(&self) -> Option<(Height, Hash)> {
+        let context = self.reader.current()?.context()?;
+        Some((context.height(), context.results_chain()))
     }
 
     fn beyond(&mut self, _: Height) -> Vec<AuditFinding> {

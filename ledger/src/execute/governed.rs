@@ -3,7 +3,7 @@
 use super::cell::KeyCell;
 use super::plan::{BlockRules, RuledOperation, UpgradeOutcome};
 use super::rule::{Rule, RuleContext};
-use super::{Effects, KeyChange, KeyWrite, Parallelism, StateView, collect_effects, run};
+use super::{Effects, KeyChange, KeyWrite, Parallelism, Sequential, StateView, collect_effects, run};
 use crate::block::Block;
 use crate::governance::{Governance, Level, UpgradeVerdict};
 use crate::membership::Membership;
@@ -147,8 +147,37 @@ where
     })
 }
 
+/// An outcome, and the precise cause if a policy refused the transaction.
+pub type DetailedOutcome = (Outcome, Option<Detail>);
+
+/// Like [`execute_governed`] on the calling thread, but returns only each transaction's outcome and detail. `view` needs
+/// only the keys in [`BlockAccesses::reads`](super::BlockAccesses::reads), and may report all others as absent.
+///
+/// # Errors
+/// Like [`execute_governed`].
+pub fn outcomes<'b, V>(
+    view: &V,
+    block: &'b Block,
+    membership: &'b Membership,
+    governance: &Governance,
+) -> Result<Vec<DetailedOutcome>, ExecuteError<V::Error>>
+where
+    V: GovernedView + Sync,
+    V::Error: Send,
+{
+    let (mut rules, _) = plan_rules(view, block, membership, governance)?;
+    rules.outcomes_only = true;
+    let digest_mode = block.header().digesting();
+    let load = |cells: &mut [KeyCell<'b>], read: &[usize]| load_whole_values(view, digest_mode, cells, read);
+    let outputs = run(&Sequential, view, block, membership, &rules, load)?.outputs;
+    Ok(outputs
+        .iter()
+        .map(|output| (output.result.outcome, output.detail))
+        .collect())
+}
+
 /// Finds the block's upgrades and the rule of each operation. Also returns the level after the block.
-fn plan_rules<'g, V: GovernedView>(
+pub(super) fn plan_rules<'g, V: GovernedView>(
     view: &V,
     block: &Block,
     membership: &Membership,

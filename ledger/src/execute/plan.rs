@@ -33,6 +33,8 @@ pub(super) struct BlockRules<'g> {
     pub(super) operations: Vec<RuledOperation>,
     /// The valid upgrades, by the index of their transaction, in block order.
     pub(super) upgrades: Vec<(usize, UpgradeOutcome)>,
+    /// Whether the caller needs only the outcomes, so that the state hash can be skipped.
+    pub(super) outcomes_only: bool,
 }
 
 /// The rule of one operation.
@@ -256,6 +258,10 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             dedup_requests(&mut requests, from);
         }
         requests
+    }
+
+    pub(super) const fn hashes_state(&self) -> bool {
+        !self.rules.outcomes_only
     }
 
     fn operands_of(&self, planned: &PlannedTransaction<'_>) -> &[usize] {

@@ -6,7 +6,7 @@
 use quipu_crypto::id::TimeMs;
 
 use super::GovernedView;
-use crate::asset::{self, Instruction, InstructionId};
+use crate::asset::{self, Instruction, InstructionId, RecordChange};
 use crate::block::Header;
 use crate::codec;
 use crate::governance::{
@@ -143,6 +143,15 @@ impl Rule {
         match &self.check {
             Check::SetPolicy { namespace, policy, .. } => Some((namespace, *policy)),
             _ => None,
+        }
+    }
+
+    /// What the rule does to each key that it writes, if the operation succeeds.
+    pub(super) fn changes(&self) -> Vec<RecordChange> {
+        match &self.check {
+            Check::Instruction(id, instruction) => instruction.changes(id),
+            Check::SetPolicy { policy, .. } => vec![RecordChange::Create(codec::encode(policy))],
+            Check::Refuse(_) | Check::WriteOnce | Check::Owned | Check::SetOwner(_) => Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_crypto::multiset_checksum::MultisetChecksumKey;
 
@@ -213,6 +214,23 @@ impl Replay {
     pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
         self.executor.flush_overlay().map_err(|error| store_error(&error))?;
         self.store.flush().map_err(|error| store_error(&error))
+    }
+
+    /// Compares the results chain that a source has recorded for its last block with the replay.
+    pub(super) fn check_recorded_results(&mut self, (height, recorded): (Height, Hash)) -> Option<AuditFinding> {
+        let computed = self.executor.executed();
+        if computed.height != height || computed.results_chain == recorded {
+            return None;
+        }
+        let claimed = ExecutionCommitment {
+            results_chain: recorded,
+            ..computed
+        };
+        let mut detail = "the outcomes recorded up to it differ from the result of replaying the chain".to_owned();
+        if let Some(explanation) = self.unconfirmed.confirm(&claimed, &computed.results_chain) {
+            detail = format!("{detail}. {explanation}");
+        }
+        Some(FindingKind::WrongExecuted.at_height(height, detail))
     }
 
     /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules

@@ -35,6 +35,12 @@ pub trait BlockSource {
         Height::ZERO
     }
 
+    /// The last block that was read and the results chain after it, if the source records outcomes. The replay is
+    /// compared with it, because no header in the source commits to the outcomes of its last blocks.
+    fn recorded_results(&self) -> Option<(Height, Hash)> {
+        None
+    }
+
     /// Called once [`Self::read`] has returned `None` at `end`. Returns findings for signs that the chain was
     /// truncated.
     fn beyond(&mut self, end: Height) -> Vec<AuditFinding> {

@@ -3,6 +3,7 @@
 pub(crate) mod evidence;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod mapreduce;
 pub(crate) mod proof;
 pub(crate) mod receipt;
 pub(crate) mod verify;

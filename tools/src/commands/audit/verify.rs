@@ -238,6 +238,11 @@ impl VerifyOptionArgs {
 }
 
 impl TrustArgs {
+    /// Block 0, as the genesis file defines it.
+    pub(crate) fn genesis_block(&self) -> Result<Block, CliError> {
+        Ok(read_genesis(&self.genesis)?.block())
+    }
+
     /// The options for a full verification.
     pub(crate) fn options(&self) -> VerifyOptions {
         VerifyOptions {
@@ -274,7 +279,7 @@ pub(crate) fn with_progress<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(
 
 /// Raises the soft limit on open files to the hard limit. A store that no node has compacted yet is verified faster
 /// with more of them; verification also works if this fails.
-fn raise_open_file_limit() {
+pub(crate) fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     let _optional = setrlimit(Resource::Nofile, Rlimit { current, maximum });

@@ -1,0 +1,278 @@
+//! The stage `map`: checks one segment against the chain rules, starting from the context that the segment claims.
+
+mod emit;
+
+use quipu_archive::{ArchiveError, SegmentReader};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_ledger::block::{Block, Items};
+use quipu_ledger::governance::Level;
+use quipu_ledger::membership::MembershipRecord;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::recorded::{ChainContext, RecordedBlock};
+use quipu_ledger::recovery::RecoverySummary;
+use quipu_ledger::rules::signatures::{self, SIGNATURE_BATCH_SIZE};
+use quipu_ledger::verify::FindingKind;
+use serde::{Deserialize, Serialize};
+
+use super::ancestors::SegmentAncestors;
+use super::finding::{Finding, Stop};
+use super::packet::{Balance, COORDINATOR, Input, Output, Packet, UNEXPECTED};
+use super::row::BlockInput;
+use super::{AuditError, Job, list};
+
+/// Blocks are collected for batch verification until they have this many bytes, or enough signatures.
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
+
+/// What `plan` needs of a segment.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct SegmentSummary {
+    pub(super) first: Height,
+    pub(super) last: Height,
+    pub(super) partitions: u16,
+    /// The digest of the context that the segment claims to start from, if that could be read.
+    pub(super) start: Option<Hash>,
+    /// The last valid block, if the segment has one.
+    pub(super) end: Option<ValidEnd>,
+    pub(super) transactions: u64,
+    /// The newest block that a certificate in the segment proves final.
+    pub(super) certified: Option<Height>,
+    /// The blocks with transactions above that one.
+    pub(super) uncertified: Vec<Height>,
+    /// The newest state digest that a header of the segment introduces.
+    pub(super) checkpoint: Option<Checkpoint>,
+    pub(super) probes: Vec<(Height, Namespace)>,
+    pub(super) recoveries: Vec<Recovery>,
+    /// The findings that do not end the chain.
+    pub(super) findings: Vec<Finding>,
+    pub(super) stop: Option<Stop>,
+    pub(super) sent: Balance,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct ValidEnd {
+    pub(super) height: Height,
+    pub(super) hash: Hash,
+    /// The digest of the context after the block.
+    pub(super) context: Hash,
+    pub(super) level: Level,
+}
+
+/// A state digest in a header.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    /// The block after which the state has this digest.
+    pub(super) executed: Height,
+    pub(super) digest: Hash,
+    /// The first header that says so.
+    pub(super) header: Height,
+}
+
+/// The encoding of a [`RecoverySummary`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Recovery(#[serde(with = "RecoveryFields")] pub(super) RecoverySummary);
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "RecoverySummary")]
+struct RecoveryFields {
+    height: Height,
+    time: TimeMs,
+    survivor: String,
+    organisations: Vec<String>,
+    certified: Height,
+}
+
+pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
+    for packet in input {
+        let Packet::Task(first, last) = packet? else {
+            return Err(UNEXPECTED);
+        };
+        let mut mapper = Mapper {
+            job,
+            output,
+            ancestors: SegmentAncestors::new(job.archive()?),
+            context: None,
+            summary: SegmentSummary {
+                first,
+                last,
+                partitions: job.partitions.get(),
+                ..SegmentSummary::default()
+            },
+        };
+        let ended = mapper.map_segment();
+        let mut summary = mapper.summary;
+        summary.stop = match ended {
+            Ok(()) => None,
+            Err(Ended::Invalid(stop)) => Some(stop),
+            Err(Ended::Failed(error)) => return Err(error),
+        };
+        // Flushed for each segment, so that the packets do not depend on which tasks run together.
+        summary.sent = output.flush()?;
+        output.send(COORDINATOR, &Packet::Segment(Box::new(summary)))?;
+    }
+    Ok(())
+}
+
+/// Why the map of a segment ends early.
+enum Ended {
+    Invalid(Stop),
+    Failed(AuditError),
+}
+
+impl From<Finding> for Ended {
+    fn from(finding: Finding) -> Self {
+        Self::Invalid(Stop::Finding(finding))
+    }
+}
+
+impl From<AuditError> for Ended {
+    fn from(error: AuditError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<ArchiveError> for Ended {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::Damaged(finding) => Finding::from(finding).into(),
+            // Only `plan` knows whether the segment belongs to the chain.
+            ArchiveError::UpgradeNeeded(level) => Self::Invalid(Stop::UpgradeNeeded(level)),
+            other => Self::Failed(other.into()),
+        }
+    }
+}
+
+struct Mapper<'m, 'o> {
+    job: &'m Job,
+    output: &'m mut Output<'o>,
+    ancestors: SegmentAncestors<'m>,
+    /// The context after the last valid block.
+    context: Option<ChainContext>,
+    summary: SegmentSummary,
+}
+
+impl Mapper<'_, '_> {
+    fn map_segment(&mut self) -> Result<(), Ended> {
+        let mut reader = SegmentReader::new(self.job.archive()?.segment(self.summary.last)?)?;
+        self.context = reader.context().cloned();
+        self.summary.start = self.context.as_ref().map(ChainContext::digest);
+        self.context.iter().for_each(|start| self.ancestors.push(start));
+        let (mut batch, mut bytes, mut count) = (Vec::new(), 0_usize, 0_usize);
+        let read = loop {
+            let recorded = match reader.next_block() {
+                // A longer segment has replaced the listed one. Its further blocks matter only for the seal.
+                Ok(Some(recorded)) if recorded.height() > self.summary.last => continue,
+                Ok(Some(recorded)) => recorded,
+                other => break other,
+            };
+            bytes = bytes.saturating_add(recorded.block().size());
+            count = count.saturating_add(recorded.outcomes().len());
+            batch.extend(reader.context().map(|after| (recorded, after.clone())));
+            if bytes >= BATCH_BYTES || count >= SIGNATURE_BATCH_SIZE {
+                self.check_batch(std::mem::take(&mut batch))?;
+                (bytes, count) = (0, 0);
+            }
+        };
+        self.check_batch(batch)?;
+        read?;
+        if reader.certificate().is_some() {
+            self.on_certified(Some(self.summary.last));
+        }
+        Ok(())
+    }
+
+    /// Validates blocks, each given with the context after it, and emits the rows of those that are valid.
+    fn check_batch(&mut self, batch: Vec<(RecordedBlock, ChainContext)>) -> Result<(), Ended> {
+        let blocks: Vec<&Block> = batch.iter().map(|(recorded, _)| recorded.block()).collect();
+        let invalid = signatures::check(&blocks).err();
+        for (recorded, after) in batch {
+            self.check_rules(recorded.block())?;
+            if let Some(invalid) = invalid.filter(|invalid| invalid.height == recorded.height()) {
+                let detail = format!("transaction {} ({}): {}", invalid.position, invalid.id, invalid.fault);
+                return Err(Finding::at(invalid.height, invalid.fault.code(), detail).into());
+            }
+            let probes = emit::block(self.output, self.context.as_ref(), &recorded, &after)?;
+            self.summary
+                .probes
+                .extend(probes.into_iter().map(|name| (recorded.height(), name)));
+            self.note_commitment(recorded.block())?;
+            self.note_valid(recorded.block(), after);
+        }
+        Ok(())
+    }
+
+    fn check_rules(&mut self, block: &Block) -> Result<(), Ended> {
+        let Some(before) = &self.context else {
+            let finding = list::check_genesis(self.job, block)?;
+            return finding.map_or(Ok(()), |finding| Err(Finding::from(finding).into()));
+        };
+        let checked = before.tip().check_with_ancestors(block, &self.ancestors);
+        for (height, hash) in self.ancestors.take_fetched()? {
+            emit::input(self.output, height, &BlockInput::Fetched(hash))?;
+        }
+        let finding = |error: quipu_ledger::rules::BlockValidationError| {
+            Finding::at(block.header().height, error.code(), error.to_string())
+        };
+        Ok(checked.map(drop).map_err(finding)?)
+    }
+
+    /// Handles a header that commits to a new height. The reader has compared its results chain, unless that height is
+    /// in an earlier segment.
+    fn note_commitment(&mut self, block: &Block) -> Result<(), AuditError> {
+        let (height, executed) = (block.header().height, block.header().executed);
+        let parent = self.context.as_ref().map(|before| before.tip().header().executed);
+        if parent.is_none_or(|parent| parent.height == executed.height) {
+            return Ok(());
+        }
+        self.summary.checkpoint = Some(Checkpoint {
+            executed: executed.height,
+            digest: executed.state_digest,
+            header: height,
+        });
+        if executed.height.next() < self.summary.first {
+            let committed = BlockInput::Committed(height, executed.results_chain);
+            emit::input(self.output, executed.height, &committed)?;
+        }
+        Ok(())
+    }
+
+    fn note_valid(&mut self, block: &Block, after: ChainContext) {
+        let (height, hash) = (block.header().height, block.hash());
+        if let Some((_, expected)) = self
+            .job
+            .options
+            .expect
+            .filter(|expect| expect.0 == height && expect.1 != hash)
+        {
+            let detail = format!("block {expected} was expected, the copy has {hash}");
+            let finding = Finding::at(height, FindingKind::UnexpectedBlock.code(), detail);
+            self.summary.findings.push(finding);
+        }
+        if block.header().has_transactions() {
+            let count = block.header().item_count.into();
+            self.summary.transactions = self.summary.transactions.saturating_add(count);
+            self.summary.uncertified.push(height);
+        }
+        self.on_certified(block.body().certificate.as_ref().map(|carried| carried.height));
+        if let Items::Membership(record) = &block.body().items
+            && let MembershipRecord::Final { certificate, .. } = record.as_ref()
+        {
+            self.on_certified(Some(certificate.height));
+        }
+        self.summary.recoveries.extend(RecoverySummary::of(block).map(Recovery));
+        self.summary.end = Some(ValidEnd {
+            height,
+            hash,
+            context: after.digest(),
+            level: after.governance().level(),
+        });
+        self.ancestors.push(&after);
+        self.context = Some(after);
+    }
+
+    fn on_certified(&mut self, height: Option<Height>) {
+        let certified = self.summary.certified.max(height);
+        self.summary.uncertified.retain(|height| Some(*height) > certified);
+        self.summary.certified = certified;
+    }
+}

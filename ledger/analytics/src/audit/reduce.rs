@@ -1,0 +1,178 @@
+//! The stage `reduce`: follows each key and each transaction id through the chain, taking the outcomes as true.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_crypto::id::{Height, TransactionId};
+use quipu_crypto::lthash::LtHash;
+use quipu_ledger::asset::RunningBalance;
+use quipu_ledger::codec;
+use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::state::{PriorValue, StateKey};
+
+use super::packet::{self, COORDINATOR, Input, Output, Packet, Partial};
+use super::plan::Plan;
+use super::row::{self, BlockInput, KeyChange, KeyEvent, Subject, Value};
+use super::{AuditError, Job};
+
+pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
+    let plan = Plan::receive(input)?;
+    plan.check_partitions(job)?;
+    let mut sorter = job.sorter();
+    let mut balance = packet::receive_rows(input, &mut sorter)?;
+    let mut reducer = Reducer::new(job, &plan, output);
+    // The encoded subject of the previous row, and what is known of it.
+    let mut current: Option<(Vec<u8>, Group)> = None;
+    for row in sorter.finish().map_err(AuditError::Scratch)? {
+        let (key, value) = row.map_err(AuditError::Scratch)?;
+        let (subject, height) = row::split_event_key(&key)?;
+        if !plan.covers(height) {
+            continue;
+        }
+        if let Some((_, finished)) = current.take_if(|(previous, _)| previous != subject) {
+            reducer.finish_group(finished)?;
+        }
+        let (_, group) = match &mut current {
+            Some(current) => current,
+            None => current.insert((subject.to_vec(), Group::new(packet::decode(subject)?, height))),
+        };
+        reducer.reduce(group, height, &value)?;
+    }
+    current.map_or(Ok(()), |(_, finished)| reducer.finish_group(finished))?;
+    let state_changes = reducer.state_changes.iter();
+    let state_changes = state_changes.map(|change| change.to_bytes().to_vec().into()).collect();
+    balance.add(output.flush()?);
+    let partial = Partial {
+        balance,
+        state_changes,
+        findings: Vec::new(),
+    };
+    output.send(COORDINATOR, &Packet::Partial(partial))
+}
+
+/// What the earlier rows of a subject have shown.
+enum Group {
+    Key(StateKey, Option<Value>, RunningBalance),
+    /// With the first block that has the id.
+    Id(TransactionId, Height),
+    Block,
+}
+
+impl Group {
+    fn new(subject: Subject, height: Height) -> Self {
+        match subject {
+            Subject::Key(key) => Self::Key(key, None, RunningBalance::default()),
+            Subject::Id(id) => Self::Id(id, height),
+            Subject::Block(_) => Self::Block,
+        }
+    }
+}
+
+struct Reducer<'r, 'o> {
+    job: &'r Job,
+    plan: &'r Plan,
+    output: &'r mut Output<'o>,
+    /// For each checkpoint, the change of the state hash since the previous one.
+    state_changes: Vec<LtHash>,
+    /// By the namespace's name, the heights of the plan's probes at which no key has been found yet.
+    probes: BTreeMap<&'r str, (&'r Namespace, BTreeSet<Height>)>,
+}
+
+impl<'r, 'o> Reducer<'r, 'o> {
+    fn new(job: &'r Job, plan: &'r Plan, output: &'r mut Output<'o>) -> Self {
+        let mut probes = BTreeMap::new();
+        for (height, namespace) in &plan.probes {
+            let (_, heights) = probes.entry(namespace.as_str()).or_insert((namespace, BTreeSet::new()));
+            heights.insert(*height);
+        }
+        Self {
+            job,
+            plan,
+            output,
+            state_changes: vec![LtHash::new(); plan.checkpoints.len()],
+            probes,
+        }
+    }
+
+    fn reduce(&mut self, group: &mut Group, height: Height, row: &[u8]) -> Result<(), AuditError> {
+        match group {
+            Group::Key(key, value, account) => match packet::decode(row)? {
+                KeyEvent::Read => match value {
+                    Some(value) => self.send(height, &BlockInput::Value(key.clone(), value.clone())),
+                    None => Ok(()),
+                },
+                KeyEvent::Write(position, change) => {
+                    let written = self.written_value(Version { height, position }, change, account);
+                    let replaced = std::mem::replace(value, written);
+                    replaced.map_or(Ok(()), |replaced| self.retire(key, replaced, height))
+                }
+            },
+            // Execution itself finds a repetition within a block.
+            Group::Id(_, first) if *first == height => Ok(()),
+            Group::Id(id, _) => self.send(height, &BlockInput::Seen(*id)),
+            Group::Block => self.send_encoded(height, row),
+        }
+    }
+
+    fn finish_group(&mut self, group: Group) -> Result<(), AuditError> {
+        match group {
+            Group::Key(key, Some(value), _) => self.retire(&key, value, Height::MAX),
+            _ => Ok(()),
+        }
+    }
+
+    fn written_value(&self, version: Version, change: KeyChange, account: &mut RunningBalance) -> Option<Value> {
+        let record = |whole: Vec<u8>| {
+            let stand_in = self.job.genesis.header().digesting().stand_in(whole.as_slice());
+            (stand_in.into_owned().into(), Some(whole.into()))
+        };
+        let (stand_in, whole) = match change {
+            KeyChange::Put(stand_in) => (stand_in, None),
+            KeyChange::PutRecord(whole) => record(whole.into_vec()),
+            KeyChange::Balance(change) => record(account.apply(change)),
+            KeyChange::Delete => return None,
+        };
+        Some(Value {
+            version,
+            stand_in,
+            whole,
+        })
+    }
+
+    /// Accounts for a value that the block at `end` replaces: it is in the state after each block from its own up to
+    /// the one before `end`.
+    fn retire(&mut self, key: &StateKey, value: Value, end: Height) -> Result<(), AuditError> {
+        let (version, start) = (value.version, value.version.height);
+        if start >= end {
+            return Ok(());
+        }
+        let first_from = |height| self.plan.checkpoints.partition_point(|point| point.executed < height);
+        let (added, removed) = (first_from(start), first_from(end));
+        if added < removed {
+            let stand_in = value.stand_in.into_vec();
+            let element = PriorValue { version, stand_in }.element(key);
+            let changes = &mut self.state_changes;
+            changes
+                .get_mut(added)
+                .into_iter()
+                .for_each(|sum| sum.add_element(&element));
+            changes
+                .get_mut(removed)
+                .into_iter()
+                .for_each(|sum| sum.remove_element(&element));
+        }
+        if let Some((namespace, heights)) = self.probes.get_mut(key.namespace()) {
+            let in_use = BlockInput::InUse(namespace.clone());
+            let found: Vec<Height> = heights.extract_if(start.next()..=end, |_| true).collect();
+            found.into_iter().try_for_each(|height| self.send(height, &in_use))?;
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, height: Height, input: &BlockInput) -> Result<(), AuditError> {
+        self.send_encoded(height, &codec::encode(input))
+    }
+
+    fn send_encoded(&mut self, height: Height, input: &[u8]) -> Result<(), AuditError> {
+        row::send_input(self.output, self.job.archive()?.segment_length(), height, input)
+    }
+}

@@ -1,0 +1,88 @@
+//! The part of the state that one block reads, and the execution of the block against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use quipu_crypto::id::TransactionId;
+use quipu_ledger::execute::{self, GovernedView, ReplayKey, StateView};
+use quipu_ledger::governance::Governance;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::recorded::RecordedBlock;
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
+
+use crate::audit::row::Value;
+
+/// What `reduce` has found for a block. Every other key is absent, and every other id new.
+#[derive(Default)]
+pub(in crate::audit) struct KnownState {
+    pub(super) values: BTreeMap<StateKey, Value>,
+    pub(super) seen: BTreeSet<TransactionId>,
+    pub(super) in_use: BTreeSet<Namespace>,
+}
+
+impl KnownState {
+    /// Executes the block, and describes the first transaction whose recorded outcome is not the true one.
+    pub(in crate::audit) fn first_false_outcome(
+        &self,
+        recorded: &RecordedBlock,
+        membership: &Membership,
+        governance: &Governance,
+    ) -> Option<String> {
+        let height = recorded.height();
+        let outcomes = match execute::outcomes(self, recorded.block(), membership, governance) {
+            Ok(outcomes) => outcomes,
+            // Only a false outcome in an earlier block can leave a record that a policy cannot read.
+            Err(error) => return Some(format!("block {height} cannot be executed: {error}")),
+        };
+        let mut pairs = recorded.transactions().zip(outcomes);
+        let ((position, transaction, claimed), (outcome, detail)) =
+            pairs.find(|((.., claimed), (outcome, _))| claimed != outcome)?;
+        let cause = detail.map(|detail| format!(" ({}: {detail})", detail.code()));
+        Some(format!(
+            "transaction {position} ({}) of block {height} is recorded as {}, but executing it gives {}{}",
+            transaction.id(),
+            describe(claimed),
+            describe(outcome),
+            cause.unwrap_or_default()
+        ))
+    }
+}
+
+fn describe(outcome: Outcome) -> String {
+    match outcome {
+        Outcome::Applied => "applied".to_owned(),
+        Outcome::Failed(reason @ (Reason::NotPermitted { operation } | Reason::RequirementFailed { operation })) => {
+            format!("{} in operation {operation}", reason.code())
+        }
+        Outcome::Failed(reason) => reason.code().to_owned(),
+    }
+}
+
+impl StateView for KnownState {
+    type Error = Infallible;
+
+    fn values(&self, keys: &[StateKey], _: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
+        let prior = |value: &Value| PriorValue {
+            version: value.version,
+            stand_in: value.stand_in.to_vec(),
+        };
+        Ok(keys.iter().map(|key| self.values.get(key).map(prior)).collect())
+    }
+
+    fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, Infallible> {
+        Ok(ids.iter().map(|entry| self.seen.contains(&entry.id)).collect())
+    }
+}
+
+impl GovernedView for KnownState {
+    fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
+        let whole = |key| Some(self.values.get(key)?.whole.as_ref()?.to_vec());
+        Ok(keys.iter().map(whole).collect())
+    }
+
+    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
+        Ok(!self.in_use.contains(namespace))
+    }
+}
