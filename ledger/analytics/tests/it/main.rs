@@ -1,0 +1,20 @@
+//! Integration tests of `quipu-analytics`, in one binary so that shared code is compiled and linked once.
+#![allow(
+    clippy::arithmetic_side_effects,
+    clippy::cast_possible_truncation,
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::unwrap_used,
+    unexpected_cfgs,
+    unreachable_pub,
+    reason = "test code: a panic is a test failure"
+)]
+
+// Fixtures.
+#[path = "../../../tests/it/fixture/mod.rs"]
+mod fixture;
+#[path = "../../../tests/it/generated/mod.rs"]
+mod generated;
+
+// Tests.
+mod audit;
