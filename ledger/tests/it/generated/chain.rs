@@ -226,7 +226,13 @@ impl ExportedChain {
     }
 
     fn execute(&mut self, block: Block) -> Vec<Outcome> {
-        self.tip = self.tip.check(&block).unwrap();
+        // `check` knows no ancestor but the parent, so it would refuse a lagging certificate.
+        let check = if self.certificate_lag.is_some() {
+            ChainTip::check_stored
+        } else {
+            ChainTip::check
+        };
+        self.tip = check(&self.tip, &block).unwrap();
         let membership = self.tip.membership();
         if self.ignores_policies {
             self.governance = Governance::genesis(membership);
