@@ -1,0 +1,23 @@
+//! Integration tests of `quipu-archive`, in one binary so that shared code is compiled and linked once.
+#![allow(
+    clippy::arithmetic_side_effects,
+    clippy::cast_possible_truncation,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::result_large_err,
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "test code: a panic is a test failure"
+)]
+
+// Fixtures and harnesses.
+#[expect(unexpected_cfgs, reason = "it names a feature of the ledger")]
+#[path = "../../../tests/it/fixture/mod.rs"]
+mod fixture;
+#[path = "../../../tests/it/generated/mod.rs"]
+mod generated;
+mod harness;
+
+// Tests.
+mod round_trip;
