@@ -3,12 +3,18 @@
 //! Both tiers run the same tests. A test whose cost grows with a number (seeds, seconds, rounds) picks that number with
 //! [`by_tier`], and one that sweeps over many cases thins them with [`sample`]. Tests that are started without
 //! `cargo xtask test` run at full depth, from seed 1.
+//!
+//! [`S3Server`] is the S3 server that the tests of several crates start.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
+
+mod s3;
 
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
+
+pub use s3::S3Server;
 
 /// Environment variable that selects the quick tier if it is set.
 pub const QUICK: &str = "QUIPU_TEST_QUICK";

@@ -16,10 +16,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use needs::Need;
 use parking_lot::Mutex;
 
 use crate::command;
-use needs::Need;
 
 /// Environment variables for the commands that follow.
 pub(crate) type Environment = Vec<(String, String)>;
@@ -97,8 +97,9 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     if purpose == Purpose::Tests {
         environment.extend(python::environment(&target));
         path.extend(interpreters(&target));
-        let nginx = downloads::nginx(&target).filter(|program| program.is_absolute());
-        path.extend(nginx.and_then(|program| program.parent().map(Path::to_owned)));
+        let servers = [downloads::nginx(&target), downloads::seaweedfs(&target)];
+        let servers = servers.iter().flatten().filter(|program| program.is_absolute());
+        path.extend(servers.filter_map(|program| program.parent().map(Path::to_owned)));
     }
     environment.push(path_with(&path));
     if purpose == Purpose::Tests && !check {

@@ -9,6 +9,7 @@ use crate::command;
 /// Earlier versions cannot read our manifests.
 const CARGO_DEB: &str = "cargo-deb@3.8.0";
 const CARGO_DENY: &str = "cargo-deny@0.19.0";
+const SEAWEEDFS: &str = "seaweedfs=4.18";
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
@@ -43,6 +44,15 @@ pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
     })
 }
 
+/// SeaweedFS, the S3 server. Our own copy is preferred, because the options differ between versions.
+pub(super) fn seaweedfs(target: &Path) -> Option<PathBuf> {
+    let places = [target.join("seaweedfs/bin/weed"), "weed".into()];
+    places.into_iter().find(|program: &PathBuf| {
+        let output = Command::new(program).arg("version").output();
+        output.is_ok_and(|output| output.status.success())
+    })
+}
+
 fn find(name: &str, folder: &Path) -> Option<PathBuf> {
     let places = [PathBuf::from(name), folder.join(name)];
     places
@@ -60,12 +70,21 @@ pub(super) fn install_cargo_deb(target: &Path) {
 /// Takes conda-forge's build if micromamba is installed, because compiling takes minutes.
 pub(super) fn install_cargo_deny(target: &Path) {
     let folder = target.join("cargo-deny");
-    let mut conda = Command::new("micromamba");
-    conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-    conda.arg(&folder).arg(CARGO_DENY.replace('@', "="));
-    if command::output_of("micromamba", ["--version"]).is_none() || !super::run_with_retries(&mut conda) {
+    if !from_conda_forge(&CARGO_DENY.replace('@', "="), &folder) {
         compile(CARGO_DENY, &folder);
     }
+}
+
+pub(super) fn install_seaweedfs(target: &Path) {
+    from_conda_forge(SEAWEEDFS, &target.join("seaweedfs"));
+}
+
+/// Installs a package into `folder` if micromamba is on the `PATH`. Returns whether it succeeded.
+fn from_conda_forge(package: &str, folder: &Path) -> bool {
+    let mut conda = Command::new("micromamba");
+    conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+    conda.arg(folder).arg(package);
+    command::output_of("micromamba", ["--version"]).is_some() && super::run_with_retries(&mut conda)
 }
 
 /// Installs a Rust program into `folder`. It is not optimised, because it runs for less time than that would take.

@@ -177,6 +177,18 @@ pub(super) const TESTS: &[Need] = &[
         )),
         optional: true,
     },
+    Need {
+        name: "SeaweedFS",
+        why: "is the S3 server in tests of the archive",
+        advice: "put micromamba on the PATH, or the `weed` of SeaweedFS 4.18",
+        find: |target| location(downloads::seaweedfs(target)),
+        package: None,
+        install: Some((
+            "from conda-forge into the target folder, if micromamba is installed",
+            downloads::install_seaweedfs,
+        )),
+        optional: true,
+    },
 ];
 
 /// An optional need that only a system package provides.
