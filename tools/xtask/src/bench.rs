@@ -3,6 +3,7 @@
 //! Those that need a network start their own, and generate load with `quipu bench`. Those that link RocksDB are built
 //! and run through cargo, so that xtask itself stays quick to build.
 
+mod archive;
 mod compare;
 mod host;
 mod interleaved;
@@ -39,6 +40,8 @@ enum Benchmark {
     StateSync(state_sync::StateSyncOptions),
     /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
     Payments(payments::PaymentsOptions),
+    /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
+    Archive(archive::ArchiveOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
     Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
@@ -100,6 +103,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
         Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
         Some(Benchmark::Payments(options)) => payments::run(root, options),
+        Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,
