@@ -41,12 +41,12 @@ pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option
     let operation = operations.get(usize::try_from(index?).ok()?)?;
     guarded(operations).iter().find_map(|found| {
         let [policy_guard, definition_guard] = guards_of(found)?;
-        let (namespace, asset) = (&found.namespace, &found.instruction.asset);
+        let (namespace, asset) = (&found.namespace, found.instruction.asset.quoted());
         if *operation == policy_guard {
             return Some(format!("require {namespace} to have the policy `assets`"));
         }
         let definition = found.definition.as_ref().filter(|_| *operation == definition_guard)?;
-        let (issuer, decimals) = (&definition.issuer, definition.decimals);
+        let (issuer, decimals) = (definition.issuer.quoted(), definition.decimals);
         let cap = definition
             .cap
             .map(|cap| format!("a cap of {}", decimals.format(cap.units())));
@@ -100,4 +100,32 @@ pub(crate) fn add_to(
         return object;
     }
     with_fields(object, [("instructions", listed.into())])
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_ledger::asset::{self, Account, AssetAction, AssetDefinition, Instruction, InstructionId};
+    use quipu_ledger::operation::Namespace;
+    use quipu_ledger::policy::{Name, Owner};
+
+    use super::*;
+
+    #[test]
+    fn names_in_a_guard_cannot_imitate_the_sentence() {
+        let (cash, name) = (Namespace::new("cash").unwrap(), |text| Name::new(text).unwrap());
+        let (owner, asset) = (Owner::Member(name("bank, 2 decimal places")), name("EUR in cash"));
+        let issuer = Account {
+            owner: owner.clone(),
+            label: None,
+        };
+        let action = AssetAction::Open(issuer.clone());
+        let (decimals, cap) = (0.try_into().unwrap(), None);
+        let guards = asset::guards(&cash, &asset, &AssetDefinition { issuer, decimals, cap });
+        let put = Instruction { asset, action }.to_put(&cash, &InstructionId { owner, id: name("1") });
+        let operations: Vec<_> = [put].into_iter().chain(guards.into_iter().flatten()).collect();
+        assert_eq!(
+            guard_text(Some(2), &operations).unwrap(),
+            r#"require "EUR in cash" in cash to have the issuer "bank, 2 decimal places", 0 decimal places and no cap"#
+        );
+    }
 }
