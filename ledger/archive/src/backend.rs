@@ -43,7 +43,7 @@ pub trait Backend: fmt::Display + Send + Sync {
     /// If `contents` or the storage fails. The file is then either unchanged or complete.
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()>;
 
-    /// Deletes a file.
+    /// Deletes a file. Some storage also succeeds if the file does not exist.
     ///
     /// # Errors
     /// If the storage fails.
@@ -87,6 +87,8 @@ impl Location {
                 "{expected}, not a URL that starts with {}://",
                 scheme.escape_debug()
             ))),
+            // Otherwise a mistyped URL would silently become a local directory.
+            _ if text.starts_with("s3:") => Err(ArchiveError::Settings(format!("{expected}, with two slashes"))),
             _ if text.is_empty() => Err(ArchiveError::Settings(format!("{expected}, and cannot be empty"))),
             _ => Ok(Self::Directory(text.into())),
         }
