@@ -7,6 +7,7 @@ mod draft;
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
+use std::iter;
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::Height;
@@ -18,7 +19,7 @@ use self::draft::{Draft, DraftBlock};
 use crate::archive::Archive;
 use crate::error::{ArchiveError, at_block};
 use crate::name::SegmentName;
-use crate::reader::SegmentReader;
+use crate::reader::{SegmentReader, check_neighbours};
 use crate::seal::{MAX_SEAL_BLOCKS, Seal};
 use crate::segment::format::{self, FrameEntry};
 
@@ -35,6 +36,8 @@ pub struct ArchiveWriter {
     /// The newest block in `drafts` that is known to be final, with its certificate if the network makes any.
     certified: Option<(Height, Option<Certificate>)>,
     stored: Option<Height>,
+    /// The first block of each segment that followed a gap when the writer was opened.
+    after_gaps: Vec<Height>,
     totals: WriterTotals,
 }
 
@@ -55,7 +58,10 @@ impl ArchiveWriter {
     /// # Errors
     /// If that segment is damaged, or the storage or the scratch directory fails.
     pub fn open(archive: Archive, scratch: &Path) -> Result<Self, ArchiveError> {
-        let last = archive.list()?.last();
+        let listing = archive.list()?;
+        let names = listing.segments.iter().map(|entry| entry.name);
+        let ends = iter::once(Height::ZERO).chain(names.clone().map(|name| name.last.next()));
+        let after_gaps = names.zip(ends).filter(|(name, end)| name.first != *end);
         let mut writer = Self {
             archive,
             scratch: scratch.to_owned(),
@@ -63,9 +69,10 @@ impl ArchiveWriter {
             drafts: VecDeque::new(),
             certified: None,
             stored: None,
+            after_gaps: after_gaps.map(|(name, _)| name.first).collect(),
             totals: WriterTotals::default(),
         };
-        if let Some(last) = last {
+        if let Some(last) = listing.last() {
             writer.resume(SegmentReader::new(writer.archive.segment(last)?)?)?;
         }
         Ok(writer)
@@ -178,8 +185,10 @@ impl ArchiveWriter {
     /// # Errors
     /// Like [`Self::push`].
     pub fn flush(&mut self) -> Result<(), ArchiveError> {
-        match self.covered() {
-            Some(last) if Some(last) > self.stored => self.store(last),
+        match (self.covered(), self.stored) {
+            (Some(last), stored) if Some(last) > stored => self.store(last),
+            // An earlier writer was stopped between a segment and the manifest.
+            (_, Some(stored)) if self.archive.manifest.last() < Some(stored) => self.raise_count(stored),
             _ => Ok(()),
         }
     }
@@ -241,6 +250,7 @@ impl ArchiveWriter {
             self.compare(longest.last.min(last))?;
         }
         if longest < Some(name) {
+            self.check_closes_gap(last)?;
             self.upload(name)?;
         }
         let bytes = self.read_back(last)?;
@@ -260,6 +270,21 @@ impl ArchiveWriter {
         }
         self.stored = Some(last);
         Ok(())
+    }
+
+    /// If a segment that ends with `last` would close a gap, checks that the segment after the gap continues it.
+    fn check_closes_gap(&self, last: Height) -> Result<(), ArchiveError> {
+        if !self.after_gaps.contains(&last.next()) {
+            return Ok(());
+        }
+        let next = self.archive.segment(last.next());
+        let (name, start) = match next.and_then(|next| Ok((next.name(), next.start()?))) {
+            // Its damage is no reason to leave the gap open.
+            Err(ArchiveError::Damaged(_)) => return Ok(()),
+            next => next?,
+        };
+        let end = self.draft_block(last).map(|block| block.context.digest());
+        check_neighbours(end, name, start.as_ref().map(ChainContext::digest)).map_err(ArchiveError::Refused)
     }
 
     fn upload(&self, name: SegmentName) -> Result<(), ArchiveError> {
