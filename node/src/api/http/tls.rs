@@ -53,8 +53,9 @@ pub(crate) fn load_tls_acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, Ht
         tracing::warn!(path = %key.display(), "other users have access to the TLS key; run chmod 640 on it");
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    // The default would include TLS 1.2, which the S3 client compiles in.
     let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&[&rustls::version::TLS13])
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret))
         .map_err(|error| {
             failed(

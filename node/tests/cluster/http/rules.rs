@@ -1,5 +1,6 @@
 //! Access control: host names, origins, tokens, TLS, and configurations that are rejected at startup.
 
+use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -9,6 +10,7 @@ use quipu_node::config::http::{HttpSettings, Tls, Token};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::Served;
@@ -113,19 +115,34 @@ fn a_certificate_serves_callers_that_check_it() {
     let mut roots = RootCertStore::empty();
     roots.add(certificate).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
+    let client = |version| {
+        let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[version]);
+        let mut config = config
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
+    };
+    // The S3 client compiles in TLS 1.2 and HTTP/2, but the API accepts neither.
+    let connect = || TcpStream::connect(served.address).unwrap();
+    let refused = client(&TLS12).complete_io(&mut connect()).unwrap_err();
+    assert!(refused.to_string().contains("ProtocolVersion"), "{refused}");
+    let mut http2 = StreamOwned::new(client(&TLS13), connect());
+    http2
+        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
         .unwrap();
-    let config = config.with_root_certificates(roots).with_no_client_auth();
-    let name = ServerName::try_from("localhost").unwrap();
+    assert_eq!(http2.conn.alpn_protocol(), None);
+    let mut answer = Vec::new();
+    let _closed = http2.read_to_end(&mut answer);
+    assert!(answer.is_empty() || answer.starts_with(b"HTTP/1."), "{answer:?}");
     // These begin a handshake, or not even that, and never go on.
     let mut silent = [b"".as_slice(), b"\x16\x03\x01\x02\x00\x01"].map(|begun| {
         let mut line = Line::open(served.address);
         assert!(line.write(begun));
         line
     });
-    let session = ClientConnection::new(Arc::new(config), name).unwrap();
-    let stream = StreamOwned::new(session, TcpStream::connect(served.address).unwrap());
+    let stream = StreamOwned::new(client(&TLS13), connect());
     let mut line = Line::over("localhost".to_owned(), stream);
     let bearer = format!("Bearer {SECRET}");
     line.ask("GET /v1/status", &[("Authorization", &bearer)], b"");
