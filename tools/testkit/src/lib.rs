@@ -4,16 +4,18 @@
 //! [`by_tier`], and one that sweeps over many cases thins them with [`sample`]. Tests that are started without
 //! `cargo xtask test` run at full depth, from seed 1.
 //!
-//! [`S3Server`] is the S3 server that the tests of several crates start.
+//! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
+mod relay;
 mod s3;
 
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
+pub use relay::Relay;
 pub use s3::S3Server;
 
 /// Environment variable that selects the quick tier if it is set.

@@ -4,16 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quipu_archive::{
-    Archive, ArchiveError, ArchiveReader, ArchiveSource, ArchiveWriter, Backend, Location, SegmentLength,
+    Archive, ArchiveError, ArchiveReader, ArchiveSource, ArchiveWriter, Backend, Location, S3Credentials, S3Settings,
+    SegmentLength,
 };
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Grant;
 use quipu_ledger::recorded::RecordedBlock;
-use quipu_ledger::verify::{self, VerifyOptions, VerifyReport};
+use quipu_ledger::verify::{self, AuditFinding, VerifyOptions, VerifyReport};
 
+use crate::fixture::put;
 use crate::generated::chain::{ExportedChain, grant};
+use crate::generated::names::{ALICE, BOB};
 use crate::generated::traffic::Traffic;
 
 /// A finished chain.
@@ -39,6 +42,36 @@ impl Chain {
         chain.change_membership(|membership| grant(membership, "later", &[Grant::Everyone]));
         traffic.fill(&mut chain, 8);
         Self::finish(chain)
+    }
+
+    /// 11 blocks with policies and few transactions. Each block from 6 on has the certificate of its parent. Chains with
+    /// different values share blocks 0 to 6.
+    pub fn small(value: &str) -> Self {
+        let mut chain = ExportedChain::with_policies(2);
+        chain.certificate_lag = Some(1);
+        chain.send([
+            (ALICE, put("notary", "deed", "hash")),
+            (BOB, put("notary", "deed", "again")),
+        ]);
+        for key in ["a", "b", "c"] {
+            chain.send([(ALICE, put("default", key, value))]);
+        }
+        Self::finish(chain)
+    }
+
+    /// Blocks 0 to `last` of a network other than that of [`Self::small`], with a put in all but the first two and the last.
+    pub fn plain(last: usize, certificates: bool) -> Self {
+        let mut chain = ExportedChain::new(2, |membership| {
+            membership.parameters.certificates = certificates;
+            grant(membership, "plain", &[Grant::Everyone]);
+        });
+        chain.certificate_lag = certificates.then_some(1);
+        while chain.height() + 1 < last {
+            chain.send([(ALICE, put("plain", "key", "value"))]);
+        }
+        let mut chain = Self::finish(chain);
+        chain.certificate.take_if(|_| !certificates);
+        chain
     }
 
     pub fn network(&self) -> NetworkId {
@@ -116,4 +149,50 @@ pub fn read(backend: &Arc<dyn Backend>) -> Result<Vec<RecordedBlock>, ArchiveErr
 pub fn directory(path: &Path) -> Arc<dyn Backend> {
     let location = Location::Directory(path.to_owned());
     location.connect(|| panic!("a directory needs no settings")).unwrap()
+}
+
+/// Settings that do not depend on the environment.
+pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
+    let (id, secret) = (id.to_owned(), secret.to_owned());
+    let mut settings = S3Settings::new(S3Credentials::Key {
+        id,
+        secret,
+        token: None,
+    });
+    (settings.endpoint, settings.region) = (Some(endpoint.to_owned()), "us-east-1".to_owned());
+    settings
+}
+
+pub fn connect(place: &str, settings: S3Settings) -> Arc<dyn Backend> {
+    Location::parse(place).unwrap().connect(|| Ok(settings)).unwrap()
+}
+
+/// The name of a segment's file.
+pub fn file(first: u64, last: u64) -> String {
+    format!("{first:012}-{last:012}.qseg")
+}
+
+/// The sorted names of all files.
+pub fn files(backend: &Arc<dyn Backend>) -> Vec<String> {
+    let mut names = Vec::from_iter(backend.list("").unwrap().into_iter().map(|object| object.name));
+    names.sort();
+    names
+}
+
+/// Asserts that reading the archive finds damage, and returns the finding.
+#[track_caller]
+pub fn damage(backend: &Arc<dyn Backend>) -> AuditFinding {
+    match read(backend) {
+        Err(ArchiveError::Damaged(finding)) => finding,
+        other => panic!("expected damage, got {:?}", other.map(|blocks| blocks.len())),
+    }
+}
+
+/// Asserts that a writer refused its blocks, and returns the finding.
+#[track_caller]
+pub fn refusal<T>(result: Result<T, ArchiveError>) -> AuditFinding {
+    match result {
+        Err(ArchiveError::Refused(finding)) => finding,
+        other => panic!("expected a refusal, got {:?}", other.err()),
+    }
 }

@@ -18,6 +18,15 @@ mod fixture;
 #[path = "../../../tests/it/generated/mod.rs"]
 mod generated;
 mod harness;
+mod memory;
+mod parts;
 
 // Tests.
+mod compatibility;
+mod damage;
+mod forgery;
+mod names;
 mod round_trip;
+mod s3;
+mod s3_answers;
+mod writers;
