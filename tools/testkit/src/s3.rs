@@ -1,7 +1,7 @@
 //! A real S3 server for tests: SeaweedFS, on loopback.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{self, Child, Command, Stdio};
@@ -191,7 +191,8 @@ impl S3Server {
         let request = format!("POST /buckets/{}/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n", Self::BUCKET);
         stream.write_all(request.as_bytes())?;
         let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
+        // Only the status line is read, because the server may close the connection ten seconds later.
+        BufReader::new(stream).read_line(&mut answer)?;
         match answer.split(' ').nth(1) {
             Some("201") => Ok(()),
             _ => Err(io::Error::other(format!("it did not create the bucket: {answer}"))),
