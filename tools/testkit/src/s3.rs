@@ -203,7 +203,7 @@ impl S3Server {
 impl Drop for S3Server {
     fn drop(&mut self) {
         let _best_effort = (self.child.kill(), self.child.wait(), fs::remove_dir_all(&self.dir));
-        // No option moves these sockets.
+        // Some versions create these sockets, and no option moves them.
         for (option, port) in PORT_OPTIONS.iter().zip(self.ports) {
             if let Some(service) = option.strip_suffix(".port.grpc") {
                 let _best_effort = fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{port}.sock"));

@@ -9,7 +9,8 @@ use crate::command;
 /// Earlier versions cannot read our manifests.
 const CARGO_DEB: &str = "cargo-deb@3.8.0";
 const CARGO_DENY: &str = "cargo-deny@0.19.0";
-const SEAWEEDFS: &str = "seaweedfs=4.18";
+/// Version 4.18 works too, but stalls writes until 15 seconds after its start.
+const SEAWEEDFS: &str = "seaweedfs=4.09";
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {

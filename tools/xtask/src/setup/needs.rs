@@ -180,7 +180,7 @@ pub(super) const TESTS: &[Need] = &[
     Need {
         name: "SeaweedFS",
         why: "is the S3 server in tests of the archive",
-        advice: "put micromamba on the PATH, or the `weed` of SeaweedFS 4.18",
+        advice: "put micromamba on the PATH, or the `weed` of SeaweedFS 4.09",
         find: |target| location(downloads::seaweedfs(target)),
         package: None,
         install: Some((
