@@ -50,7 +50,7 @@ fn a_false_index_is_found() {
 fn a_false_seal_is_found() {
     assert_found("it has no certificate", |parts| parts.index.certificate = None);
     assert_found("seal", |parts| {
-        parts.index.certificate.as_mut().unwrap().signatures.clear()
+        parts.index.certificate.as_mut().unwrap().signatures.clear();
     });
     assert_found("seal", |parts| parts.index.certificate = CHAIN.certificate.clone());
     // This certificate is valid for block 7, but leaves that block's outcomes open.
@@ -86,12 +86,12 @@ fn a_decompression_bomb_is_not_unpacked() {
     };
     let with_size = |size: u64| bomb(&[b"\xc0\x38".as_slice(), &size.to_le_bytes()].concat());
     assert_found("no valid size", |parts| {
-        parts.frames[0] = with_size((1 << 35) + (1 << 17))
+        parts.frames[0] = with_size((1 << 35) + (1 << 17));
     });
     assert_found("no valid size", |parts| parts.frames[0] = bomb(b"\x00\x38"));
     assert_found("cannot be decompressed", |parts| parts.frames[0] = with_size(1 << 20));
     assert_found("cannot be decompressed", |parts| {
-        parts.frames[0].extend(bomb(b"\x00\x38"))
+        parts.frames[0].extend(bomb(b"\x00\x38"));
     });
     assert_found("its size differs", |parts| parts.frames[0] = vec![0; 3 << 20]);
 }
