@@ -78,6 +78,8 @@ fn storage_that_forbids_deletion_is_usable() {
     chain.run(&memory.backend(), 8, 6).unwrap();
     chain.store(&memory.backend(), 8).unwrap();
     assert_eq!(files(&memory.backend()), [&file(0, 3), &file(0, 7), MANIFEST_FILE]);
+    let names = Vec::from_iter(identities(&memory).iter().map(|(name, _)| name.to_string()));
+    assert_eq!(names, [file(0, 7)]);
     assert_eq!(chain.verify(&memory.backend()).unwrap().findings, []);
     chain.assert_whole(&memory.backend());
 }
@@ -200,7 +202,7 @@ fn another_network_or_segment_length_is_refused() {
     let memory = Memory::of(&chain, 4);
     let (backend, before) = (memory.backend(), memory.lock().files.clone());
     assert!(matches!(
-        other.store(&backend, 4),
+        other.writer(&backend, 4),
         Err(ArchiveError::OtherNetwork { .. })
     ));
     let pushed = chain.writer(&backend, 4).unwrap().push(&other.blocks[11]);
