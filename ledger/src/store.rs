@@ -10,6 +10,7 @@
 //!
 //! The store checks that blocks link to each other. The caller checks all other validity rules.
 
+mod archived;
 mod checkpoint;
 pub(crate) mod db;
 mod error;
@@ -24,6 +25,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+pub use archived::BlockArchive;
 pub use checkpoint::StoreSummary;
 use db::blob_gc::BlobGc;
 use db::compactor::Compactor;
@@ -60,7 +62,7 @@ use crate::rules::Ancestors;
 
 /// A handle to an open store. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
-pub struct Store(Arc<StoreInner>);
+pub struct Store(Arc<StoreInner>, Option<Arc<dyn BlockArchive>>);
 
 struct StoreInner {
     database: Arc<Database>,
@@ -194,7 +196,7 @@ impl Store {
         let database = Arc::new(database);
         let trigger = usize::try_from(options.merge_at).unwrap_or(1);
         let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
-        let store = Self(Arc::new(StoreInner {
+        let inner = Arc::new(StoreInner {
             compactor: compactor.transpose()?,
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
@@ -214,7 +216,8 @@ impl Store {
             blob_gc: Mutex::default(),
             had_corrupt_tail: damaged,
             database,
-        }));
+        });
+        let store = Self(inner, None);
         // A corrupt tail may have held an upgrade.
         store.update_upgrades(|upgrades| upgrades.retain(|upgrade| upgrade.height <= tip.height))?;
         Ok(store)

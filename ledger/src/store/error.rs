@@ -14,6 +14,8 @@ use crate::governance::Level;
 
 /// The `what` of the [`StoreError::System`] that reports a level above [`Level::HIGHEST`].
 const UPGRADE_NEEDED: &str = "upgrade needed";
+/// The `what` of the [`StoreError::System`] that reports a failed read of an archive.
+const ARCHIVE_FAILED: &str = "archive read failed";
 
 /// Why a store could not be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -167,7 +169,8 @@ pub enum StoreError {
     /// A read failed with an I/O error. The stored data may be intact.
     #[error("disk read failed: {0}")]
     Disk(String),
-    /// An operating system call failed, or this program is too old for the chain ([`Self::is_upgrade_needed`]).
+    /// An operating system call failed, this program is too old for the chain ([`Self::is_upgrade_needed`]), or the
+    /// archive failed ([`Self::is_archive_failure`]).
     #[error("{what}: {error}")]
     System {
         /// The operation that failed.
@@ -193,6 +196,19 @@ impl StoreError {
     #[must_use]
     pub fn is_upgrade_needed(&self) -> bool {
         matches!(self, Self::System { what, .. } if *what == UPGRADE_NEEDED)
+    }
+
+    pub(super) fn archive_failed(height: Height, reason: &str) -> Self {
+        Self::System {
+            what: ARCHIVE_FAILED,
+            error: format!("block {height} is pruned on this node, and {reason}"),
+        }
+    }
+
+    /// Whether the archive could not supply a pruned block. The store itself is intact.
+    #[must_use]
+    pub fn is_archive_failure(&self) -> bool {
+        matches!(self, Self::System { what, .. } if *what == ARCHIVE_FAILED)
     }
 
     /// Whether a read failed with an I/O error instead of returning corrupt data, so that a retry may succeed.

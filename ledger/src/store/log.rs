@@ -268,9 +268,10 @@ impl Store {
         };
         let damaged = |damage| StoreError::DamagedBlock { height, damage };
         let body = self.0.database.get(Family::Bodies, &height_key(height));
-        let body = body
-            .map_err(|error| block_read_error(height, error))?
-            .ok_or_else(|| self.missing_body_error(height, damaged(BlockCorruption::NoBody)))?;
+        let Some(body) = body.map_err(|error| block_read_error(height, error))? else {
+            let missing = self.missing_body_error(height, damaged(BlockCorruption::NoBody));
+            return self.read_archived(&record, missing).map(Some);
+        };
         let block = Block::from_parts(record.header, record.signature, body);
         block.map(Some).map_err(|error| damaged(BlockCorruption::Block(error)))
     }

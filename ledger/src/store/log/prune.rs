@@ -62,6 +62,20 @@ impl Store {
         Ok(snapshot_height.min(first).min(header.executed.height.next()))
     }
 
+    /// The height below which [`Self::prune`] would remove the bodies now, if asked for those below `below`.
+    ///
+    /// # Errors
+    /// If a header or a certificate is corrupt.
+    pub fn prunable(&self, below: Height) -> Result<Height, StoreError> {
+        self.prunable_at(self.view()?.height(), below)
+    }
+
+    fn prunable_at(&self, executed: Height, below: Height) -> Result<Height, StoreError> {
+        let oldest = self.0.snapshot_pins.lock().iter().copied().min();
+        let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
+        Ok(below.min(needed).min(self.first_uncertified()?))
+    }
+
     /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height.
     ///
     /// # Errors
@@ -70,9 +84,7 @@ impl Store {
         let executed = self.view()?.height();
         // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
         self.flush()?;
-        let oldest = self.0.snapshot_pins.lock().iter().copied().min();
-        let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
-        let below = below.min(needed).min(self.first_uncertified()?);
+        let below = self.prunable_at(executed, below)?;
         let from = self.pruned();
         if below <= from {
             return Ok(from);

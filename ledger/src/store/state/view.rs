@@ -260,7 +260,7 @@ impl ReadView<'_> {
             next: None,
         };
         let mut bytes = 0_usize;
-        let mut old_values = OldValueReader::new(self.store);
+        let (mut old_values, deadline) = (OldValueReader::new(self.store), self.store.page_deadline());
         let mut records = self.iterate(Family::History, bulk_read())?;
         records.seek(after.as_ref().unwrap_or(&prefix));
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(&prefix)) {
@@ -268,7 +268,7 @@ impl ReadView<'_> {
                 records.next();
                 continue;
             }
-            if page.items.len() >= limit || bytes >= max_bytes {
+            if page.items.len() >= limit || bytes >= max_bytes || (deadline.has_passed() && !page.items.is_empty()) {
                 page.next = page.items.last().map(|item: &HistoryItem| item.version);
                 return Ok(page);
             }

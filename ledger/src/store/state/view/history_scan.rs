@@ -125,6 +125,7 @@ enum ValueSource {
 impl HistoricalScan<'_> {
     fn page(mut self, limit: usize, max_bytes: usize) -> Result<Page<StateEntry, Vec<u8>>, StoreError> {
         let (mut items, mut bytes, mut last) = (Vec::new(), 0_usize, None);
+        let deadline = self.store.page_deadline();
         for _ in 0..MAX_CANDIDATES {
             let candidates = [self.state.peek()?, self.history.peek()].into_iter().flatten();
             let first = if self.history.reverse {
@@ -137,7 +138,7 @@ impl HistoricalScan<'_> {
             };
             if let Some(source) = self.locate(&key)? {
                 let is_full = items.len() >= limit || bytes >= max_bytes || self.block_bytes >= MAX_BYTES_READ;
-                if is_full && !items.is_empty() {
+                if (is_full || deadline.has_passed()) && !items.is_empty() {
                     // As in a scan of the current state, a full page continues after its last entry.
                     last = items.last().map(|entry: &StateEntry| entry.key.clone());
                     break;

@@ -71,10 +71,11 @@ struct StatementReader<'r> {
 impl StatementReader<'_> {
     fn page(&self, history: &Page<HistoryItem, Version>, limit: usize) -> Result<Page<Posting, Version>, StoreError> {
         let (mut items, mut last, mut bytes_read) = (Vec::new(), None, 0_usize);
+        let deadline = self.view.store().page_deadline();
         for writes in history.items.chunk_by(|a, b| a.version.height == b.version.height) {
             let mut cached: Option<Block> = None;
             for write in writes {
-                if last.is_some() && (items.len() >= limit || bytes_read >= MAX_BYTES_READ) {
+                if last.is_some() && (items.len() >= limit || bytes_read >= MAX_BYTES_READ || deadline.has_passed()) {
                     return Ok(Page { items, next: last });
                 }
                 let height = write.version.height;

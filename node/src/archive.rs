@@ -1,0 +1,80 @@
+//! The node's use of its archive: copying blocks to it, checking them before pruning, and reading them back.
+//!
+//! Any call to the storage may hang for ever. Only the archiver, the pruner and the reader's own threads make such
+//! calls, and neither startup nor shutdown waits for them.
+
+mod archiver;
+mod cache;
+mod prune_check;
+mod reader;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quipu_archive::{Archive, ArchiveError};
+use quipu_crypto::id::{Height, NetworkId};
+use quipu_ledger::store::StoreError;
+
+pub(crate) use self::archiver::Archiver;
+pub(crate) use self::reader::{CachingReader, MAX_WAITING_READS};
+use crate::config::ArchiveConfig;
+use crate::telemetry::archive::ArchiveStats;
+
+/// The configured archive of a node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct NodeArchive {
+    pub(crate) config: Arc<ArchiveConfig>,
+    /// The node's directory, which also takes the temporary files.
+    pub(crate) dir: PathBuf,
+    pub(crate) network: NetworkId,
+    pub(crate) stats: Arc<ArchiveStats>,
+}
+
+impl NodeArchive {
+    /// Opens the existing archive, with freshly read credentials.
+    fn open(&self) -> Result<Archive, ArchiveError> {
+        let opened = Archive::open(self.config.connect(&self.dir)?)?;
+        if opened.network() != self.network {
+            let (archive, blocks) = (opened.network(), self.network);
+            return Err(ArchiveError::OtherNetwork { archive, blocks });
+        }
+        Ok(opened)
+    }
+}
+
+/// Why blocks could not be archived, or their copies not be confirmed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ArchivingError {
+    #[error("{0}{advice}", advice = advice(.0))]
+    Archive(#[from] ArchiveError),
+    #[error("cannot read this node's own chain: {0}")]
+    Store(#[from] StoreError),
+    #[error(
+        "block {0} in the archive differs from this node's; if the chain has forked, as after a forced recovery, set \
+         another archive.place"
+    )]
+    Differs(Height),
+    #[error(
+        "the archive lacks block {0}, which this node has pruned; mount or restore the archive, or add the blocks \
+         with `quipu archive create` from a node or a copy that has them"
+    )]
+    Pruned(Height),
+    #[error(
+        "the archive lacks block {0}, which this node has not backfilled yet; if no other node has it, add it with \
+         `quipu archive create` from a copy"
+    )]
+    NotBackfilled(Height),
+    #[error("the archive has lost the blocks from {0} on; the node stores them again if it still has them")]
+    Lost(Height),
+}
+
+fn advice(error: &ArchiveError) -> &'static str {
+    match error {
+        ArchiveError::Damaged(_) => {
+            "; restore the file from a copy, or remove a damaged segment whose blocks a node still has"
+        }
+        ArchiveError::OtherNetwork { .. } | ArchiveError::Refused(_) => "; check archive.place in node.toml",
+        ArchiveError::OtherLength(_) => "; remove archive.segment_blocks from node.toml",
+        _ => "",
+    }
+}

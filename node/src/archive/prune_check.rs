@@ -1,0 +1,61 @@
+//! The check of archived blocks immediately before the node prunes its own copies.
+
+use std::time::{Duration, Instant};
+
+use quipu_archive::SegmentReader;
+use quipu_crypto::id::Height;
+use quipu_ledger::recorded::RecordedBlock;
+use quipu_ledger::store::Store;
+
+use super::{ArchivingError, NodeArchive};
+
+/// No further segment is read after this time, so that the first one is still freshly checked when it is pruned.
+const MAX_CHECK_TIME: Duration = Duration::from_secs(60);
+
+impl NodeArchive {
+    /// Reads back the whole segments with the unpruned blocks below `below`, whoever wrote them, and compares them with
+    /// the store. Returns the height below which blocks may be pruned now. Failures are logged and counted.
+    pub(crate) fn confirm_below(&self, store: &Store, below: Height) -> Height {
+        let (from, below) = (store.pruned(), below.min(self.stats.next_height()));
+        if below <= from || self.stats.writes.is_failing() {
+            return from;
+        }
+        match self.compare(store, from, below) {
+            Ok(confirmed) => {
+                self.stats.checks.clear("pruning has resumed");
+                confirmed
+            }
+            Err(error) => {
+                let consequence = "cannot confirm that the archive has the old blocks; pruning is delayed";
+                self.stats.checks.record(consequence, &error);
+                from
+            }
+        }
+    }
+
+    fn compare(&self, store: &Store, mut next: Height, below: Height) -> Result<Height, ArchivingError> {
+        let (archive, started) = (self.open()?, Instant::now());
+        while next < below && started.elapsed() < MAX_CHECK_TIME {
+            let mut reader = SegmentReader::new(archive.segment(next)?)?;
+            while let Some(recorded) = reader.next_block()? {
+                if !is_own(store, &recorded)? {
+                    return Err(ArchivingError::Differs(recorded.height()));
+                }
+            }
+            next = reader.segment().name().last.next();
+        }
+        Ok(next.min(below))
+    }
+}
+
+/// Whether the store does not contradict `recorded`. Another node may have archived blocks that this one has not
+/// executed yet, and the outcomes of blocks that await backfill are covered only by the segment's seal.
+fn is_own(store: &Store, recorded: &RecordedBlock) -> Result<bool, ArchivingError> {
+    let view = store.view()?;
+    if recorded.height() > view.height() {
+        return Ok(true);
+    }
+    let results = view.results(recorded.height())?;
+    let has_same_outcomes = results.is_none_or(|results| results.outcomes == recorded.outcomes());
+    Ok(has_same_outcomes && store.has_header_of(recorded.block())?)
+}

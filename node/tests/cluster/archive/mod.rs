@@ -1,0 +1,271 @@
+//! Nodes with an archive: they prune only what it has, serve old reads from it, and keep committing when it fails.
+
+mod network;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_crypto::id::Height;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::StateProof;
+use quipu_ledger::receipt::{Receipt, VerifyPolicy};
+use quipu_testkit::S3Server;
+
+use self::network::Network;
+use crate::http::web::{self, Line};
+use crate::processes::{self, Processes};
+use crate::waiting::eventually;
+
+const FIRST_SEGMENT: &str = "000000000000-000000000007.qseg";
+const WRITE_ERRORS: &str = r#"quipu_archive_errors_total{task="write"}"#;
+const PRUNING: &str = "[history]\nkeep_blocks = 1\n";
+
+fn archive_in(place: impl AsRef<Path>) -> String {
+    let place = place.as_ref().display();
+    format!("[archive]\nplace = '{place}'\ninterval_seconds = 1\nsegment_blocks = 8\n")
+}
+
+/// Flips a bit in every 50 bytes of the first half of a segment, which has frames but not the index.
+fn damage(segment: &Path) {
+    let mut bytes = fs::read(segment).unwrap();
+    let half = bytes.len() / 2;
+    bytes[..half].iter_mut().step_by(50).for_each(|byte| *byte ^= 1);
+    fs::write(segment, bytes).unwrap();
+}
+
+/// Sets the key `old` twice, so that its first value is only in a block.
+fn write_old_key(network: &Network) -> [TransactionStatus; 2] {
+    ["one", "two"].map(|value| network.put("old", value))
+}
+
+fn receipt_request(written: &TransactionStatus) -> RequestBody {
+    RequestBody::Prove {
+        id: written.id,
+        newest: false,
+        since: None,
+    }
+}
+
+/// Checks every kind of read that needs the blocks of [`write_old_key`].
+fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[TransactionStatus; 2]) {
+    assert!(network.pruned(node) > second.version.height);
+    let (genesis, policy) = (network.processes.genesis.block(), VerifyPolicy::default());
+    let ResponseBody::Proof { receipt } = network.call(node, &receipt_request(first)) else {
+        panic!("no receipt:\n{}", network.processes.tail(node))
+    };
+    let verified = Receipt::decode(&receipt).unwrap().verify(&genesis, &policy).unwrap();
+    assert_eq!(verified.version, first.version);
+    let history = RequestBody::History {
+        namespace: Namespace::new("default").unwrap(),
+        key: "old".into(),
+        after: None,
+        limit: 1,
+        consistency: Consistency::Local,
+    };
+    let ResponseBody::Versions { versions, .. } = network.call(node, &history) else {
+        panic!("no history")
+    };
+    assert_eq!(versions[0].value.as_ref().unwrap().as_slice(), b"one");
+
+    let (address, height) = (network.http(node), first.version.height);
+    let get = |path: String| web::get(address, &path);
+    let history = get("/v1/history/default/old?consistency=local".to_owned()).expect(200);
+    assert_eq!(history["entries"].as_array().unwrap().len(), 2);
+    assert_eq!(history["entries"][0]["member"], "client");
+    let transaction = get(format!("/v1/transactions/{}", first.id)).expect(200);
+    assert_eq!(transaction["status"], "applied");
+    let proof = get(format!("/v1/proof/default/old?at={height}"));
+    assert_eq!(proof.status, 200, "{}", String::from_utf8_lossy(&proof.body));
+    let proven = StateProof::decode(&proof.body).unwrap().verify(&genesis, &policy);
+    assert_eq!(proven.unwrap().entries[0].value, b"one");
+
+    let mut stream = Line::open(address);
+    stream.ask("GET /v1/events?from=0&only=blocks", &[], b"");
+    assert_eq!(stream.head().unwrap().status, 200);
+    let events = std::iter::from_fn(|| stream.event()).filter(|event| event.name == "block");
+    let count = network.pruned(node).get() + 1;
+    let heights: Vec<u64> = events
+        .take(count as usize)
+        .map(|event| event.id.parse().unwrap())
+        .collect();
+    assert_eq!(heights, Vec::from_iter(0..count));
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="fetched"}"#) > 0.0);
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="cached"}"#) > 0.0);
+}
+
+/// Checks that reads of a pruned block blame the archive, and that the node still commits and repairs nothing.
+fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStatus, reason: &str) {
+    let ResponseBody::Unavailable(unavailable) = network.call(node, &receipt_request(first)) else {
+        panic!("the receipt was served")
+    };
+    let message = unavailable.to_string();
+    assert!(
+        message.contains("archive read failed") && message.contains(reason),
+        "{message}"
+    );
+    let problem = web::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
+    assert!(problem["detail"].as_str().unwrap().contains(reason), "{problem}");
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="failed"}"#) >= 2.0);
+    assert!(network.processes.logged(node).contains("cannot read a pruned block"));
+    network.put("new", "value");
+    assert_eq!(network.metric(node, "quipu_blocks_damaged_total"), 0.0);
+}
+
+#[test]
+fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
+    let root = tempfile::tempdir().unwrap();
+    let (place, away) = (root.path().join("archive"), root.path().join("away"));
+    let sections = archive_in(&place) + PRUNING;
+    let mut network = Network::start(3, &sections);
+    let written = write_old_key(&network);
+    let beyond = written[1].version.height.plus(8);
+    network.write_until("all have pruned", || (0..3).all(|node| network.pruned(node) > beyond));
+    (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
+
+    // A leader may still have the first blocks in memory.
+    (0..3).for_each(|node| network.restart(node, &sections));
+    let without_archive = network.join("");
+    network.wait_for_backfill(without_archive);
+    let response = network.call(without_archive, &receipt_request(&written[0]));
+    assert!(matches!(response, ResponseBody::Proof { .. }), "{response:?}");
+
+    let sound = fs::read(place.join(FIRST_SEGMENT)).unwrap();
+    damage(&place.join(FIRST_SEGMENT));
+    network.restart(0, &sections);
+    assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
+    fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
+
+    // All are stopped, so that no upload is under way when the place vanishes.
+    network.processes.stop_all();
+    fs::rename(&place, &away).unwrap();
+    (0..3).for_each(|node| network.restart(node, &sections));
+    let pruned = network.pruned(0);
+    assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
+    network.write_until("archiving has failed repeatedly", || {
+        network.metric(0, WRITE_ERRORS) >= 3.0
+    });
+    assert_eq!((network.pruned(0), place.exists()), (pruned, false));
+    assert_eq!(network.metric(0, "quipu_archive_failing"), 1.0);
+    assert!(network.metric(0, "quipu_archive_lag_seconds") > 0.0);
+    assert!(network.processes.logged(0).contains("mount or restore the archive"));
+
+    fs::rename(&away, &place).unwrap();
+    network.write_until("pruning has resumed", || network.pruned(0) > pruned);
+    assert_serves_old_reads(&network, 0, &written);
+}
+
+#[test]
+fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archive() {
+    let mut network = Network::start(1, &archive_in("old"));
+    let place = network.processes.dir(0).join("old");
+    let written = write_old_key(&network);
+    network.write_until("two segments are full", || {
+        network.metric(0, "quipu_archive_height") >= 16.0
+    });
+    let last = network.put("last", "value").version.height;
+    let is_archived = || {
+        let height = Height(network.metric(0, "quipu_archive_height") as u64);
+        height >= last && network.metric(0, "quipu_archive_lag_blocks") == 0.0
+    };
+    eventually("the quiet chain is archived", is_archived);
+    assert_eq!(network.metric(0, "quipu_archive_lag_seconds"), 0.0);
+    assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0.0);
+
+    fs::rename(&place, place.with_file_name("lost")).unwrap();
+    eventually("the archive is written again", || {
+        place.join(FIRST_SEGMENT).exists() && is_archived()
+    });
+
+    network.processes.stop(0);
+    damage(&place.join(FIRST_SEGMENT));
+    network.restart(0, &(archive_in("old") + PRUNING));
+    network.write_until("the check has failed twice", || {
+        assert_eq!(network.pruned(0), Height::ZERO);
+        network.metric(0, r#"quipu_archive_errors_total{task="check"}"#) >= 2.0
+    });
+    assert_eq!(network.processes.logged(0).matches("pruning is delayed").count(), 1);
+    fs::remove_file(place.join(FIRST_SEGMENT)).unwrap();
+    network.write_until("it has pruned", || network.pruned(0) > last);
+
+    // The founder no longer supplies the old blocks.
+    network.restart(0, "");
+    let new = network.join(&(archive_in(&place) + PRUNING));
+    network.wait_for_backfill(new);
+    network.write_until("the new node has pruned", || network.pruned(new) > last);
+    assert_serves_old_reads(&network, new, &written);
+}
+
+#[test]
+fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
+    let Some(server) = S3Server::start() else { return };
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    let (id, secret) = (S3Server::KEY_ID, S3Server::SECRET);
+    fs::write(
+        &keys,
+        format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}\n"),
+    )
+    .unwrap();
+    let sections = format!(
+        "{}s3_endpoint = '{}'\ns3_credentials_file = '{}'\n{PRUNING}",
+        archive_in(format!("s3://{}/chain", S3Server::BUCKET)),
+        server.endpoint(),
+        keys.path().display(),
+    );
+    let mut network = Network::start(1, &sections);
+    let written = write_old_key(&network);
+    network.write_until("it has pruned", || network.pruned(0) > written[1].version.height);
+
+    server.pause();
+    network.put("unarchived", "value");
+    network.restart(0, &sections);
+    let pruned = network.pruned(0);
+    assert_old_reads_fail(&network, 0, &written[0], "did not answer within");
+    // More reads wait than the HTTP server has threads for local reads.
+    let mut waiting: Vec<Line> = (0..24).map(|_| Line::open(network.http(0))).collect();
+    for line in &mut waiting {
+        line.ask(&format!("GET /v1/blocks/{}", written[0].version.height), &[], b"");
+    }
+    web::get(network.http(0), "/v1/state/default/old").expect(200);
+    for line in &mut waiting {
+        line.answer().unwrap().refused(500, "store");
+    }
+    assert_eq!(network.pruned(0), pruned);
+
+    server.resume();
+    network.write_until("pruning has resumed", || network.pruned(0) > pruned);
+    eventually("reads have resumed", || {
+        web::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
+            .as_array()
+            .is_some_and(|all| all.len() == 8)
+    });
+    assert_serves_old_reads(&network, 0, &written);
+    assert!(!network.processes.logged(0).contains(secret));
+}
+
+#[test]
+fn config_check_reads_the_credentials_without_contacting_the_archive() {
+    let network = Processes::make(1, |_| {}, |_| {});
+    let (dir, nobody) = (network.dir(0), processes::free_address());
+    let section =
+        format!("[archive]\nplace = 's3://old'\ns3_endpoint = 'http://{nobody}'\ns3_credentials_file = 's3.key'");
+    fs::write(dir.join("node.toml"), format!("listen = '{nobody}'\n{section}")).unwrap();
+    let check = |keys: &str| {
+        fs::write(dir.join("s3.key"), keys).unwrap();
+        let mut command = Command::new(processes::program());
+        command.args(["config", "check", "--dir"]).arg(&dir).output().unwrap()
+    };
+    let refused = check("AWS_SECRET_ACCESS_KEY=hunter2");
+    let message = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && !message.contains("hunter2"), "{message}");
+    assert!(
+        message.contains("s3.key") && message.contains("AWS_ACCESS_KEY_ID"),
+        "{message}"
+    );
+    assert!(
+        check("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=hunter2")
+            .status
+            .success()
+    );
+}
