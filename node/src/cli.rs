@@ -189,6 +189,9 @@ impl Cli {
                 command: ConfigCommand::Check { dir, passphrase },
             } => {
                 let prepared = start::prepare(&dir, passphrase.as_deref())?;
+                if let Some(archive) = &prepared.extra.archive {
+                    archive.connect(&dir).context("the [archive] section is not usable")?;
+                }
                 print_warnings(&prepared.config);
                 let node = prepared.founder().map_or_else(
                     || "a node that was added after the genesis".to_owned(),

@@ -4,6 +4,7 @@
 //! the default. Unknown fields are errors, so that a mistyped name is not silently ignored.
 
 mod admin;
+mod archive;
 mod extra;
 pub mod http;
 mod invalid;
@@ -23,6 +24,7 @@ use quipu_ledger::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
 pub use self::admin::AdminConfig;
+pub use self::archive::{ArchiveConfig, CredentialsKind};
 pub use self::extra::ExtraSections;
 pub(crate) use self::invalid::InvalidSetting;
 pub use self::proxy::Proxy;
@@ -42,6 +44,10 @@ pub const NEXT_PUBLIC_FILE: &str = "node.next.pub.toml";
 pub const GENESIS_FILE: &str = "genesis.toml";
 /// Name of the subdirectory that contains the store.
 pub const DATA_DIR: &str = "data";
+/// Name of the subdirectory for RocksDB's text log while the scrubber reads the tables.
+pub(crate) const SCRUB_DIR: &str = "scrub";
+/// Name of the subdirectory in which state sync downloads a snapshot.
+pub(crate) const STATE_SYNC_DIR: &str = "arrival";
 /// Name of the node's public file, which goes into the genesis or a membership change.
 pub const PUBLIC_FILE: &str = "node.pub.toml";
 /// Maximum size of the configuration file, in bytes.
@@ -260,7 +266,7 @@ pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> 
         .map_err(|error| invalid(&error))?;
     config
         .check()
-        .and_then(|()| extra.check())
+        .and_then(|()| extra.check(dir))
         .map_err(|error| invalid(&error))?;
     Ok((config, extra))
 }

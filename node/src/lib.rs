@@ -17,6 +17,7 @@
 //! | [`api`] | The QUIC client service, the HTTP API, and the admin server for health checks and metrics |
 //! | [`event_loop`], [`sync`], [`backup`] | Running the replica; state sync and backfill; online backups and restore |
 //! | [`storage`] | The disk threads: log writer, executor, scrubber, pruner and free-space monitor |
+//! | `archive` | Copying blocks to the archive, checking them before pruning, and reading them back |
 //! | [`inbox`] | The input channels of the event loop |
 //! | [`replica`] | The Raft engine, block building, certificates, reads and pending requests |
 //! | [`mempool`] | The ingress queue with its backpressure, admission checks, and the leader's pool |
@@ -116,6 +117,7 @@
 #![forbid(unsafe_code)]
 
 pub mod api;
+mod archive;
 pub mod backup;
 pub mod clock;
 mod compat;

@@ -167,3 +167,29 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: a is close to its limit of open files}
+  # The archive of a fails, that of b hangs, and c is waiting to store a large incomplete segment.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_archive_failing{instance="a"}', values: "1x20"}
+      - {series: 'quipu_archive_lag_seconds{instance="a"}', values: "6600+60x20"}
+      - {series: 'quipu_archive_failing{instance="b"}', values: "0x20"}
+      - {series: 'quipu_archive_lag_seconds{instance="b"}', values: "7260+60x20"}
+      - {series: 'quipu_archive_failing{instance="c"}', values: "0 1 0x18"}
+      - {series: 'quipu_archive_lag_seconds{instance="c"}', values: "2400+60x20"}
+      - {series: 'quipu_archive_reads_total{instance="a", result="failed"}', values: "0+2x20"}
+      - {series: 'quipu_archive_reads_total{instance="c", result="failed"}', values: "3x20"}
+      - {series: 'quipu_archive_reads_total{instance="c", result="fetched"}', values: "0+9x20"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: QuipuArchiveLags}
+      - eval_time: 18m
+        alertname: QuipuArchiveLags
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: a is not archiving its blocks}
+          - exp_labels: {instance: b, severity: warning}
+            exp_annotations: {summary: b is not archiving its blocks}
+      - eval_time: 18m
+        alertname: QuipuArchiveReadsFail
+        exp_alerts:
+          - exp_labels: {instance: a, result: failed, severity: warning}
+            exp_annotations: {summary: a cannot read pruned blocks from its archive}

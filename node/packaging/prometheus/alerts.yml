@@ -93,3 +93,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is close to its limit of open files"}
+      # A node stores a large incomplete segment only once an hour.
+      - alert: QuipuArchiveLags
+        expr: quipu_archive_failing == 1 or quipu_archive_lag_seconds > 7200
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is not archiving its blocks"}
+      - alert: QuipuArchiveReadsFail
+        expr: increase(quipu_archive_reads_total{result="failed"}[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot read pruned blocks from its archive"}

@@ -70,6 +70,7 @@ use self::routes::network::PeerStatusCache;
 use self::subscriptions::Subscriptions;
 pub(crate) use self::tls::load_tls_acceptor;
 use crate::api::service::ClientService;
+use crate::archive::MAX_WAITING_READS;
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
 
@@ -140,6 +141,8 @@ struct ApiState {
     hashes: BlockHashIndex,
     /// A single permit for long scans of the chain, so that they run one at a time.
     scan_permit: Semaphore,
+    /// The same for scans of pruned blocks, so that a slow archive does not delay the other scans.
+    archive_scan_permit: Semaphore,
 }
 
 impl Deref for Api {
@@ -167,6 +170,7 @@ impl Api {
             peer_statuses: PeerStatusCache::new(node_info.key.clone()),
             hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
+            archive_scan_permit: Semaphore::new(1),
             node_info,
             service,
         }))
@@ -227,9 +231,15 @@ impl HttpServer {
         proxy: Proxy,
     ) -> Result<Self, HttpError> {
         let credentials = credentials.map_or_else(|| Credentials::load(dir, settings), Ok)?;
+        // Reads that wait for the archive must not use up the threads for local reads.
+        let archive_threads = if service.store.has_archive() {
+            MAX_WAITING_READS
+        } else {
+            0
+        };
         let runtime = Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
-            .max_blocking_threads(MAX_BLOCKING_THREADS)
+            .max_blocking_threads(MAX_BLOCKING_THREADS.saturating_add(archive_threads))
             .thread_name("http")
             .on_thread_start(lower_thread_priority)
             .enable_all()

@@ -53,7 +53,7 @@ const MAX_PAGE_BYTES: usize = MAX_RESPONSE_BYTES / 2;
 
 /// Serves client requests.
 pub struct ClientService {
-    /// The store that reads are served from.
+    /// The store that reads are served from. If the node has an archive, this handle also reads pruned blocks.
     pub store: Store,
     /// The ingress queue for submitted transactions.
     pub door: IngressSender,
@@ -345,8 +345,11 @@ impl ClientService {
             if let StoreError::NotHere { from, .. } = error {
                 return Unavailable::NotKnownHere { from };
             }
-            tracing::error!(%error, "store read failed");
-            self.damages.report(&error);
+            // The archive's reader logs its own failures, at a limited rate.
+            if !error.is_archive_failure() {
+                tracing::error!(%error, "store read failed");
+                self.damages.report(&error);
+            }
             Unavailable::Store(error.to_string())
         })
     }

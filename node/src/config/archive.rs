@@ -1,5 +1,6 @@
 //! The `[archive]` section of `node.toml`, and the file with an access key for S3.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Read as _;
 use std::ops::RangeInclusive;
@@ -163,7 +164,7 @@ impl ArchiveConfig {
     }
 }
 
-fn invalid(field: &'static str, reason: impl ToString) -> InvalidSetting {
+fn invalid(field: &'static str, reason: impl Display) -> InvalidSetting {
     let reason = reason.to_string();
     InvalidSetting::Archive { field, reason }
 }

@@ -2,16 +2,18 @@
 //!
 //! Outside code can build a `ConfigFile`, so it cannot gain fields. New top-level sections go into [`ExtraSections`].
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::invalid::{InvalidSetting, SyntaxError};
-use super::{ConfigFile, Timing};
+use super::{ArchiveConfig, ConfigFile, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["timing", "proxy"];
+const SECTIONS: &[&str] = &["timing", "proxy", "archive"];
 
 /// The sections of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,12 +24,15 @@ pub struct ExtraSections {
     pub timing: Timing,
     /// Reverse proxies in front of the HTTP API.
     pub proxy: Proxy,
+    /// The archive of old blocks, if the node has one.
+    pub archive: Option<ArchiveConfig>,
 }
 
 impl ExtraSections {
-    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
+    pub(super) fn check(&self, dir: &Path) -> Result<(), InvalidSetting> {
         self.timing.check()?;
-        self.proxy.check()
+        self.proxy.check()?;
+        self.archive.iter().try_for_each(|archive| archive.check(dir))
     }
 }
 
@@ -76,7 +81,7 @@ mod tests {
         fn any_timing_is_refused_or_gives_usable_engine_settings(election in 0..20_000_u64, heartbeat in 0..4_000_u64) {
             let text = format!("{LISTEN}[timing]\nelection_ms = {election}\nheartbeat_ms = {heartbeat}\n");
             let (_, extra) = parse(&text).unwrap();
-            if extra.check().is_ok() {
+            if extra.check(Path::new("")).is_ok() {
                 let engine = extra.timing.engine_settings();
                 assert!(engine.heartbeat_ms > 0 && engine.election_min_ms >= engine.heartbeat_ms.saturating_mul(4));
                 assert!(engine.election_min_ms < engine.election_max_ms && engine.election_max_ms < engine.stall_ms);

@@ -33,6 +33,8 @@ pub(crate) enum InvalidSetting {
     MinFreeBelowBuffers { buffers: u64 },
     #[error("backup.dir: must be a directory outside '{DATA_DIR}', which is reserved for the store")]
     BackupDir,
+    #[error("archive.{field}: {reason}")]
+    Archive { field: &'static str, reason: String },
     #[error("execution.threads: must be between 1 and 256, or 0 for one thread per two cores")]
     TooManyThreads,
     #[error("log: {0}")]

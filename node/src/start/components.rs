@@ -20,14 +20,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::identity::NodeIdentity;
 use super::load::StartupState;
 use super::rollback_check::LoadedWatermark;
-use super::state_sync::STATE_SYNC_DIR;
 use super::{PreparedNode, StartError, state_sync};
 use crate::api::admin::health::NodeHandles;
 use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
 use crate::api::service::ClientService;
+use crate::archive::{Archiver, CachingReader, NodeArchive};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
-use crate::config::NEXT_KEY_FILE;
+use crate::config::{NEXT_KEY_FILE, SCRUB_DIR, STATE_SYNC_DIR};
 use crate::event_loop::{EventLoop, Handles, peer_inbound};
 use crate::evidence::EvidenceFiles;
 use crate::inbox::{ExitReason, Inbox, LoopEvent};
@@ -50,9 +50,6 @@ use crate::telemetry::status::SharedStatus;
 use crate::validation::signature_cache::SignatureCache;
 use crate::validation::signature_pool::SignaturePool;
 use crate::validation::{MessageValidator, TipUpdate};
-
-/// The subdirectory for RocksDB's text log while the scrubber reads the tables.
-const SCRUB_DIR: &str = "scrub";
 
 /// The listeners and the event loop of a running node.
 pub(super) struct Components {
@@ -85,7 +82,6 @@ impl Components {
         };
         let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
             .with_contacts(&prepared.config.contacts);
-        let governance = committed_governance(&store, &startup.base);
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
@@ -101,8 +97,10 @@ impl Components {
             signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
             corruption: CorruptionReporter::new(store.clone(), events.clone()),
             stages: Arc::new(PipelineLatencies::default()),
+            archive: open_archive(prepared),
             store,
         };
+        let governance = committed_governance(&shared, &startup.base);
         let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
         let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
         let listener = ListenerIdentity {
@@ -199,9 +197,25 @@ impl Components {
 
 /// The governance after the committed block `base`. A corrupt old membership block must not prevent the start, because
 /// only a running node repairs it. The chain is then at level 0, and is assumed to be upgradable.
-fn committed_governance(store: &Store, base: &ChainTip) -> Governance {
-    let stored = store.governance_in_log(base.id().height);
-    stored.unwrap_or_else(|_| Governance::genesis(base.membership()))
+fn committed_governance(shared: &SharedHandles, base: &ChainTip) -> Governance {
+    let stored = shared.store.governance_in_log(base.id().height);
+    stored.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read an old membership block; assuming that the chain can be upgraded");
+        shared.corruption.report(&error);
+        Governance::genesis(base.membership())
+    })
+}
+
+/// The configured archive and its reader. This does not contact the archive.
+fn open_archive(prepared: &PreparedNode) -> Option<(NodeArchive, Arc<CachingReader>)> {
+    let archive = NodeArchive {
+        config: Arc::new(prepared.extra.archive.clone()?),
+        dir: prepared.dir.clone(),
+        network: prepared.genesis.network_id(),
+        stats: Arc::default(),
+    };
+    let reader = CachingReader::start(archive.clone(), |work| spawn("archive-read", work));
+    Some((archive, reader))
 }
 
 /// An empty table of sessions, which refuses the peers that could not follow the log in `store`.
@@ -270,7 +284,9 @@ fn serve_http(
 
 /// The handles that several components share.
 struct SharedHandles {
+    /// A handle that never waits for the archive.
     store: Store,
+    archive: Option<(NodeArchive, Arc<CachingReader>)>,
     members: CurrentMembership,
     status: Arc<SharedStatus>,
     signature_cache: Arc<SignatureCache>,
@@ -321,7 +337,10 @@ impl SharedHandles {
         events: &Sender<LoopEvent>,
     ) -> Arc<ClientService> {
         Arc::new(ClientService {
-            store: self.store.clone(),
+            store: match &self.archive {
+                Some((_, reader)) => self.store.with_archive(Arc::<CachingReader>::clone(reader)),
+                None => self.store.clone(),
+            },
             door: ingress.clone(),
             events: events.clone(),
             members: self.members.clone(),
@@ -356,9 +375,10 @@ impl SharedHandles {
         });
     }
 
-    /// Spawns the lag monitor, the backfiller and the pruner, each only if it is needed.
+    /// Spawns the lag monitor, the backfiller, the archiver and the pruner, each only if it is needed.
     fn spawn_history_threads(&self, prepared: &PreparedNode, slot: Slot, key: &SecretKey, events: &Sender<LoopEvent>) {
         let history = prepared.config.history;
+        let (archive, reader) = self.archive.clone().unzip();
         if state_sync::is_possible(prepared) {
             let monitor = LagMonitor {
                 store: self.store.clone(),
@@ -379,11 +399,18 @@ impl SharedHandles {
                 key: key.clone(),
                 status: Arc::clone(&self.status),
             };
-            spawn("history", move || backfiller.run());
+            spawn("history", move || backfiller.run_with(reader.as_deref()));
+        }
+        if let Some(archive) = archive.clone() {
+            tracing::info!(place = archive.config.place, "archiving blocks");
+            self.status.archive.get_or_init(|| Arc::clone(&archive.stats));
+            let (store, corruption) = (self.store.clone(), self.corruption.clone());
+            let archiver = Archiver { archive, store };
+            spawn("archiver", move || archiver.run(|error| _ = corruption.report(error)));
         }
         if history.keep_blocks > 0 || history.keep_hours > 0 {
             let store = self.store.clone();
-            spawn("pruner", move || pruner::run(&store, history));
+            spawn("pruner", move || pruner::run_with(&store, history, archive.as_ref()));
         }
     }
 
@@ -400,6 +427,7 @@ impl SharedHandles {
     ) -> Handles {
         let Self {
             store,
+            archive: _,
             members: _,
             status,
             signature_cache: _,

@@ -27,8 +27,8 @@ use tokio::sync::oneshot;
 
 use super::identity::NodeIdentity;
 use super::{PreparedNode, StartError, identity, syncing_service};
-use crate::config::DATA_DIR;
 use crate::config::node_dir::INCARNATION_FILE;
+use crate::config::{DATA_DIR, STATE_SYNC_DIR};
 use crate::evidence;
 use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
 use crate::telemetry::status::SharedStatus;
@@ -37,8 +37,6 @@ use crate::telemetry::status::SharedStatus;
 #[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
 mod tests;
 
-/// The subdirectory of the node directory that holds the download.
-pub(super) const STATE_SYNC_DIR: &str = "arrival";
 /// If no peer reports its height within this time, the node starts without state sync.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// If no data arrives for this long, the node abandons state sync.

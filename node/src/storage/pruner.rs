@@ -1,28 +1,49 @@
 //! The pruner thread, which removes the transactions of old blocks if the configuration sets a retention limit.
 //!
 //! A block is pruned only if it is older than every limit that is set. The store decides what must be kept regardless
-//! of the configuration.
+//! of the configuration. With an archive, a block is also kept until its archived copy has been read back.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::store::{Store, StoreError};
 
+use crate::archive::NodeArchive;
 use crate::clock;
 use crate::config::HistoryConfig;
 
 /// How often to check for blocks to prune.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
+/// After reading back segments, the pruner pauses at least this many times as long, unless it has more to catch up.
+const CHECK_PAUSE_FACTOR: u32 = 10;
 /// One hour in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
 /// Prunes periodically, until the node stops or pruning fails.
 pub fn run(store: &Store, retention: HistoryConfig) {
+    run_with(store, retention, None);
+}
+
+/// Like [`run`], but prunes only what `archive` is confirmed to have. A failure of the archive only delays pruning.
+pub(crate) fn run_with(store: &Store, retention: HistoryConfig, archive: Option<&NodeArchive>) {
     crate::priority::lower_thread_priority();
+    let archive_interval = archive.map(|archive| Duration::from_secs(archive.config.interval_seconds));
+    let interval = archive_interval.map_or(PRUNE_INTERVAL, |interval| interval.min(PRUNE_INTERVAL));
+    let mut pause = interval;
     loop {
-        thread::sleep(PRUNE_INTERVAL);
-        match prune(store, retention) {
+        thread::sleep(std::mem::replace(&mut pause, interval));
+        let confirm = |below| {
+            let Some(archive) = archive else { return below };
+            let started = Instant::now();
+            let confirmed = archive.confirm_below(store, below);
+            if confirmed == below {
+                // Otherwise a large segment would be read all the time, for a few more blocks each time.
+                pause = interval.max(started.elapsed().saturating_mul(CHECK_PAUSE_FACTOR));
+            }
+            confirmed
+        };
+        match prune(store, retention, confirm) {
             Ok(None) => {}
             Ok(Some(from)) => tracing::info!(%from, "pruned the transactions of old blocks"),
             Err(error) => {
@@ -34,8 +55,12 @@ pub fn run(store: &Store, retention: HistoryConfig) {
 }
 
 /// Prunes if the number of prunable blocks exceeds a tenth of the number to keep. Returns the first height that still
-/// has its transactions, or `None` if nothing was pruned.
-fn prune(store: &Store, retention: HistoryConfig) -> Result<Option<Height>, StoreError> {
+/// has its transactions, or `None` if nothing was pruned. `confirm` may lower the height below which blocks are pruned.
+fn prune(
+    store: &Store,
+    retention: HistoryConfig,
+    confirm: impl FnOnce(Height) -> Height,
+) -> Result<Option<Height>, StoreError> {
     let tip = store.tip().height;
     let by_blocks = tip.since(Height(retention.keep_blocks));
     let time = store.header(tip)?.map_or(TimeMs::ZERO, |header| header.time);
@@ -53,6 +78,10 @@ fn prune(store: &Store, retention: HistoryConfig) -> Result<Option<Height>, Stor
     if keep_from.since(already_pruned) <= tip.since(keep_from).div_euclid(10) {
         return Ok(None);
     }
-    let from = store.prune(keep_from)?;
+    let below = confirm(store.prunable(keep_from)?);
+    if below <= already_pruned {
+        return Ok(None);
+    }
+    let from = store.prune(below)?;
     Ok((from > already_pruned).then_some(from))
 }

@@ -2,20 +2,24 @@
 //!
 //! It runs in the background while the node is active. It works downwards from the oldest local block, so the history
 //! is always complete from some height onwards. After each batch it sleeps for as long as the batch took. Peers are not
-//! trusted: the ledger crate verifies every block before it is stored.
+//! trusted: the ledger crate verifies every block before it is stored. The same holds for the archive, which supplies
+//! the blocks that no peer does.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{SyncPhase, SyncProgress};
-use quipu_crypto::id::Slot;
+use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::snapshot::{Backfill, StateSyncError};
 use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::sync::BackfillBlock;
 
+use crate::archive::CachingReader;
 use crate::membership::CurrentMembership;
 use crate::sync::peer_set::SyncPeers;
+use crate::telemetry::archive::Failures;
 use crate::telemetry::status::SharedStatus;
 
 /// Pause before the peers are tried again, after none of them could supply blocks.
@@ -38,11 +42,17 @@ pub struct Backfiller {
 impl Backfiller {
     /// Downloads blocks until none is missing or the store fails.
     pub fn run(&self) {
+        self.run_with(None);
+    }
+
+    /// Like [`Self::run`], but turns to `archive` whenever no peer supplies the next block.
+    pub(crate) fn run_with(&self, archive: Option<&CachingReader>) {
         crate::priority::lower_thread_priority();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };
         tracing::info!(below = %total, "backfilling blocks below the snapshot");
+        let failures = Failures::default();
         while self.store.gap().is_some() {
             // The membership may have changed since the last round.
             let membership = self.members.now();
@@ -53,10 +63,37 @@ impl Backfiller {
                 tracing::error!(%error, "cannot store backfilled blocks; backfill resumes at the next start");
                 return;
             }
-            thread::sleep(RETRY_INTERVAL);
+            if let Some(Err(error)) = archive.map(|archive| self.read_archive(archive, total.get())) {
+                failures.record("cannot backfill from the peers or the archive; retrying", &error);
+            }
+            if self.store.gap().is_some() {
+                thread::sleep(RETRY_INTERVAL);
+            }
         }
         self.status.set(|node| node.arriving = None);
         tracing::info!("backfill complete; the node has the whole chain");
+    }
+
+    fn publish_progress(&self, next: Height, total: u64) {
+        let (step, done) = (SyncPhase::History, total.saturating_sub(next.get()));
+        self.status
+            .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
+    }
+
+    /// Reads from the archive until no block is missing.
+    fn read_archive(&self, archive: &CachingReader, total: u64) -> Result<(), String> {
+        let mut backfill = Backfill::new(self.store.clone());
+        while let Some((_, height)) = backfill.wanted() {
+            self.publish_progress(height, total);
+            let recorded = archive.unchecked(height)?;
+            let block = BackfillBlock {
+                block: recorded.block().encode(),
+                outcomes: recorded.outcomes().to_vec(),
+            };
+            let added = backfill.add(vec![block]);
+            added.map_err(|error| format!("cannot add block {height} from the archive: {error}"))?;
+        }
+        Ok(())
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
@@ -70,9 +107,9 @@ impl Backfiller {
                 backfill.forget();
             }
             let Some((first, last)) = backfill.wanted() else { break };
-            let (step, done) = (SyncPhase::History, total.saturating_sub(last.get()));
-            self.status
-                .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
+            self.publish_progress(last, total);
+            // A request for a single block is not served from the peer's archive. A surplus block is ignored.
+            let first = first.min(last.previous().unwrap_or_default());
             let start = Instant::now();
             let Some(blocks) = peers.blocks(first, last) else {
                 failures = failures.saturating_add(1);

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use quipu_ledger::governance::Level;
 use quipu_ledger::result::{Outcome, TransactionResult};
 use tokio::sync::watch;
 
+use super::archive::ArchiveStats;
 use crate::clock;
 
 /// The number of executed blocks kept in memory, so that subscribers that follow the chain need not read them from
@@ -39,6 +41,8 @@ pub struct SharedStatus {
     leader_changes: AtomicU64,
     /// The highest protocol level of each connected peer, ordered by slot.
     peer_levels: Mutex<Vec<(Slot, Level)>>,
+    /// Set at startup if the node has an archive.
+    pub(crate) archive: OnceLock<Arc<ArchiveStats>>,
 }
 
 impl SharedStatus {
@@ -60,6 +64,7 @@ impl SharedStatus {
             failed: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
             peer_levels: Mutex::default(),
+            archive: OnceLock::new(),
         }
     }
 

@@ -20,6 +20,7 @@ mod processes;
 mod waiting;
 
 // Tests.
+mod archive;
 mod bank;
 mod disk;
 mod http;

@@ -33,6 +33,7 @@ impl ClientService {
             Ok(Some(page)) => return Ok(entries_response(page, at)),
             Ok(None) => return Ok(ResponseBody::NotFound { height: executed }),
             Err(missing @ StoreError::NotHere { .. }) => missing,
+            Err(missing) if missing.is_archive_failure() => missing,
             Err(error) => return Err(error),
         };
         // A node that joined from a snapshot has the whole journal, which can show that a range has not changed.

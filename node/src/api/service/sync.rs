@@ -1,12 +1,19 @@
 //! Handlers for the requests of state sync and backfill.
 
+use std::time::{Duration, Instant};
+
 use quipu_client::protocol::{ResponseBody, SyncRequest, SyncResponse, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::BLOCK_BATCH_BYTES;
+use quipu_ledger::store::StoreError;
+use quipu_ledger::sync::BackfillBlock;
 
 use super::ClientService;
+
+/// The time after which a batch of blocks from the archive ends.
+const ARCHIVE_BATCH_TIME: Duration = Duration::from_millis(500);
 
 impl ClientService {
     /// Serves state-sync data. That is expensive, so only nodes may request it, and only if their `level` lets them
@@ -49,9 +56,38 @@ impl ClientService {
                 Ok(ResponseBody::Supply(SyncResponse::Headers(headers.map(Box::new))))
             }),
             SyncRequest::Blocks { first, last } => self.serve_from_store(|| {
-                let blocks = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
+                let blocks = self.backfill_blocks(first, last)?;
                 Ok(ResponseBody::Supply(SyncResponse::Blocks(blocks)))
             }),
         }
+    }
+
+    /// Reads blocks from `last` downwards. A peer asks for a single block to learn whether replication can supply it,
+    /// so only longer ranges are served from the archive.
+    fn backfill_blocks(&self, first: Height, last: Height) -> Result<Vec<BackfillBlock>, StoreError> {
+        match self
+            .store
+            .without_archive()
+            .backfill_blocks(first, last, BLOCK_BATCH_BYTES)
+        {
+            Err(StoreError::NotHere { .. }) if first < last && self.store.has_archive() => {}
+            local => return local,
+        }
+        let (mut blocks, mut bytes, started) = (Vec::new(), 0_usize, Instant::now());
+        for height in (first.get()..=last.get()).rev().map(Height) {
+            let block = match self.store.backfill_blocks(height, height, BLOCK_BATCH_BYTES) {
+                Err(error) if blocks.is_empty() => return Err(error),
+                read => read.ok().and_then(|mut read| read.pop()),
+            };
+            let Some(block) = block else { break };
+            bytes = bytes
+                .saturating_add(block.block.len())
+                .saturating_add(block.outcomes.len());
+            blocks.push(block);
+            if bytes >= BLOCK_BATCH_BYTES || started.elapsed() >= ARCHIVE_BATCH_TIME {
+                break;
+            }
+        }
+        Ok(blocks)
     }
 }

@@ -6,11 +6,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use quipu_archive::{Archive, ArchiveReader, ArchiveWriter, Location};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
+use quipu_ledger::recorded::RecordedBlock;
 use quipu_testkit::S3Server;
 
 use self::network::Network;
@@ -27,12 +30,34 @@ fn archive_in(place: impl AsRef<Path>) -> String {
     format!("[archive]\nplace = '{place}'\ninterval_seconds = 1\nsegment_blocks = 8\n")
 }
 
-/// Flips a bit in every 50 bytes of the first half of a segment, which has frames but not the index.
+/// Flips bits all over a segment.
 fn damage(segment: &Path) {
     let mut bytes = fs::read(segment).unwrap();
-    let half = bytes.len() / 2;
-    bytes[..half].iter_mut().step_by(50).for_each(|byte| *byte ^= 1);
+    bytes.iter_mut().step_by(50).for_each(|byte| *byte ^= 1);
     fs::write(segment, bytes).unwrap();
+}
+
+/// Replaces the first segment with a well-formed one in which the block at `height` has the previous block's signature.
+fn forge_signature(place: &Path, height: Height) {
+    let connect = |place: &Path| {
+        Location::Directory(place.to_owned())
+            .connect(|| panic!("not in S3"))
+            .unwrap()
+    };
+    let (sound, scratch) = (Archive::open(connect(place)).unwrap(), tempfile::tempdir().unwrap());
+    let forged = Archive::open_or_create(connect(scratch.path()), sound.network(), Some(sound.segment_length()));
+    let mut writer = ArchiveWriter::open(forged.unwrap(), scratch.path()).unwrap();
+    let (mut reader, mut previous) = (ArchiveReader::new(&sound, Height::ZERO).unwrap(), None);
+    while writer.stored().is_none() {
+        let recorded = reader.next_block().unwrap().unwrap();
+        let (block, own) = (recorded.block(), recorded.block().signature().copied());
+        let signature = if recorded.height() == height { previous } else { own };
+        let block = Block::from_parts(block.header_bytes().to_vec(), signature, block.body_bytes().to_vec());
+        let recorded = RecordedBlock::new(block.unwrap(), recorded.outcomes().to_vec());
+        writer.push(&recorded.unwrap()).unwrap();
+        previous = own;
+    }
+    fs::copy(scratch.path().join(FIRST_SEGMENT), place.join(FIRST_SEGMENT)).unwrap();
 }
 
 /// Sets the key `old` twice, so that its first value is only in a block.
@@ -91,8 +116,8 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
         .map(|event| event.id.parse().unwrap())
         .collect();
     assert_eq!(heights, Vec::from_iter(0..count));
-    assert!(network.metric(node, r#"quipu_archive_reads_total{result="fetched"}"#) > 0.0);
-    assert!(network.metric(node, r#"quipu_archive_reads_total{result="cached"}"#) > 0.0);
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="fetched"}"#) > 0);
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="cached"}"#) > 0);
 }
 
 /// Checks that reads of a pruned block blame the archive, and that the node still commits and repairs nothing.
@@ -107,10 +132,10 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
     );
     let problem = web::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
     assert!(problem["detail"].as_str().unwrap().contains(reason), "{problem}");
-    assert!(network.metric(node, r#"quipu_archive_reads_total{result="failed"}"#) >= 2.0);
+    assert!(network.metric(node, r#"quipu_archive_reads_total{result="failed"}"#) >= 2);
     assert!(network.processes.logged(node).contains("cannot read a pruned block"));
     network.put("new", "value");
-    assert_eq!(network.metric(node, "quipu_blocks_damaged_total"), 0.0);
+    assert_eq!(network.metric(node, "quipu_blocks_damaged_total"), 0);
 }
 
 #[test]
@@ -135,6 +160,14 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     damage(&place.join(FIRST_SEGMENT));
     network.restart(0, &sections);
     assert_old_reads_fail(&network, 0, &written[0], "the archive is damaged");
+    fs::write(place.join(FIRST_SEGMENT), &sound).unwrap();
+    forge_signature(&place, written[0].version.height);
+    assert_old_reads_fail(
+        &network,
+        0,
+        &written[0],
+        "does not match this node's header and signature",
+    );
     fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
 
     // All are stopped, so that no upload is under way when the place vanishes.
@@ -144,11 +177,11 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     let pruned = network.pruned(0);
     assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
     network.write_until("archiving has failed repeatedly", || {
-        network.metric(0, WRITE_ERRORS) >= 3.0
+        network.metric(0, WRITE_ERRORS) >= 3
     });
     assert_eq!((network.pruned(0), place.exists()), (pruned, false));
-    assert_eq!(network.metric(0, "quipu_archive_failing"), 1.0);
-    assert!(network.metric(0, "quipu_archive_lag_seconds") > 0.0);
+    assert_eq!(network.metric(0, "quipu_archive_failing"), 1);
+    assert!(network.metric(0, "quipu_archive_lag_seconds") > 0);
     assert!(network.processes.logged(0).contains("mount or restore the archive"));
 
     fs::rename(&away, &place).unwrap();
@@ -162,16 +195,16 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     let place = network.processes.dir(0).join("old");
     let written = write_old_key(&network);
     network.write_until("two segments are full", || {
-        network.metric(0, "quipu_archive_height") >= 16.0
+        network.metric(0, "quipu_archive_height") >= 16
     });
     let last = network.put("last", "value").version.height;
     let is_archived = || {
-        let height = Height(network.metric(0, "quipu_archive_height") as u64);
-        height >= last && network.metric(0, "quipu_archive_lag_blocks") == 0.0
+        let height = Height(network.metric(0, "quipu_archive_height"));
+        height >= last && network.metric(0, "quipu_archive_lag_blocks") == 0
     };
     eventually("the quiet chain is archived", is_archived);
-    assert_eq!(network.metric(0, "quipu_archive_lag_seconds"), 0.0);
-    assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0.0);
+    assert_eq!(network.metric(0, "quipu_archive_lag_seconds"), 0);
+    assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0);
 
     fs::rename(&place, place.with_file_name("lost")).unwrap();
     eventually("the archive is written again", || {
@@ -179,13 +212,19 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     });
 
     network.processes.stop(0);
-    damage(&place.join(FIRST_SEGMENT));
+    forge_signature(&place, written[0].version.height);
     network.restart(0, &(archive_in("old") + PRUNING));
-    network.write_until("the check has failed twice", || {
+    let failed_checks = || {
         assert_eq!(network.pruned(0), Height::ZERO);
-        network.metric(0, r#"quipu_archive_errors_total{task="check"}"#) >= 2.0
-    });
-    assert_eq!(network.processes.logged(0).matches("pruning is delayed").count(), 1);
+        network.metric(0, r#"quipu_archive_errors_total{task="check"}"#)
+    };
+    network.write_until("the forgery is found", || failed_checks() > 0);
+    assert!(network.processes.logged(0).contains("differs from this node's"));
+    damage(&place.join(FIRST_SEGMENT));
+    let before = failed_checks();
+    network.write_until("the damage is found", || failed_checks() > before + 1);
+    let logged = network.processes.logged(0).matches("pruning is delayed").count() as u64;
+    assert!((1..failed_checks()).contains(&logged), "not every failure is logged");
     fs::remove_file(place.join(FIRST_SEGMENT)).unwrap();
     network.write_until("it has pruned", || network.pruned(0) > last);
 

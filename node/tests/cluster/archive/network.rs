@@ -19,7 +19,8 @@ use crate::processes::{Processes, body, free_address};
 use crate::snapshot;
 use crate::waiting::eventually;
 
-const LIFETIME_MS: u64 = 2_000;
+/// The shortest that a network allows. A block can be pruned after two to three times as long.
+const LIFETIME_MS: u64 = 10_000;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) struct Network {
@@ -77,14 +78,16 @@ impl Network {
         self.nodes[node].0.address.parse().unwrap()
     }
 
-    pub(super) fn metric(&self, node: usize, name: &str) -> f64 {
+    /// The value of a metric, rounded down.
+    pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
         let text = String::from_utf8(web::get(self.nodes[node].1, "/metrics").body).unwrap();
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        value.unwrap_or_else(|| panic!("no {name}: {text}")).parse().unwrap()
+        let value = value.unwrap_or_else(|| panic!("no {name}: {text}"));
+        value.split('.').next().unwrap().parse().unwrap()
     }
 
     pub(super) fn pruned(&self, node: usize) -> Height {
-        Height(self.metric(node, "quipu_pruned_height") as u64)
+        Height(self.metric(node, "quipu_pruned_height"))
     }
 
     /// Sends a request to one node over QUIC, and repeats it while there is no leader.

@@ -151,6 +151,35 @@ fn without_a_scrubber_a_reader_is_told_and_the_block_is_repaired() {
 }
 
 #[test]
+fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() {
+    let runtime = runtime();
+    let mut network = Processes::make(3, |_| {}, |config| config.disk.scrub_mib_per_second = 0);
+    (0..3).for_each(|node| network.launch(node));
+    let learners = [network.join(|_| {}), network.join(|_| {})];
+    let client = runtime.block_on(async { network.client() });
+    let old = runtime.block_on(async {
+        crate::snapshot::add(&client, &learners[0]).await;
+        let response = client.call(RequestBody::Membership, Duration::from_secs(60)).await;
+        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = response else {
+            panic!("{response:?}")
+        };
+        crate::snapshot::add(&client, &learners[1]).await;
+        write(&network, &client, "key", 80).await;
+        network.converged(&client).await;
+        quipu_ledger::block::Block::decode(&bytes).unwrap().header().height
+    });
+    network.stop(2);
+    change(&network.dir(2), Family::Bodies, old);
+    network.launch(2);
+    runtime.block_on(async {
+        network
+            .status_of(&client, 2, "repaired", |status| status.disk.repaired >= 1)
+            .await;
+        client.close().await;
+    });
+}
+
+#[test]
 fn the_executor_waits_for_a_damaged_block_until_it_is_repaired() {
     let runtime = runtime();
     let mut network = Processes::make(3, |_| {}, |config| config.disk.scrub_mib_per_second = 0);

@@ -14,7 +14,7 @@ mod proxy;
 mod reload;
 mod routes;
 mod rules;
-mod web;
+pub(crate) mod web;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -152,7 +152,8 @@ fn configuration() -> String {
         item: &file,
     };
     describe(&mut page, &whole, &defaults, &known);
-    let defaults = toml::Table::try_from(ExtraSections::default()).unwrap();
+    let extra: ExtraSections = toml::from_str("archive.place = 'required'").unwrap();
+    let defaults = toml::Table::try_from(extra).unwrap();
     for field in &known["ExtraSections"].fields {
         let section = held(field, "", &known).unwrap();
         describe(&mut page, &section, defaults[&section.path].as_table().unwrap(), &known);

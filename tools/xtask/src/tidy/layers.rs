@@ -31,6 +31,7 @@ const LAYERS: &[Layers] = &[
             "api",
             "event_loop sync backup",
             "storage",
+            "archive",
             "inbox",
             "replica",
             "mempool",

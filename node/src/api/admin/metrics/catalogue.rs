@@ -1,14 +1,17 @@
 //! The table of all metrics, with their names, help texts and sources. `docs/metrics.md` is generated from it, and a
 //! test checks that the file is current.
 
+use std::sync::atomic::Ordering;
+
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::StageLatencySample;
 use quipu_ledger::governance::Level;
 use quipu_ledger::store::StoreStats;
 
-use super::sample::{NodeScrape, Scrape};
+use super::sample::{ArchiveScrape, NodeScrape, Scrape};
 use super::{Metric, MetricKind, MetricSample, MetricValue, seconds};
 use crate::network::SessionStats;
+use crate::telemetry::archive::ArchiveStats;
 
 /// All metrics of a node, grouped by subject.
 pub const CATALOGUE: &[Metric] = &[
@@ -68,6 +71,11 @@ pub const CATALOGUE: &[Metric] = &[
         "quipu_certified_height",
         "Height of the last block for which the node has a certificate.",
         |scrape| status(scrape, |status| MetricValue::Integer(status.certified.get())),
+    ),
+    gauge(
+        "quipu_pruned_height",
+        "Height below which the node has pruned the transactions; 0 if it has pruned nothing.",
+        |scrape| node(scrape, |node| MetricValue::Integer(node.pruned)),
     ),
     gauge(
         "quipu_executed_time_seconds",
@@ -326,6 +334,67 @@ pub const CATALOGUE: &[Metric] = &[
             ))]
         },
     ),
+    gauge(
+        "quipu_archive_height",
+        "Height up to which the archive has every block; 0 until the node has reached the archive.",
+        |scrape| {
+            archive(scrape, |archive| {
+                MetricValue::Integer(archive.stats.next_height().get().saturating_sub(1))
+            })
+        },
+    ),
+    gauge(
+        "quipu_archive_lag_blocks",
+        "Executed blocks that are not archived yet.",
+        |scrape| archive(scrape, |archive| MetricValue::Integer(archive.lag_blocks)),
+    ),
+    gauge(
+        "quipu_archive_lag_seconds",
+        "Age of the oldest executed block that is not archived yet; 0 if there is none.",
+        |scrape| archive(scrape, |archive| millis_as_seconds(archive.lag_ms)),
+    ),
+    gauge(
+        "quipu_archive_failing",
+        "1 if the last attempt to write to the archive, or to check it before pruning, has failed.",
+        |scrape| {
+            archive(scrape, |archive| {
+                flag(archive.stats.writes.is_failing() || archive.stats.checks.is_failing())
+            })
+        },
+    ),
+    counter(
+        "quipu_archive_errors_total",
+        "Failed attempts, by task: write (archiving blocks), check (reading them back before pruning).",
+        |scrape| {
+            archive_counts(scrape, |stats| {
+                [("write", stats.writes.count()), ("check", stats.checks.count())]
+            })
+        },
+    )
+    .labelled(&["task"]),
+    counter(
+        "quipu_archive_written_bytes_total",
+        "Bytes of the segments that this node has uploaded, including those that were replaced later.",
+        |scrape| {
+            archive(scrape, |archive| {
+                MetricValue::Integer(archive.stats.written_bytes.load(Ordering::Relaxed))
+            })
+        },
+    ),
+    counter(
+        "quipu_archive_reads_total",
+        "Reads of pruned blocks, by result: cached, fetched (from the archive), or failed.",
+        |scrape| {
+            archive_counts(scrape, |stats| {
+                [
+                    ("cached", stats.cached_reads.load(Ordering::Relaxed)),
+                    ("fetched", stats.fetched_reads.load(Ordering::Relaxed)),
+                    ("failed", stats.reads.count()),
+                ]
+            })
+        },
+    )
+    .labelled(&["result"]),
 ];
 
 type ReadFn = fn(&Scrape) -> Vec<MetricSample>;
@@ -401,6 +470,23 @@ fn status(scrape: &Scrape, read: impl Fn(&NodeStatus) -> MetricValue) -> Vec<Met
 fn store(scrape: &Scrape, read: impl Fn(StoreStats) -> MetricValue) -> Vec<MetricSample> {
     let all_stats = scrape.node.iter().filter_map(|node| node.store);
     all_stats.map(|stats| unlabelled(read(stats))).collect()
+}
+
+fn archive(scrape: &Scrape, read: impl Fn(&ArchiveScrape) -> MetricValue) -> Vec<MetricSample> {
+    let archives = scrape.node.iter().flat_map(|node| &node.archive);
+    archives.map(|archive| unlabelled(read(archive))).collect()
+}
+
+/// One sample for each label and count, if the node has an archive.
+fn archive_counts<const N: usize>(
+    scrape: &Scrape,
+    read: impl Fn(&ArchiveStats) -> [(&'static str, u64); N],
+) -> Vec<MetricSample> {
+    let archives = scrape.node.iter().flat_map(|node| &node.archive);
+    let counts = archives.flat_map(|archive| read(&archive.stats));
+    counts
+        .map(|(label, count)| with_labels([label], MetricValue::Integer(count)))
+        .collect()
 }
 
 fn stages(scrape: &Scrape, read: impl Fn(&StageLatencySample) -> MetricValue) -> Vec<MetricSample> {

@@ -1,6 +1,7 @@
 //! The raw values behind all metrics, collected once per scrape.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use procfs::process::Process;
@@ -10,9 +11,10 @@ use quipu_crypto::id::Slot;
 use quipu_ledger::governance::Level;
 use quipu_ledger::store::StoreStats;
 
-use crate::api::admin::health::{FailedCheck, Health};
+use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
 use crate::network::SessionStats;
 use crate::queue::fair::Capacity;
+use crate::telemetry::archive::ArchiveStats;
 
 /// The values for one scrape. While the node is starting, only the process-level values are present.
 #[derive(Debug)]
@@ -46,6 +48,32 @@ pub(super) struct NodeScrape {
     pub(super) peers: BTreeMap<String, Option<SessionStats>>,
     /// RocksDB statistics, or `None` if they could not be read.
     pub(super) store: Option<StoreStats>,
+    pub(super) pruned: u64,
+    pub(super) archive: Option<ArchiveScrape>,
+}
+
+/// The values that exist only if the node has an archive.
+#[derive(Debug)]
+pub(super) struct ArchiveScrape {
+    pub(super) stats: Arc<ArchiveStats>,
+    /// The number of executed blocks that are not archived.
+    pub(super) lag_blocks: u64,
+    /// The age of the oldest of them, in milliseconds.
+    pub(super) lag_ms: u64,
+}
+
+impl ArchiveScrape {
+    fn now(node: &NodeHandles, status: &NodeStatus) -> Option<Self> {
+        let stats = Arc::clone(node.status.archive.get()?);
+        let lag_blocks = status.executed.height.next().since(stats.next_height());
+        let oldest = node.store.header(stats.next_height()).ok().flatten();
+        let oldest = oldest.filter(|_| lag_blocks > 0);
+        Some(Self {
+            lag_blocks,
+            lag_ms: oldest.map_or(0, |oldest| node.status.time().since(oldest.time)),
+            stats,
+        })
+    }
 }
 
 impl Scrape {
@@ -72,6 +100,8 @@ impl Scrape {
                     clients: running.clients.now(),
                     peers: others.map(|node| (node.name.clone(), session(node.slot))).collect(),
                     store: running.store.stats().ok(),
+                    pruned: running.store.pruned().get(),
+                    archive: ArchiveScrape::now(running, &status),
                     status,
                 }
             }),

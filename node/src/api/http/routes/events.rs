@@ -257,7 +257,9 @@ impl EventStream {
     async fn scan_blocks(&mut self) -> ControlFlow<Option<Bytes>> {
         let api = Arc::clone(&self.api.0);
         let is_far_behind = self.scan_end.since(self.cursor.height) > CATCH_UP_THRESHOLD;
-        let _permit = if is_far_behind {
+        let _permit = if self.cursor.height < api.service.store.pruned() {
+            api.archive_scan_permit.acquire().await.ok()
+        } else if is_far_behind {
             api.scan_permit.acquire().await.ok()
         } else {
             None
