@@ -28,6 +28,7 @@ const LISTING_PAUSE_FACTOR: u32 = 100;
 const SMALL_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 /// The longest time for which a larger one is not stored.
 const MAX_FLUSH_DELAY: Duration = Duration::from_secs(3600);
+const RESUMED: &str = "archiving has resumed";
 
 /// Follows the executed chain with an [`ArchiveWriter`].
 pub(crate) struct Archiver {
@@ -91,7 +92,7 @@ impl Archiver {
             if tail.is_due(self.interval()) && self.write(&mut writer, ArchiveWriter::flush)? {
                 tail.on_stored();
             }
-            self.archive.stats.writes.clear("archiving has resumed");
+            self.archive.stats.writes.clear(RESUMED);
             thread::sleep(self.interval().min(MAX_POLL_INTERVAL));
         }
     }
@@ -171,7 +172,13 @@ impl Archiver {
         let written = writer.totals().bytes.saturating_sub(bytes);
         stats.written_bytes.fetch_add(written, Ordering::Relaxed);
         stats.set_archived(writer.stored());
-        result.map(|()| writer.stored() != stored)
+        result?;
+        let has_stored = writer.stored() != stored;
+        if has_stored {
+            // Catching up can take hours, and pruning should not wait for its end.
+            stats.writes.clear(RESUMED);
+        }
+        Ok(has_stored)
     }
 }
 
