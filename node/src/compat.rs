@@ -696,8 +696,10 @@ mod unwind_safety {
     use crate::network::{ClientCount, Peers};
     use crate::queue::drop_oldest::DropOldestQueue;
     use crate::start::PreparedNode;
+    use crate::telemetry::archive::Failures;
     use crate::telemetry::status::SharedStatus;
 
+    impl RefUnwindSafe for Failures {}
     impl UnwindSafe for IngressSender {}
     impl RefUnwindSafe for IngressSender {}
     impl UnwindSafe for IngressGauge {}

@@ -103,6 +103,7 @@ const LAYERS: &[Layers] = &[
             "state",
             "replay",
             "log+level",
+            "archived",
             "db",
             "error",
             "schema",
