@@ -4,4 +4,4 @@ mod export;
 mod import;
 
 pub use self::export::{ExportBlocks, ExportSource, ExportSourceError};
-pub use self::import::{audit_export, audit_import, import, read, verify};
+pub use self::import::{audit_export, audit_import, import, import_blocks, read, replay, verify};

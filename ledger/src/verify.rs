@@ -46,7 +46,7 @@ pub use report::{
     AuditFinding, ChainAudit, FindingKind, FindingLocation, Level, VerifyError, VerifyOptions, VerifyPhase,
     VerifyProgress, VerifyReport,
 };
-use scratch::ScratchDir;
+pub(crate) use scratch::ScratchDir;
 use snapshot::SnapshotCheck;
 pub use snapshot::SnapshotVerdict;
 use source::DecodedBlock;
@@ -273,7 +273,8 @@ fn scratch_io_error(error: std::io::Error) -> VerifyError {
 /// Returns a finding if `first` is a well-formed block 0 of a different network than `genesis`.
 ///
 /// If the two share a node key, the genesis file was probably meant for this network, so the finding blames the file.
-pub(crate) fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<AuditFinding> {
+#[must_use]
+pub fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<AuditFinding> {
     let DecodedBlock::Whole(found) = first.decode_at(Height::ZERO).ok()? else {
         return None;
     };

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
-use quipu_crypto::id::{BlockId, Height};
+use quipu_crypto::id::{BlockId, Height, NetworkId};
 use tempfile::TempDir;
 
 use crate::block::Block;
@@ -15,16 +15,23 @@ use crate::certificate::Certificate;
 use crate::limits::BLOCK_BATCH_BYTES;
 use crate::result::Outcome;
 use crate::store::{BlockCorruption, OpenError, Store, StoreError};
-use crate::verify::{self, AuditFinding, RawOpenError, VerifyError};
+use crate::verify::{self, AuditFinding, RawOpenError, ScratchDir, VerifyError};
+
+/// How many blocks below the last executed one are searched for a certificate. Blocks carry the older ones.
+const CERTIFICATE_SEARCH_BLOCKS: usize = 1024;
 
 /// A read-only store whose chain can be exported.
 pub struct ExportSource {
     store: Store,
     last: BlockId,
+    /// The last block known to be committed.
+    committed: Height,
     /// The newest certificate, which may not be included in any block yet.
     certificate: Option<Certificate>,
     /// A temporary directory for RocksDB's own log files.
     _scratch: TempDir,
+    /// The directory of the store, if that is temporary.
+    pub(super) temporary: Option<ScratchDir>,
 }
 
 /// The reason why a store's chain cannot be exported.
@@ -84,12 +91,7 @@ impl ExportSource {
     /// # Errors
     /// If there is no usable store, or its chain is incomplete.
     pub fn open(dir: &Path) -> Result<Self, ExportSourceError> {
-        let database = verify::find_database(dir).map_err(|error| match error {
-            RawOpenError::Error(error) => ExportSourceError::Place(error),
-            RawOpenError::Corrupt(finding) => ExportSourceError::Damaged(finding),
-        })?;
-        let scratch = tempfile::tempdir().map_err(ExportSourceError::Scratch)?;
-        let store = Store::open_read_only(&database, scratch.path())?;
+        let (store, scratch) = Self::open_store(dir)?;
         if let Some(gap) = store.gap() {
             let (first, last) = (gap.first, gap.last.height);
             return Err(ExportSourceError::Gap { first, last });
@@ -97,6 +99,39 @@ impl ExportSource {
         if store.pruned() > Height::ZERO {
             return Err(ExportSourceError::Pruned { from: store.pruned() });
         }
+        Self::new(store, scratch)
+    }
+
+    /// Like [`Self::open`], but for reading blocks with their outcomes. The chain ends before the first transaction that
+    /// the store has not executed. The store may lack old blocks, and reading one of those fails.
+    ///
+    /// # Errors
+    /// If there is no usable store.
+    pub fn open_executed(dir: &Path) -> Result<Self, ExportSourceError> {
+        let (store, scratch) = Self::open_store(dir)?;
+        let mut source = Self::new(store, scratch)?;
+        let store = &source.store;
+        let mut last = store.view()?.height();
+        while last < source.committed && store.header(last.next())?.is_some_and(|next| !next.has_transactions()) {
+            last = last.next();
+        }
+        source.last = store.block_id(last)?.unwrap_or(source.last);
+        let heights = (0..=last.get()).rev().take(CERTIFICATE_SEARCH_BLOCKS);
+        let mut certificates = heights.filter_map(|height| store.certificate(Height(height)).transpose());
+        source.certificate = certificates.next().transpose()?;
+        Ok(source)
+    }
+
+    fn open_store(dir: &Path) -> Result<(Store, TempDir), ExportSourceError> {
+        let database = verify::find_database(dir).map_err(|error| match error {
+            RawOpenError::Error(error) => ExportSourceError::Place(error),
+            RawOpenError::Corrupt(finding) => ExportSourceError::Damaged(finding),
+        })?;
+        let scratch = tempfile::tempdir().map_err(ExportSourceError::Scratch)?;
+        Ok((Store::open_read_only(&database, scratch.path())?, scratch))
+    }
+
+    fn new(store: Store, scratch: TempDir) -> Result<Self, ExportSourceError> {
         let certificate = store.newest_certificate()?;
         let certified = certificate.as_ref().map_or(Height::ZERO, |newest| newest.height);
         let committed = certified.max(store.commit_hint()?).max(store.view()?.height());
@@ -112,12 +147,26 @@ impl ExportSource {
         Ok(Self {
             store,
             last,
+            committed,
             certificate,
             _scratch: scratch,
+            temporary: None,
         })
     }
 
-    /// The last block known to be committed, with which the export ends.
+    /// The network that the store belongs to.
+    #[must_use]
+    pub fn network(&self) -> NetworkId {
+        self.store.network()
+    }
+
+    /// The height of the last block known to be committed.
+    #[must_use]
+    pub const fn committed(&self) -> Height {
+        self.committed
+    }
+
+    /// The block with which the export ends. It is committed.
     #[must_use]
     pub const fn last(&self) -> BlockId {
         self.last
@@ -127,10 +176,16 @@ impl ExportSource {
     /// certifies.
     #[must_use]
     pub fn blocks(&self) -> ExportBlocks<'_> {
+        self.blocks_from(Height::ZERO)
+    }
+
+    /// Like [`Self::blocks`], but starts at the height `first`.
+    #[must_use]
+    pub fn blocks_from(&self, first: Height) -> ExportBlocks<'_> {
         ExportBlocks {
             source: self,
             buffered: VecDeque::new(),
-            next: Some(Height::ZERO),
+            next: (first <= self.last.height).then_some(first),
         }
     }
 

@@ -8,13 +8,14 @@ use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation};
 
+use super::export::{ExportSource, ExportSourceError};
 use crate::backup::{self, BackupError, STORE_DIR};
 use crate::block::Block;
 use crate::export::{ExportError, ExportReader, ExportedBlock};
 use crate::store::{OpenError, Store};
 use crate::verify::{
-    self, AuditFinding, BlockSource, ChainAudit, FindingKind, FindingLocation, Level, RawBlock, VerifyError,
-    VerifyOptions, VerifyPhase, VerifyProgress, VerifyReport,
+    self, AuditFinding, BlockSource, ChainAudit, FindingKind, FindingLocation, Level, RawBlock, ScratchDir,
+    VerifyError, VerifyOptions, VerifyPhase, VerifyProgress, VerifyReport,
 };
 
 /// Verifies an export against the genesis block. `length` is the input's size in bytes, or 0 if unknown, and is used
@@ -100,14 +101,59 @@ pub fn audit_import(
         Ok(blocks) => blocks,
         Err(finding) => return Ok(VerifyReport::refused(Level::Replay, vec![finding]).into()),
     };
+    let audit = import_blocks(&mut blocks, genesis, dir, options, progress)?;
+    blocks.finish(audit)
+}
+
+/// Like [`audit_import()`], for any source of whole blocks. A source that fails must return a finding, so that no backup
+/// is written.
+///
+/// # Errors
+/// The errors of [`verify::run_source`], or if the backup cannot be written.
+pub fn import_blocks(
+    blocks: &mut dyn BlockSource,
+    genesis: &Block,
+    dir: &Path,
+    options: VerifyOptions,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<ChainAudit, VerifyError> {
     let staging = dir.join("made");
     let target = (staging.as_path(), Incarnation::default());
-    let audit = verify::audit_into(&mut blocks, genesis, target, options, progress)?;
-    let audit = blocks.finish(audit)?;
+    let audit = verify::audit_into(blocks, genesis, target, options, progress)?;
     if audit.report.ok() {
         write_backup(&staging, dir, progress).map_err(VerifyError::Backup)?;
     }
     Ok(audit)
+}
+
+/// Verifies an export and executes it in a temporary store, which then has the outcomes that an export lacks. Without
+/// `genesis`, the export's own block 0 is trusted. Returns the first finding instead if the export is invalid.
+///
+/// # Errors
+/// The errors of [`verify()`], or if the temporary store cannot be opened.
+pub fn replay(
+    (input, length): (impl Read, u64),
+    genesis: Option<&Block>,
+    progress: &mut dyn FnMut(VerifyProgress),
+) -> Result<Result<ExportSource, AuditFinding>, ExportSourceError> {
+    let scratch = ScratchDir::open(None).map_err(ExportSourceError::Scratch)?;
+    let store = scratch.path().join("made");
+    let execute = || {
+        let mut blocks = ExportBlockSource::open(input, length)?;
+        let genesis = match blocks.genesis(genesis) {
+            Ok(genesis) => genesis,
+            Err(finding) => return blocks.finish(Some(finding)),
+        };
+        let target = (store.as_path(), Incarnation::default());
+        let audit = verify::audit_into(&mut blocks, &genesis, target, VerifyOptions::default(), progress)?;
+        blocks.finish(audit.report.findings.into_iter().next())
+    };
+    if let Some(finding) = execute().map_err(ExportSourceError::Place)? {
+        return Ok(Err(finding));
+    }
+    let mut source = ExportSource::open_executed(&store)?;
+    source.temporary = Some(scratch);
+    Ok(Ok(source))
 }
 
 /// Turns the store in `staging` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
@@ -140,20 +186,39 @@ struct ExportBlockSource<R> {
 impl<R: Read> ExportBlockSource<R> {
     /// Starts reading. Returns a finding if the export belongs to another network.
     fn begin(input: R, length: u64, genesis: &Block) -> Result<Result<Self, AuditFinding>, VerifyError> {
+        let mut blocks = Self::open(input, length)?;
+        Ok(blocks.genesis(Some(genesis)).map(|_| blocks))
+    }
+
+    fn open(input: R, length: u64) -> Result<Self, VerifyError> {
         let mut reader = ExportReader::begin(input).map_err(VerifyError::Export)?;
-        let first = reader.next();
-        if let Some(Ok(first)) = &first
-            && let Some(finding) = verify::check_genesis_network(first.clone().into(), genesis)
-        {
-            return Ok(Err(finding));
-        }
-        Ok(Ok(Self {
+        Ok(Self {
+            first: reader.next(),
             reader,
-            first,
             length,
             count: 0,
             input_error: None,
-        }))
+        })
+    }
+
+    /// The block 0 to verify against: `given` unless the export belongs to another network, or else the export's own.
+    fn genesis(&mut self, given: Option<&Block>) -> Result<Block, AuditFinding> {
+        let damaged = |detail: String| FindingKind::DamagedBlock.at_height(Height::ZERO, detail);
+        match (
+            self.first.as_ref().and_then(|first| first.as_ref().ok()).cloned(),
+            given,
+        ) {
+            (first, Some(given)) => first
+                .and_then(|first| verify::check_genesis_network(first.into(), given))
+                .map_or_else(|| Ok(given.clone()), Err),
+            (Some(first), None) => {
+                Block::from_parts(first.header, first.signature, first.body).map_err(|error| damaged(error.to_string()))
+            }
+            (None, None) => {
+                self.read(Height::ZERO)?;
+                Err(damaged("the export has no blocks".to_owned()))
+            }
+        }
     }
 
     /// Returns `output`, unless the input failed with an I/O error.

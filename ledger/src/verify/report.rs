@@ -172,7 +172,8 @@ impl VerifyReport {
     }
 
     /// The report for a copy that was rejected before any block was verified.
-    pub(crate) fn refused(level: Level, findings: Vec<AuditFinding>) -> Self {
+    #[must_use]
+    pub fn refused(level: Level, findings: Vec<AuditFinding>) -> Self {
         Self {
             findings,
             ..Self::empty(level)

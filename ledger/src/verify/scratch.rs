@@ -25,7 +25,7 @@ const PROGRESS_FILE: &str = "checked";
 const PROGRESS_HEADER: &str = "quipu-checked 1\n";
 
 /// A scratch directory that this process has locked.
-pub(super) struct ScratchDir {
+pub(crate) struct ScratchDir {
     location: ScratchLocation,
     /// Held for as long as the directory is used.
     _lock: File,
@@ -40,7 +40,7 @@ enum ScratchLocation {
 
 impl ScratchDir {
     /// Opens or creates the `given` directory. Without one, creates a temporary directory.
-    pub(super) fn open(given: Option<&Path>) -> io::Result<Self> {
+    pub(crate) fn open(given: Option<&Path>) -> io::Result<Self> {
         match given {
             Some(dir) => Self::at(dir),
             None => Self::new(&std::env::temp_dir()),
@@ -109,7 +109,7 @@ impl ScratchDir {
         })
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match &self.location {
             ScratchLocation::Temporary(dir) => dir.path(),
             ScratchLocation::Kept(dir) => dir,
