@@ -14,7 +14,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
-use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
+use crate::commands::audit::{archive, evidence, export, import, proof, receipt, verify};
 use crate::commands::data::{asset, block, get, history, owner, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
@@ -178,21 +178,28 @@ pub(crate) enum Command {
     Doctor(doctor::Doctor),
     /// Verify a copy of the chain, or compare two copies.
     ///
-    /// The source can be a stopped node's directory, a copy of it or an export, which are verified offline and not
-    /// modified, or a running node, which needs a member's key. Only the genesis is trusted. By default, checks all
-    /// hashes and signatures and re-executes every transaction. Prints what was verified and any findings, and exits
-    /// with code 3 if verification fails, or with code 7 if the chain has a protocol level that this program lacks.
+    /// The source can be a stopped node's directory, a copy of it, an export or an archive, none of which is modified,
+    /// or a running node, which needs a member's key. Only the genesis is trusted. By default, checks all hashes and
+    /// signatures and re-executes every transaction. Prints what was verified and any findings, and exits with code 3
+    /// if verification fails, or with code 7 if the chain has a protocol level that this program lacks.
     Verify(verify::Verify),
     /// Export the whole chain of a stopped node, a copy or a backup to one file.
     ///
     /// Works offline and does not modify the source, which must have every block since the genesis. Never overwrites an
     /// existing file. Prints the last block and the number of transactions.
     Export(export::Export),
-    /// Verify an export and create a copy of the chain from it.
+    /// Verify an export or an archive, and create a copy of the chain from it.
     ///
-    /// Re-executes every transaction, and fills the directory only if the export is valid. The result is a backup,
+    /// Re-executes every transaction, and fills the directory only if the source is valid. The result is a backup,
     /// which `quipu backup restore` can turn into a node. Exits with code 3 if verification fails.
     Import(import::Import),
+    /// Keep the chain in an archive, in a directory or in S3, and list its segments.
+    ///
+    /// An archive holds certified blocks and the outcomes of their transactions, in compressed files called segments.
+    /// Its storage need not be trusted: `quipu verify` checks it against the genesis, and `quipu import` creates a copy
+    /// of the chain from it.
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
     /// Back up running nodes, verify backups, and restore them as new nodes.
     ///
     /// A backup is a directory with a consistent copy of a node's chain and state. It is written on the node's machine,
@@ -244,6 +251,7 @@ impl Command {
             Self::Verify(command) => command.run(global, *output),
             Self::Export(command) => command.run(*output),
             Self::Import(command) => command.run(*output),
+            Self::Archive(command) => command.run(global, *output),
             Self::Backup(command) => command.run(global, *output),
             Self::Bench(command) => command.run(global, *output),
             Self::Completions(command) => command.run(Cli::command(), *output),

@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod levels;
 pub(crate) mod membership;
 pub(crate) mod origin;
+pub(crate) mod queried_node;
 pub(crate) mod recoveries;
 pub(crate) mod refusal;
 pub(crate) mod signer;

@@ -1,10 +1,11 @@
 //! The options with which commands reach an archive, and the hints for its errors.
 
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quipu_archive::{Archive, ArchiveError, Backend, Location, S3Credentials, S3Settings};
+use quipu_archive::{Archive, ArchiveError, Backend, Location, MANIFEST_FILE, S3Credentials, S3Settings};
 
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_duration;
@@ -63,6 +64,18 @@ impl S3Args {
         settings.timeout = self.s3_timeout.unwrap_or(settings.timeout);
         Ok(settings)
     }
+}
+
+/// Whether a command's source names an archive: it is a URL, or a directory with a manifest or a segment. An archive
+/// that has lost its manifest is thus reported as damaged, and not as something else.
+pub(crate) fn is_archive(text: &str) -> bool {
+    let Ok(Location::Directory(dir)) = Location::parse(text) else {
+        return !text.is_empty();
+    };
+    let is_part = |entry: fs::DirEntry| {
+        entry.file_name() == MANIFEST_FILE || entry.path().extension().is_some_and(|extension| extension == "qseg")
+    };
+    fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_part))
 }
 
 impl From<ArchiveError> for CliError {

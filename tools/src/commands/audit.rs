@@ -1,8 +1,11 @@
-//! Audit commands: verification of chains, receipts, state proofs and evidence, and the export and import of a chain.
+//! Audit commands: verification of chains, receipts, state proofs and evidence, and the export, import and archiving of
+//! a chain.
 
+pub(crate) mod archive;
 pub(crate) mod evidence;
 pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod proof;
 pub(crate) mod receipt;
+pub(crate) mod source;
 pub(crate) mod verify;

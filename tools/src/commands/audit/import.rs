@@ -1,30 +1,36 @@
-//! `import`: verifies an export and builds a copy of the chain from it.
+//! `import`: verifies an export or an archive and builds a copy of the chain from it.
 //!
-//! The directory is filled only if the export is valid. The result has the format of a backup, so every command that
+//! The directory is filled only if the source is valid. The result has the format of a backup, so every command that
 //! accepts a backup accepts it, and `backup restore` turns it into a node.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use quipu_ledger::backup::MANIFEST_FILE;
+use quipu_ledger::transfer;
+use quipu_ledger::verify::Level;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
-use crate::commands::audit::verify::{TrustArgs, open_export, report_json, report_text, require_no_findings};
+use crate::args::archive::{S3Args, is_archive};
+use crate::commands::audit::verify::{TrustArgs, archive, open_export, report_json, report_text, require_no_findings};
 use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
 use crate::output::format::with_fields;
 
-/// Create a copy of the chain from an export, fully verifying it in the process.
+/// Create a copy of the chain from an export or an archive, fully verifying it in the process.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// The export file, in the `blocks` format.
+    /// An export file in the `blocks` format, or an archive: a directory or s3://BUCKET/PREFIX.
+    #[arg(value_name = "FILE|ARCHIVE")]
     file: PathBuf,
     /// A new or empty directory. The result is a backup, which `quipu backup restore` can turn into a node.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]
     against: TrustArgs,
+    #[command(flatten)]
+    s3: S3Args,
 }
 
 impl Import {
@@ -44,9 +50,21 @@ impl Import {
         if !staging.is_vacant(&[]).map_err(create_error)? {
             return Err(exists_error());
         }
+        let place = self.file.to_str().filter(|text| is_archive(text));
         let audit = self.against.verify(output, |genesis, progress| {
-            let export = open_export(&self.file)?;
-            quipu_ledger::transfer::audit_import(export, genesis, staging.path(), self.against.options(), progress)
+            let (dir, options) = (staging.path(), self.against.options());
+            match place {
+                Some(place) => archive::audit(&self.s3.connect(place)?, genesis, Level::Replay, |blocks| {
+                    transfer::import_blocks(blocks, genesis, dir, options, progress)
+                }),
+                None => Ok(transfer::audit_import(
+                    open_export(&self.file)?,
+                    genesis,
+                    dir,
+                    options,
+                    progress,
+                )?),
+            }
         });
         let audit = audit.map_err(|failure| match failure.code.as_ref() {
             // The replayed state becomes the copy, so the scratch space is in the target directory.
@@ -58,8 +76,12 @@ impl Import {
         if !audit.report.ok() {
             drop(staging);
             output.data(&report_json(&audit), report_text(&audit))?;
+            let remedy = match place {
+                Some(_) => "repair the archive, or use another organisation's",
+                None => "get an export from another organisation",
+            };
             return require_no_findings(&audit.report).map_err(|failure| CliError {
-                hint: "nothing was imported; get an export from another organisation".to_owned(),
+                hint: format!("nothing was imported; {remedy}"),
                 ..failure
             });
         }

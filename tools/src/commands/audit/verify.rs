@@ -1,8 +1,9 @@
-//! `verify`: checks a stopped node's data, a copy or an export offline and read-only, or the chain of a running node,
-//! and optionally compares it with a second source.
+//! `verify`: checks a stopped node's data, a copy, an export or an archive without changing it, or the chain of a
+//! running node, and optionally compares it with a second source.
 //!
 //! The command succeeds only if there are no findings. The report always says what was verified and up to which height.
 
+pub(crate) mod archive;
 mod compare;
 mod remote;
 mod source;
@@ -23,20 +24,22 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use self::compare::ComparisonReport;
-use self::source::{ChainLocation, RemoteAccess};
+use self::source::ChainLocation;
+use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ENVIRONMENT_HINT, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_block_ref, with_fields};
 use crate::output::progress::Progress;
+use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recoveries;
-use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, missing_key_error, passphrase, read_genesis};
+use crate::session::{CLIENT_KEY_FILE, missing_key_error, read_genesis};
 
-/// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
+/// Verify a stopped node, a copy, an export or an archive, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// What to verify: a stopped node's directory, its data directory, a copy of either, or an export file. For a
-    /// running node, give its name in the genesis or KEY@HOST:PORT.
+    /// What to verify: a stopped node's directory, its data directory, a copy of either, an export file, or an
+    /// archive (a directory or s3://BUCKET/PREFIX). For a running node, give its name in the genesis or KEY@HOST:PORT.
     #[arg(value_name = "DIR|FILE|NODE")]
     copy: String,
     #[command(flatten)]
@@ -50,6 +53,8 @@ pub(crate) struct Verify {
     evidence: Option<PathBuf>,
     #[command(flatten)]
     identity: IdentityArgs,
+    #[command(flatten)]
+    s3: S3Args,
 }
 
 /// Verification options for every kind of copy.
@@ -92,7 +97,7 @@ impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let genesis = read_genesis(&self.check.against.genesis)?;
         let remote_access = || self.remote_access(global);
-        let location = ChainLocation::resolve(&self.copy, &genesis)?;
+        let location = ChainLocation::resolve(&self.copy, &genesis, &self.s3)?;
         if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
             && !file.is_file()
         {
@@ -109,7 +114,7 @@ impl Verify {
         let other = self
             .other
             .as_deref()
-            .map(|other| ChainLocation::resolve(other, &genesis));
+            .map(|other| ChainLocation::resolve(other, &genesis, &self.s3));
         let other = other.transpose()?;
         let comparison =
             other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
@@ -124,6 +129,9 @@ impl Verify {
                     options,
                     progress,
                 )?),
+                ChainLocation::Archive(backend) => archive::audit(backend, genesis, options.level, |blocks| {
+                    verify::audit_blocks(blocks, genesis, options, progress)
+                }),
                 ChainLocation::Node(_) => location.read(genesis, &remote_access, options.level, |blocks| {
                     Ok(verify::audit_blocks(blocks, genesis, options, progress)?)
                 }),
@@ -149,11 +157,7 @@ impl Verify {
         let key = given
             .or_else(|| default_key.is_file().then_some(default_key))
             .ok_or_else(missing_key_error)?;
-        Ok(RemoteAccess {
-            key: passphrase::load_secret_key(&key)?,
-            contacts: global.contacts(),
-            timeout: global.timeout.unwrap_or(READ_TIMEOUT),
-        })
+        RemoteAccess::new(&key, global)
     }
 }
 
@@ -360,7 +364,7 @@ pub(crate) fn report_json(audit: &ChainAudit) -> Value {
     })
 }
 
-fn finding_json(finding: &AuditFinding) -> Value {
+pub(crate) fn finding_json(finding: &AuditFinding) -> Value {
     let json = json!({"kind": finding.kind, "detail": finding.detail});
     match &finding.place {
         verify::FindingLocation::Height(height) => with_fields(json, [("height", json!(height.to_string()))]),

@@ -11,11 +11,12 @@ use quipu_ledger::evidence::VerifiedEvidence;
 use quipu_ledger::verify::{self, AuditFinding, Comparison, DivergentBlock, Level, VerifyOptions, VerifyReport};
 use serde_json::{Value, json};
 
-use super::source::{ChainLocation, RemoteAccess};
+use super::source::ChainLocation;
 use super::{finding_json, with_progress};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::time_text;
+use crate::rpc::queried_node::RemoteAccess;
 
 /// The result of reading two chains together, before the first one has been verified.
 pub(super) struct ChainPair<'p> {
@@ -133,7 +134,7 @@ impl ComparisonReport {
         } = pair;
         let dir = match pair.ours {
             ChainLocation::Copy(dir) => Some(dir.as_path()),
-            ChainLocation::Export(_) | ChainLocation::Node(_) => None,
+            ChainLocation::Export(_) | ChainLocation::Archive(_) | ChainLocation::Node(_) => None,
         };
         Ok(Self {
             name,

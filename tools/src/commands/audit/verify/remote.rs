@@ -6,20 +6,19 @@
 //! checks all of it.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
-use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse};
-use quipu_client::{Client, ClientSettings, Endpoint};
-use quipu_crypto::id::{Height, Slot};
+use quipu_client::Endpoint;
+use quipu_client::protocol::{RequestBody, ResponseBody, SyncRequest, SyncResponse};
+use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::sync::{HeaderBatch, HeaderLink};
 use quipu_ledger::verify::{AuditFinding, BlockSource, FindingLocation, Level, RawBlock};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
-use super::source::RemoteAccess;
 use crate::error::CliError;
-use crate::session::{known_network, runtime, unexpected_response};
+use crate::rpc::queried_node::{QueriedNode, RemoteAccess};
+use crate::session::{runtime, unexpected_response};
 
 /// Number of blocks requested concurrently.
 const BLOCK_BATCH_SIZE: u64 = 16;
@@ -36,14 +35,6 @@ pub(super) struct RemoteChain {
     error: Option<CliError>,
 }
 
-/// A client for the node whose chain is read.
-#[derive(Clone)]
-struct QueriedNode {
-    client: Client,
-    endpoint: Endpoint,
-    timeout: Duration,
-}
-
 impl RemoteChain {
     /// Starts fetching the data that verification at `level` needs.
     pub(super) fn open(
@@ -53,19 +44,7 @@ impl RemoteChain {
         level: Level,
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
-        // A node given as KEY@HOST:PORT has no slot and must present that key. A node from the genesis may have rotated
-        // its key.
-        let client = if endpoint.slot == Slot::ZERO {
-            Client::new(vec![endpoint.clone()], &access.key, ClientSettings::default())?
-        } else {
-            let network = known_network(genesis.clone(), &access.contacts).only(&endpoint.name);
-            Client::for_network(network, &access.key, ClientSettings::default())?
-        };
-        let node = QueriedNode {
-            client,
-            endpoint,
-            timeout: access.timeout,
-        };
+        let node = QueriedNode::new(endpoint, Some(genesis), access)?;
         let last = runtime.block_on(node.status())?.executed.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
         runtime.spawn(node.clone().fetch(last, level, sender));
@@ -81,7 +60,7 @@ impl RemoteChain {
 
     /// Closes the connection. Fails if a request failed.
     pub(super) fn close(self) -> Result<(), CliError> {
-        self.runtime.block_on(self.node.client.close());
+        self.runtime.block_on(self.node.close());
         self.runtime.shutdown_background();
         self.error.map_or(Ok(()), Err)
     }
@@ -131,20 +110,6 @@ impl BlockSource for RemoteChain {
 }
 
 impl QueriedNode {
-    async fn call(&self, request: RequestBody) -> Result<ResponseBody, CliError> {
-        match self.client.call_node(self.endpoint.slot, request, self.timeout).await? {
-            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            response => Ok(response),
-        }
-    }
-
-    async fn status(&self) -> Result<NodeStatus, CliError> {
-        match self.call(RequestBody::Status).await? {
-            ResponseBody::Status(status) => Ok(*status),
-            other => Err(unexpected_response(&other)),
-        }
-    }
-
     /// Sends all blocks up to `last` to the channel, in order. Stops on an error or if the receiver is dropped.
     async fn fetch(self, last: Height, level: Level, sender: Sender<Result<Vec<RawBlock>, CliError>>) {
         let mut next = Height::ZERO;

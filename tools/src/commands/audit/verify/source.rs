@@ -1,22 +1,24 @@
-//! The source of a chain to verify or compare: a directory, an export or a running node.
+//! The source of a chain to verify or compare: a directory, an export, an archive or a running node.
 //!
 //! A node is authenticated by the key from the genesis or from the user, so that no other party can respond in its
 //! place.
 
 use std::fmt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
 
-use quipu_client::{Endpoint, SeedNode};
-use quipu_crypto::key::SecretKey;
+use quipu_archive::{Archive, ArchiveError, ArchiveSource, Backend};
+use quipu_client::Endpoint;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::Block;
 use quipu_ledger::verify::{AuditFinding, BlockSource, Level, OpenedCopy};
 
 use super::open_export;
 use super::remote::RemoteChain;
+use crate::args::archive::{S3Args, is_archive};
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_contact;
+use crate::rpc::queried_node::RemoteAccess;
 
 /// Where a chain is read from.
 pub(super) enum ChainLocation {
@@ -24,23 +26,19 @@ pub(super) enum ChainLocation {
     Copy(PathBuf),
     /// An export in a file or a pipe.
     Export(PathBuf),
+    /// An archive in a directory or in S3.
+    Archive(Arc<dyn Backend>),
     /// A running node.
     Node(Endpoint),
 }
 
-/// The key, request timeout and seed nodes used to query running nodes.
-pub(super) struct RemoteAccess {
-    pub(super) key: SecretKey,
-    pub(super) timeout: Duration,
-    pub(super) contacts: Vec<SeedNode>,
-}
-
 impl ChainLocation {
-    /// Resolves `text` to a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
-    pub(super) fn resolve(text: &str, genesis: &Genesis) -> Result<Self, CliError> {
+    /// Resolves `text` to an archive, a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
+    pub(super) fn resolve(text: &str, genesis: &Genesis, s3: &S3Args) -> Result<Self, CliError> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
         Ok(match nodes.find(|node| node.name == text) {
+            _ if is_archive(text) => Self::Archive(s3.connect(text)?),
             _ if path.is_dir() => Self::Copy(path),
             _ if path.exists() => Self::Export(path),
             Some(node) => Self::Node(node.into()),
@@ -73,6 +71,19 @@ impl ChainLocation {
             }
             Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, consume)?
                 .map_err(|finding| self.corruption_error(&finding))?,
+            Self::Archive(backend) => {
+                let archive = Archive::open(Arc::clone(backend)).map_err(|error| match error {
+                    ArchiveError::Damaged(finding) => self.corruption_error(&finding),
+                    other => other.into(),
+                })?;
+                if let Some(finding) = super::archive::check_network(&archive, genesis) {
+                    return Err(self.corruption_error(&finding));
+                }
+                let mut blocks = ArchiveSource::new(&archive)?;
+                let result = consume(&mut blocks);
+                blocks.close()?;
+                result
+            }
             Self::Node(endpoint) => {
                 let mut remote = RemoteChain::open(endpoint.clone(), genesis, &remote_access()?, level)?;
                 let result = consume(&mut remote);
@@ -93,6 +104,7 @@ impl fmt::Display for ChainLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Copy(path) | Self::Export(path) => write!(f, "{}", path.display()),
+            Self::Archive(backend) => backend.fmt(f),
             Self::Node(endpoint) => write!(f, "node {}", endpoint.name),
         }
     }
