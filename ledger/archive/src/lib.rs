@@ -21,6 +21,7 @@ mod error;
 mod manifest;
 mod name;
 mod reader;
+mod repair;
 mod seal;
 mod segment;
 mod source;
