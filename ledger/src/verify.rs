@@ -40,6 +40,7 @@ use driver::Audit;
 use partial::AbsentBodies;
 use quipu_crypto::id::{Height, Incarnation};
 use raw_store::RawStore;
+pub use raw_store::has_store;
 pub(crate) use raw_store::{RawOpenError, find_database};
 use replay::Replay;
 pub use report::{

@@ -339,6 +339,12 @@ pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, RawOpenError> {
     Ok(dir)
 }
 
+/// Whether `dir` holds a store where verification looks for one, even if that store is damaged.
+#[must_use]
+pub fn has_store(dir: &Path) -> bool {
+    matches!(locate(dir), Ok(_) | Err(RawOpenError::Corrupt(_)))
+}
+
 /// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory. A file that cannot be
 /// opened is an error, not a finding, because it says nothing about the copy.
 fn locate(dir: &Path) -> Result<PathBuf, RawOpenError> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quipu_archive::{Archive, ArchiveError, Backend, Location, MANIFEST_FILE, S3Credentials, S3Settings};
+use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
 
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_duration;
@@ -67,7 +68,8 @@ impl S3Args {
 }
 
 /// Whether a command's source names an archive: it is a URL, or a directory with a manifest or a segment. An archive
-/// that has lost its manifest is thus reported as damaged, and not as something else.
+/// that has lost its manifest is thus reported as damaged, and not as something else. A directory that also has a store
+/// is no archive, so that added files cannot keep the store from being verified.
 pub(crate) fn is_archive(text: &str) -> bool {
     let Ok(Location::Directory(dir)) = Location::parse(text) else {
         return !text.is_empty();
@@ -75,7 +77,22 @@ pub(crate) fn is_archive(text: &str) -> bool {
     let is_part = |entry: fs::DirEntry| {
         entry.file_name() == MANIFEST_FILE || entry.path().extension().is_some_and(|extension| extension == "qseg")
     };
-    fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(is_part))
+    fs::read_dir(&dir).is_ok_and(|entries| entries.flatten().any(is_part)) && !verify::has_store(&dir)
+}
+
+/// What the owner of an archive should do about a finding.
+fn repair_hint(finding: &AuditFinding) -> &'static str {
+    match &finding.place {
+        FindingLocation::File(name) if name == MANIFEST_FILE => {
+            "remove the manifest if it is there, and run `quipu archive create`, which writes a new one"
+        }
+        _ if finding.kind == FindingKind::ExtraFile.code() => "move the file out of the archive",
+        _ if finding.kind == FindingKind::WrongNetwork.code() => "use a separate place for each network",
+        _ if finding.kind == FindingKind::Truncated.code() => {
+            "run `quipu archive create` with a source that has the missing blocks"
+        }
+        _ => "move the damaged segment away, and run `quipu archive create` with a source that has its blocks",
+    }
 }
 
 impl From<ArchiveError> for CliError {
@@ -83,10 +100,9 @@ impl From<ArchiveError> for CliError {
         let (code, hint) = match &error {
             ArchiveError::Settings(_) => return Self::usage(error),
             ArchiveError::NewerFormat(_) | ArchiveError::UpgradeNeeded(_) => return Self::upgrade_needed(error),
-            ArchiveError::Damaged(_) => {
-                return Self::new(ExitKind::Verification, "archive_damaged", error).hint(
-                    "remove the damaged segment, and run `quipu archive create` with a source that has its blocks",
-                );
+            ArchiveError::Damaged(finding) => {
+                let hint = repair_hint(finding);
+                return Self::new(ExitKind::Verification, "archive_damaged", error).hint(hint);
             }
             ArchiveError::Refused(_) => {
                 return Self::new(ExitKind::Verification, "archive_refused", error)

@@ -33,6 +33,7 @@ macro_rules! test_each_fixture {
     };
 }
 
+mod archives;
 mod cluster;
 mod copies;
 mod files;

@@ -4,6 +4,7 @@
 //! - `QUIPU_RELEASED_PROGRAMS`: the folder with its `quipu` and `quipu-node`.
 //! - `QUIPU_RELEASED_SOURCE`: its source tree, after `npm ci` in `tools/clients/typescript`.
 
+mod archive;
 mod cli;
 mod clients;
 mod levels;

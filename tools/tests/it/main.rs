@@ -18,6 +18,7 @@ mod site;
 
 // Tests.
 mod addresses;
+mod archive;
 mod assets;
 mod backup;
 mod bench;

@@ -158,7 +158,16 @@ fn archive_blocks(archive: &Archive, from: Height, last: Height) -> Result<Block
         // A node may have added blocks since the source was opened.
         Ok((recorded.height() <= last).then_some(SourceBlock { recorded, certificate }))
     };
-    Ok(Box::new(std::iter::from_fn(move || next().transpose())))
+    // The caller may be writing another archive, so say which one failed.
+    let name = archive.to_string();
+    let in_source = move |error: ArchiveError| {
+        let error = CliError::from(error);
+        let message = format!("cannot read the source {name}: {}", error.message);
+        CliError { message, ..error }
+    };
+    Ok(Box::new(std::iter::from_fn(move || {
+        next().map_err(&in_source).transpose()
+    })))
 }
 
 fn damaged(error: impl fmt::Display) -> CliError {

@@ -42,10 +42,17 @@ impl Create {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let backend = self.access.s3.connect(&self.to)?;
         let source = self.access.open(&self.source, global, output)?;
-        if let Err(ArchiveError::NoArchive(_)) = Archive::open(backend.clone()) {
-            // A source that has pruned its first blocks must not leave an empty archive. Block 0 is never pruned.
-            let mut first_blocks = source.blocks(Height::ZERO)?.take(3);
-            first_blocks.try_for_each(|block| block.map(drop))?;
+        match Archive::open(backend.clone()) {
+            Err(ArchiveError::NoArchive(_)) => {
+                // A source that has pruned its first blocks must not leave an empty archive. Block 0 is never pruned.
+                let mut first_blocks = source.blocks(Height::ZERO)?.take(2);
+                first_blocks.try_for_each(|block| block.map(drop))?;
+            }
+            Err(ArchiveError::Damaged(finding)) if finding.kind == FindingKind::MissingFile.code() => {
+                Archive::restore_manifest(backend.clone(), source.network(), self.segment_blocks)?;
+                output.note("the archive had no manifest, so a new one was written");
+            }
+            opened => drop(opened?),
         }
         let archive = Archive::open_or_create(backend, source.network(), self.segment_blocks)?;
         let summary = update(&archive, &source, output)?;

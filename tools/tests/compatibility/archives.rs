@@ -1,0 +1,44 @@
+//! Chains that a release wrote can be archived, and the archive gives the same chain back.
+
+use serde_json::Value;
+
+use crate::fixture::{Fixture, tip};
+use crate::json::number;
+use crate::level_1;
+
+test_each_fixture!(copies_are_archived);
+
+/// Archives `source` in `place`, and returns the summary and the identities of the segments.
+fn archive(fixture: &Fixture, source: &str, place: &str) -> (Value, Vec<Value>) {
+    let summary = fixture.json(&["archive", "create", source, "--to", place, "--segment-blocks", "8"]);
+    let listing = fixture.json(&["archive", "list", place]);
+    let segments = listing["segments"].as_array().unwrap().iter();
+    (summary, segments.map(|segment| segment["identity"].clone()).collect())
+}
+
+fn backup_and_export_agree(fixture: &Fixture) {
+    let export = fixture.json(&["verify", "chain.export", "--genesis", "genesis.toml"]);
+    let (_, identities) = archive(fixture, "chain.export", "archive");
+    assert_eq!(archive(fixture, "backup", "of-backup").1, identities);
+    let imported = fixture.json(&["import", "archive", "--genesis", "genesis.toml", "--dir", "imported"]);
+    assert_eq!(tip(&imported), tip(&export));
+    assert_eq!(imported["protocol_level"], export["protocol_level"]);
+}
+
+fn copies_are_archived(fixture: &Fixture) {
+    backup_and_export_agree(fixture);
+    assert_eq!(archive(fixture, "stopped/node1", "archive").0["added_blocks"], "0");
+    // The killed node has lost the outcomes of its last blocks.
+    let (summary, _) = archive(fixture, "killed/node1", "archive");
+    assert!(number(&summary["not_executed"]) > 0, "{summary}");
+    let arguments = ["--genesis", "genesis.toml", "--against", "killed/node1"];
+    let report = fixture.json(&[&["verify", "archive"][..], &arguments].concat());
+    assert_eq!(report["against"]["relation"], "shorter");
+}
+
+#[test]
+fn an_upgraded_chain_is_archived() {
+    for format in [1, 2] {
+        backup_and_export_agree(&level_1::unpack(format));
+    }
+}

@@ -1,0 +1,454 @@
+//! Archives of real networks: creating them from each kind of source, and listing, verifying, repairing and importing them.
+
+use std::fs;
+use std::process::Stdio;
+
+use quipu_crypto::id::Height;
+use quipu_ledger::store::Store;
+use quipu_testkit::S3Server;
+use serde_json::{Value, json};
+
+use crate::run::daemon::{Daemon, free_address};
+use crate::run::network::{Network, listed};
+use crate::run::{self, CommandOutput, said, text};
+use crate::site::{replace_file, surroundings};
+
+const MANIFEST: &str = "quipu-archive.txt";
+const SECOND_SEGMENT: &str = "000000000004-000000000007.qseg";
+
+/// Runs `quipu` with JSON output. Arguments are split at spaces.
+fn quipu(network: &Network, line: &str) -> CommandOutput {
+    network.quipu(&Vec::from_iter(line.split(' ')))
+}
+
+/// Runs `quipu` with text output, and returns that.
+fn printed(network: &Network, line: &str, code: i32) -> String {
+    said(&mut network.plain(&Vec::from_iter(line.split(' '))))
+        .expect(code)
+        .out
+}
+
+#[track_caller]
+fn create(network: &Network, source: &str, place: &str) -> Value {
+    let line = format!("archive create {source} --to {place} --segment-blocks 4");
+    quipu(network, &line).expect(0).json()
+}
+
+fn verify(network: &Network, arguments: &str) -> CommandOutput {
+    quipu(network, &format!("verify {arguments} --genesis genesis.toml"))
+}
+
+#[track_caller]
+fn list(network: &Network, place: &str) -> Value {
+    quipu(network, &format!("archive list {place}")).expect(0).json()
+}
+
+/// The last block and the identity of each segment in a listing.
+fn identities(listing: &Value) -> Vec<(u64, String)> {
+    let segments = listing["segments"].as_array().unwrap().iter();
+    segments
+        .map(|one| (number(&one["last"]), text(&one["identity"])))
+        .collect()
+}
+
+fn number(value: &Value) -> u64 {
+    text(value).parse().unwrap()
+}
+
+/// Writes `count` transactions, each in a block of its own, and returns the status of the last.
+fn write(network: &Network, count: usize) -> Value {
+    let put = |index| quipu(network, &format!("tx put key{index} value")).expect(0).json();
+    (0..count).map(put).collect::<Vec<_>>().pop().unwrap()
+}
+
+/// The block of a transaction's status, as `HEIGHT:HASH`.
+fn block_of(status: &Value) -> String {
+    format!("{}:{}", text(&status["height"]), text(&status["block"]))
+}
+
+fn copy_archive(network: &Network, from: &str, to: &str) {
+    fs::create_dir(network.path(to)).unwrap();
+    for entry in fs::read_dir(network.path(from)).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), network.path(to).join(entry.file_name())).unwrap();
+    }
+}
+
+fn flip_byte(network: &Network, file: &str, position: usize) {
+    let mut bytes = fs::read(network.path(file)).unwrap();
+    bytes[position] ^= 1;
+    fs::write(network.path(file), bytes).unwrap();
+}
+
+#[test]
+fn every_kind_of_source_gives_the_same_segments() {
+    let network = Network::up(1);
+    write(&network, 9);
+    quipu(&network, "tx put --if-absent key0 other").expect(6);
+    let first = create(&network, "node1", "running");
+    assert_eq!(first["waiting"], "0");
+    let listing = list(&network, "running");
+    assert_eq!(
+        (&listing["transactions"], &listing["blocks"]),
+        (&json!("10"), &first["added_blocks"])
+    );
+    let expected = identities(&listing);
+    assert!(expected.len() >= 3, "{listing}");
+
+    // Away from the network's folder, a node is found by its name or its address.
+    let elsewhere = network.path("elsewhere");
+    fs::create_dir(&elsewhere).unwrap();
+    let nodes = quipu(&network, "node list").expect(0).json();
+    let node = &listed(&nodes)[0];
+    let contact = format!("{}@{} --key ../client.key", text(&node["key"]), text(&node["address"]));
+    let from_elsewhere = |source: &str| {
+        let line = format!("archive create {source} --to ../copy --segment-blocks 4");
+        run::quipu(&elsewhere, &Vec::from_iter(line.split(' '))).expect(0);
+        assert_eq!(identities(&list(&network, "copy")), expected, "{source}");
+        fs::remove_dir_all(network.path("copy")).unwrap();
+    };
+    let by_name = ["node1 --network ..", "node1 --genesis ../genesis.toml"];
+    by_name
+        .into_iter()
+        .chain([&contact, "..", "../node1/data"])
+        .for_each(from_elsewhere);
+    // Without a member's key, the node's own is used.
+    fs::rename(network.path("client.key"), network.path("hidden.key")).unwrap();
+    from_elsewhere("../node1");
+    fs::rename(network.path("hidden.key"), network.path("client.key")).unwrap();
+
+    let backup = text(&quipu(&network, "backup create").expect(0).json()["backup"]);
+    network.down();
+    quipu(&network, "export node1 --out chain").expect(0);
+    let exports = ["../chain", "../chain --genesis ../genesis.toml"];
+    exports
+        .into_iter()
+        .chain(["../node1", "..", &backup, "../running"])
+        .for_each(from_elsewhere);
+}
+
+#[test]
+fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
+    let network = Network::up(3);
+    write(&network, 5);
+    let first = create(&network, "node1", "archive");
+    let old_segment = network.path("archive/000000000000-000000000003.qseg");
+    let modified = || fs::metadata(&old_segment).unwrap().modified().unwrap();
+    let written_at = modified();
+    copy_archive(&network, "archive", "old");
+
+    // Whichever node acknowledged a transaction, each of them has it archived straight afterwards.
+    let mut blocks = number(&first["added_blocks"]);
+    for node in ["node1", "node2", "node3"] {
+        let last = write(&network, 1);
+        let run = create(&network, node, "archive");
+        blocks += number(&run["added_blocks"]);
+        assert_eq!(blocks, number(&run["height"]) + 1);
+        verify(&network, &format!("archive --certified --expect {}", block_of(&last))).expect(0);
+    }
+    assert_eq!(modified(), written_at);
+    let again = printed(&network, "archive create archive --to archive", 0);
+    assert!(again.contains("up to date"), "{again}");
+    let shorter = create(&network, "old", "archive");
+    assert_eq!(shorter["written_segments"], "0");
+    assert_eq!(
+        number(&shorter["source_behind"]),
+        blocks - number(&first["added_blocks"])
+    );
+    let relation = |line| verify(&network, line).expect(0).json()["against"]["relation"].clone();
+    assert_eq!(relation("old --against archive"), "shorter");
+
+    let import = "import archive --genesis genesis.toml --dir imported";
+    assert_eq!(quipu(&network, import).expect(0).json()["transactions"], "8");
+    let address = free_address();
+    let restore = format!("backup restore imported spare --genesis genesis.toml --name spare --address {address}");
+    quipu(&network, &restore).expect(0);
+    let _spare = Daemon::start(network.dir(), "spare");
+    quipu(&network, "node add spare/node.pub.toml").expect(0);
+    // It gets a vote only once it has kept up with the others.
+    quipu(&network, "node promote spare").expect(0);
+    let last = write(&network, 1);
+    create(&network, "spare", "archive");
+    verify(&network, &format!("archive --expect {}", block_of(&last))).expect(0);
+}
+
+#[test]
+fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
+    let network = Network::up(1);
+    let last = write(&network, 12);
+    create(&network, "node1", "sound");
+    network.down();
+    let copy = verify(&network, "node1").expect(0).json();
+    for level in ["headers", "bodies", "replay"] {
+        let report = verify(&network, &format!("sound --level {level} --certified"));
+        let report = report.expect(0).json();
+        assert_eq!((&report["tip"], &report["certified"]), (&copy["tip"], &copy["height"]));
+    }
+    let resumed = || number(&verify(&network, "sound --scratch scratch").expect(0).json()["resumed"]);
+    assert!(resumed() == 0 && resumed() > 0);
+    for pair in ["sound --against node1", "node1 --against sound"] {
+        assert_eq!(verify(&network, pair).expect(0).json()["against"]["relation"], "same");
+    }
+    verify(&network, &format!("sound --expect 999:{}", text(&last["block"]))).expect(3);
+    let expected = identities(&list(&network, "sound"));
+    let table = printed(&network, "archive list sound", 0);
+    assert!(expected.iter().all(|(_, identity)| table.contains(identity)), "{table}");
+
+    let file = |place: &str, name: &str| network.path(place).join(name);
+    let last_segment = text(&list(&network, "sound")["segments"][expected.len() - 1]["file"]);
+    for place in ["flipped", "cut", "gaps", "stray", "manifest", "no-manifest"] {
+        copy_archive(&network, "sound", place);
+    }
+    flip_byte(&network, &format!("flipped/{SECOND_SEGMENT}"), 100);
+    fs::write(file("cut", SECOND_SEGMENT), "cut").unwrap();
+    fs::remove_file(file("gaps", SECOND_SEGMENT)).unwrap();
+    fs::remove_file(file("gaps", &last_segment)).unwrap();
+    fs::copy(file("stray", SECOND_SEGMENT), file("stray", "copy.qseg")).unwrap();
+    flip_byte(&network, &format!("manifest/{MANIFEST}"), 30);
+    fs::remove_file(file("no-manifest", MANIFEST)).unwrap();
+    for (place, kind, list_code) in [
+        ("flipped", "damaged_block", 0),
+        ("cut", "changed_file", 3),
+        ("gaps", "truncated", 3),
+        ("stray", "extra_file", 3),
+        ("manifest", "wrong_manifest", 3),
+        ("no-manifest", "missing_file", 3),
+    ] {
+        let report = verify(&network, place).expect(3).json();
+        assert_eq!(report["findings"][0]["kind"], kind, "{report}");
+        let import = format!("import {place} --genesis genesis.toml --dir imported");
+        assert_eq!(
+            quipu(&network, &import).expect(3).json()["findings"],
+            report["findings"]
+        );
+        assert!(!network.path("imported").exists(), "{place}");
+        quipu(&network, &format!("archive list {place}")).expect(list_code);
+    }
+    let listing = quipu(&network, "archive list gaps").expect(3).json();
+    assert_eq!(listing["findings"][0]["height"], "4");
+    assert_eq!(identities(&listing).len(), expected.len() - 2);
+
+    // A source that ends before the gap cannot fill it.
+    fs::create_dir(network.path("short")).unwrap();
+    for name in [MANIFEST, "000000000000-000000000003.qseg"] {
+        fs::copy(file("sound", name), file("short", name)).unwrap();
+    }
+    let unfilled = quipu(&network, "archive create short --to gaps").expect(3);
+    assert_eq!(unfilled.error().0, "archive_damaged");
+    assert_eq!(create(&network, "node1", "gaps")["written_segments"], "2");
+    fs::remove_file(file("flipped", SECOND_SEGMENT)).unwrap();
+    assert_eq!(create(&network, "sound", "flipped")["added_blocks"], "4");
+    quipu(&network, "archive create node1 --to manifest").expect(3);
+    quipu(&network, "archive create node1 --to no-manifest --segment-blocks 8").expect(1);
+    quipu(&network, "archive create node1 --to no-manifest").expect(0);
+    let manifest = |place| fs::read(file(place, MANIFEST)).unwrap();
+    assert_eq!(manifest("no-manifest"), manifest("sound"));
+    for place in ["gaps", "flipped"] {
+        assert_eq!(identities(&list(&network, place)), expected);
+        verify(&network, place).expect(0);
+    }
+
+    // An archive can end with a transaction whose certificate is in a seal. Its copy then has to wait for a block with one.
+    quipu(&network, "archive create sound --to single --segment-blocks 1").expect(0);
+    for height in number(&last["height"]) + 1..=number(&copy["height"]) {
+        fs::remove_file(file("single", &format!("{height:012}-{height:012}.qseg"))).unwrap();
+    }
+    fs::remove_file(file("single", MANIFEST)).unwrap();
+    quipu(&network, "archive create short --to single").expect(0);
+    assert_eq!(
+        verify(&network, "single --certified").expect(0).json()["certified"],
+        last["height"]
+    );
+    let partial = create(&network, "single", "partial");
+    let missing = number(&last["height"]) - number(&partial["height"]);
+    assert!(missing > 0 && number(&partial["waiting"]) == missing, "{partial}");
+
+    // An archive inside a node's directory does not stand in for the node's store.
+    create(&network, "sound", "node1");
+    fs::remove_file(network.path("node1/data/CURRENT")).unwrap();
+    verify(&network, "node1").expect(3);
+}
+
+#[test]
+fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
+    let network = Network::up(1);
+    write(&network, 1);
+    network.down();
+    // Two chains of one network: the only voter is started twice from the same data.
+    let copy = |from: &str, to: &str| {
+        let mut command = std::process::Command::new("cp");
+        said(command.args(["-a", from, to]).current_dir(network.dir())).expect(0);
+    };
+    copy("node1", "before");
+    for (place, count) in [("short", 1), ("long", 5)] {
+        fs::remove_dir_all(network.path("node1")).unwrap();
+        copy("before", "node1");
+        quipu(&network, "network up --detach").expect(0);
+        write(&network, count);
+        create(&network, "node1", place);
+        network.down();
+    }
+    let before = [list(&network, "short"), list(&network, "long")];
+    quipu(&network, "export node1 --out chain").expect(0);
+    copy("chain", "changed");
+    flip_byte(&network, "changed", fs::read(network.path("chain")).unwrap().len() / 2);
+    fs::create_dir(network.path("empty")).unwrap();
+    copy("long", "no-manifest");
+    fs::remove_file(network.path("no-manifest").join(MANIFEST)).unwrap();
+    let other = Network::up(1);
+    let (other_node, other_genesis) = (other.path("node1"), other.path("genesis.toml"));
+    let (other_node, other_genesis) = (other_node.display(), other_genesis.display());
+    let unreachable = format!(
+        "{}@{}",
+        text(&listed(&quipu(&other, "node list").json())[0]["key"]),
+        free_address()
+    );
+
+    for (arguments, exit, code) in [
+        ("short --to long", 3, "archive_refused"),
+        ("long --to short", 3, "archive_refused"),
+        (&format!("{other_node} --to long"), 1, "other_network"),
+        (&format!("{other_node} --to no-manifest"), 3, "archive_damaged"),
+        ("node1 --to long --segment-blocks 8", 1, "segment_blocks"),
+        ("node1 --to new --segment-blocks 3", 2, "usage"),
+        ("node1 --to ftp://new", 2, "usage"),
+        ("node1 --to genesis.toml", 1, "archive_unavailable"),
+        ("nothing --to new", 1, "no_store"),
+        ("empty --to new", 1, "no_store"),
+        ("genesis.toml --to new", 3, "not_an_export"),
+        ("changed --to new", 3, "verification_failed"),
+        (
+            &format!("chain --to new --genesis {other_genesis}"),
+            3,
+            "verification_failed",
+        ),
+        (&format!("node1 --to new --genesis {other_genesis}"), 3, "wrong_network"),
+        (&format!("{unreachable} --to new --timeout 200ms"), 5, "unreachable"),
+    ] {
+        let failed = quipu(&network, &format!("archive create {arguments}"));
+        assert_eq!(
+            (failed.code, failed.error().0.as_str()),
+            (Some(exit), code),
+            "{arguments}: {}",
+            failed.err
+        );
+        assert!(!network.path("new").exists(), "{arguments}");
+    }
+    assert!(!network.path("no-manifest").join(MANIFEST).exists());
+    assert_eq!([list(&network, "short"), list(&network, "long")], before);
+    assert_eq!(quipu(&network, "archive list empty").expect(1).error().0, "no_archive");
+    let foreign = quipu(&network, &format!("verify long --genesis {other_genesis}"));
+    assert_eq!(foreign.expect(3).json()["findings"][0]["kind"], "other_network");
+    let fork = verify(&network, "long --against short").expect(3).json();
+    assert_eq!(fork["against"]["relation"], "fork");
+}
+
+#[test]
+fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
+    let network = Network::up(1);
+    let old = Height(number(&write(&network, 5)["height"]));
+    create(&network, "node1", "archive");
+    copy_archive(&network, "archive", "second");
+    network.down();
+    // Only old blocks can be pruned, so the node's clock jumps ten days.
+    let variables = surroundings(network.dir());
+    replace_file(&network.path("clock"), "864000");
+    let later = |words: &[&str]| said(network.command(words).envs(variables.clone())).expect(0);
+    later(&["network", "up", "--detach"]);
+    let last = later(&["tx", "put", "later", "1", "--wait", "certified"]).json();
+    network.down();
+    let store = Store::open(&network.path("node1/data")).unwrap();
+    assert_eq!(store.prune(old).unwrap(), old);
+    drop(store);
+
+    let check = |place: &str| {
+        let refused = quipu(&network, "archive create node1 --to new").expect(1);
+        assert_eq!(refused.error().0, "not_whole");
+        assert!(!network.path("new").exists());
+        create(&network, "node1", place);
+        verify(&network, &format!("{place} --expect {}", block_of(&last))).expect(0);
+    };
+    check("archive");
+    later(&["network", "up", "--detach"]);
+    check("second");
+}
+
+#[test]
+fn a_network_without_certificates_is_archived() {
+    let network = crate::organisations::Network::found_with(&["acme", "bank"], &["--without-certificates"]);
+    let last = network.until(&["tx", "put", "key", "value"]);
+    network
+        .quipu(&["archive", "create", "bank", "--to", "archive"])
+        .expect(0);
+    let verify = [
+        "verify",
+        "archive",
+        "--genesis",
+        "genesis.toml",
+        "--expect",
+        &block_of(&last),
+    ];
+    assert_eq!(network.quipu(&verify).expect(0).json()["certified"], Value::Null);
+}
+
+#[test]
+fn an_archive_in_s3_survives_a_killed_writer() {
+    let Some(server) = S3Server::start() else { return };
+    let network = Network::up(1);
+    let last = write(&network, 10);
+    let local = quipu(&network, "archive create node1 --to local --segment-blocks 1");
+    local.expect(0);
+    let expected = identities(&list(&network, "local"));
+    let command = |line: &str| {
+        let mut command = network.command(&Vec::from_iter(line.split(' ')));
+        command.envs(server.environment());
+        command
+    };
+    let s3 = |line: &str| said(&mut command(line));
+    let stored = |place: &str| {
+        let listed = s3(&format!("archive list {place}"));
+        if listed.out.is_empty() {
+            0
+        } else {
+            identities(&listed.json()).len()
+        }
+    };
+
+    // On a loaded machine the writer can finish before it is killed, and then the next prefix is tried.
+    let mut places = (0..20).map(|attempt| format!("s3://{}/{attempt}", S3Server::BUCKET));
+    let interrupt = |place: &String| {
+        let mut writer = command(&format!("archive create node1 --to {place} --segment-blocks 1"));
+        let mut writer = writer.stdout(Stdio::null()).spawn().unwrap();
+        while stored(place) < 2 && writer.try_wait().unwrap().is_none() {}
+        writer.kill().unwrap();
+        writer.wait().unwrap();
+        (2..expected.len().saturating_sub(1)).contains(&stored(place))
+    };
+    let place = places.find(interrupt).unwrap();
+    let verify = format!("verify {place} --genesis genesis.toml");
+    s3(&verify).expect(0);
+    let resumed = s3(&format!("archive create node1 --to {place}")).expect(0).json();
+    assert!(
+        number(&resumed["added_blocks"]) < number(&resumed["height"]),
+        "{resumed}"
+    );
+    assert_eq!(
+        identities(&s3(&format!("archive list {place}")).expect(0).json()),
+        expected
+    );
+    s3(&format!("{verify} --expect {}", block_of(&last))).expect(0);
+    let import = format!("import {place} --genesis genesis.toml --dir");
+    assert_eq!(s3(&format!("{import} imported")).expect(0).json()["transactions"], "10");
+
+    // Storage that refuses or does not answer is an error, and not a finding.
+    for line in [verify.clone(), format!("{import} refused")] {
+        let refused = said(command(&line).env("AWS_SECRET_ACCESS_KEY", "wrong")).expect(1);
+        assert_eq!(
+            (refused.error().0.as_str(), refused.out.as_str()),
+            ("archive_unavailable", "")
+        );
+    }
+    assert!(!network.path("refused").exists());
+    server.pause();
+    let silent = s3(&format!("{verify} --s3-timeout 100ms")).expect(1);
+    assert_eq!(silent.error().0, "archive_unavailable");
+}
