@@ -12,6 +12,8 @@ const MAX_FINDINGS: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Finding {
     place: Place,
+    /// The block with a false outcome, which orders the findings about one header. `Height::MAX` for other findings.
+    cause: Height,
     kind: String,
     detail: String,
 }
@@ -33,13 +35,20 @@ pub(super) enum Stop {
 
 impl Finding {
     pub(super) fn at(height: Height, kind: &str, detail: String) -> Self {
-        let (place, kind) = (Place::Block(height), kind.to_owned());
-        Self { place, kind, detail }
+        Self {
+            place: Place::Block(height),
+            cause: Height::MAX,
+            kind: kind.to_owned(),
+            detail,
+        }
     }
 
-    /// Whether the report lists this finding's place after that of `other`.
-    pub(super) fn is_after(&self, other: &Self) -> bool {
-        self.place > other.place
+    /// The finding that the header at `height` commits to a false outcome in the block at `cause`.
+    pub(super) fn false_outcome(height: Height, cause: Height, detail: String) -> Self {
+        Self {
+            cause,
+            ..Self::wrong_executed(height, detail)
+        }
     }
 
     /// The finding that the header at `height` commits to something that execution does not give.
@@ -55,8 +64,12 @@ impl From<AuditFinding> for Finding {
             FindingLocation::File(name) => Place::File(name),
             FindingLocation::Key(_) | FindingLocation::Copy => Place::Archive,
         };
-        let (kind, detail) = (finding.kind.to_owned(), finding.detail);
-        Self { place, kind, detail }
+        Self {
+            place,
+            cause: Height::MAX,
+            kind: finding.kind.to_owned(),
+            detail: finding.detail,
+        }
     }
 }
 

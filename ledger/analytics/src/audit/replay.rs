@@ -97,7 +97,7 @@ impl Replayer<'_> {
         };
         if let Some(detail) = self.execute(height, facts, &inputs.state).map_err(changed)? {
             let header = self.first_commitment(height).map_err(changed)?;
-            self.findings.extend([Finding::wrong_executed(header, detail)]);
+            self.findings.extend([Finding::false_outcome(header, height, detail)]);
         }
         Ok(())
     }

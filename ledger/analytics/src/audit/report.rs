@@ -29,13 +29,8 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>) -> Result<ChainAudit, AuditE
         return Err(AuditError::Packets("some were lost, doubled or changed"));
     }
     findings.extend(plan.findings.iter().cloned());
+    findings.extend(first_wrong_digest(&plan, &changes));
     let mut findings = findings.into_list();
-    if let Some(wrong_digest) = first_wrong_digest(&plan, &changes) {
-        findings.insert(
-            findings.partition_point(|other| !other.is_after(&wrong_digest)),
-            wrong_digest,
-        );
-    }
     let mut unchecked = unchecked_notes(&plan);
     match &plan.stop {
         Some(Stop::Finding(finding)) => findings.push(finding.clone()),

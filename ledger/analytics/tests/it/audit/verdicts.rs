@@ -98,6 +98,21 @@ fn any_false_outcome_is_named_although_all_hashes_and_signatures_fit() {
 }
 
 #[test]
+fn false_outcomes_under_one_header_are_listed_in_chain_order() {
+    let mut chain = ExportedChain::new(2, |_| ());
+    chain.commits = false;
+    for _ in 0..6 {
+        chain.false_outcome = Some((0, Outcome::Applied));
+        chain.send([(ALICE, require("default", "key", Condition::Present))]);
+    }
+    let findings = Stored::new(&mut chain).verdict().findings;
+    assert_eq!(findings.len(), 6);
+    for (finding, height) in findings.iter().zip(2..) {
+        assert!(finding.detail.contains(&format!("of block {height} is")), "{finding}");
+    }
+}
+
+#[test]
 fn voters_that_ignore_a_policy_are_found() {
     let mut chain = ExportedChain::with_policies(2);
     chain.send([(ALICE, put("notary", "deed", "first"))]);
