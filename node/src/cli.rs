@@ -12,7 +12,6 @@ mod signals;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
@@ -290,11 +289,9 @@ fn print_stdout(text: &str) -> anyhow::Result<()> {
     writeln!(io::stdout().lock(), "{text}").context("cannot write to stdout")
 }
 
-/// Prints the error to stderr, and returns the exit code for failure.
-#[must_use]
-pub(crate) fn report_error(error: &anyhow::Error) -> ExitCode {
+/// Prints the error to stderr.
+pub(crate) fn print_error(error: &anyhow::Error) {
     logging::print_line(&format!("quipu-node: {}", format_error_chain(error)));
-    ExitCode::FAILURE
 }
 
 /// Formats an error with its causes, omitting those that its message already includes.

@@ -5,7 +5,7 @@
 
 mod cli;
 
-use std::process::ExitCode;
+use std::io::Write as _;
 
 use clap::Parser;
 
@@ -16,7 +16,7 @@ use clap::Parser;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Writes the queued log lines when `main` returns or unwinds.
+/// Writes the queued log lines before the process exits, also after a panic in `main`.
 struct FlushLogs;
 
 impl Drop for FlushLogs {
@@ -25,11 +25,19 @@ impl Drop for FlushLogs {
     }
 }
 
-fn main() -> ExitCode {
+fn main() {
     let command = cli::Cli::parse();
-    let _flush = FlushLogs;
-    match command.run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => cli::report_error(&error),
-    }
+    let flush = FlushLogs;
+    let failed = command.run().inspect_err(cli::print_error).is_err();
+    drop(flush);
+    exit_without_destructors(failed.into());
+}
+
+/// Ends the process without running the destructors of C++ statics. Background threads such as the scrubber are not
+/// joined, and one that is inside RocksDB while its statics are destroyed sees false corruption or aborts the process.
+#[expect(unsafe_code, reason = "neither the standard library nor rustix offers `_exit`")]
+fn exit_without_destructors(code: i32) -> ! {
+    let _reader_is_gone = std::io::stdout().flush();
+    // SAFETY: `_exit` has no preconditions.
+    unsafe { libc::_exit(code) }
 }

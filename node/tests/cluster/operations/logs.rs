@@ -82,6 +82,23 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
     }
 }
 
+/// Destroying RocksDB's statics under the scrubber aborted about one stop in a hundred. The dynamic loader's trace shows
+/// reliably whether any destructor runs.
+#[test]
+fn a_node_exits_without_running_the_destructors_of_statics() {
+    let (network, addresses) = watched(1);
+    let trace = network.dir(0).join("trace.log");
+    let mut command = Command::new(program());
+    command.env("LD_DEBUG", "files");
+    let mut node = Process::node(&network, command, File::create(&trace).unwrap());
+    wait_for(addresses[0], "/readyz", 200, "true");
+    node.terminate();
+    assert_eq!(node.exit_status().code(), Some(0));
+    let trace = fs::read_to_string(trace).unwrap();
+    assert!(trace.contains("calling init") && trace.contains("node stopped"));
+    assert!(!trace.contains("calling fini"));
+}
+
 #[test]
 fn a_pipe_that_is_not_read_blocks_neither_the_node_nor_its_exit() {
     let (network, address) = verbose_node();
