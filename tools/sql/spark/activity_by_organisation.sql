@@ -1,0 +1,15 @@
+-- What each organisation has sent. A transaction counts for the organisation that its sender belonged to at the time.
+-- The organisation is NULL for senders that were not members.
+SELECT
+    organisation,
+    count(DISTINCT member) AS members,
+    count(*) AS transactions,
+    count(*) FILTER (WHERE outcome = 'applied') AS applied,
+    count(*) FILTER (WHERE outcome <> 'applied') AS failed,
+    sum(operations) AS operations,
+    sum(bytes) AS bytes,
+    min(time) AS first_time,
+    max(time) AS last_time
+FROM transactions
+GROUP BY organisation
+ORDER BY organisation NULLS LAST
