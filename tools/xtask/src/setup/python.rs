@@ -7,20 +7,22 @@ use std::path::{Path, PathBuf};
 use super::Environment;
 use crate::command;
 
-const PACKAGES: [&str; 6] = [
+const PACKAGES: [&str; 7] = [
     "blake3==1.0.12",
     "cryptography==48.0.0",
     "schemathesis==4.32.5",
     "ruff==0.17.8",
     "mypy==2.5.0",
     "hatchling==1.33.0",
+    "duckdb==2.0.1",
 ];
 
 /// A script that prints the location of blake3 if all packages are available. Its arguments are further folders to
 /// search.
 const PROBE: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
-print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy', 'hatchling'])) else sys.exit(1))";
+others = ['schemathesis', 'ruff', 'mypy', 'hatchling', 'duckdb']
+print(blake3.__file__ if all(map(known.find_spec, others)) else sys.exit(1))";
 
 /// Returns the location of the packages, for display.
 pub(super) fn describe(target: &Path) -> Option<String> {

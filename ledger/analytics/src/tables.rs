@@ -1,0 +1,20 @@
+//! A chain as Parquet tables, for SQL engines such as DuckDB and Spark.
+//!
+//! A [`TableWriter`] takes blocks with their outcomes and writes `DIR/TABLE/FIRST-LAST.parquet` for each [`Table`] and
+//! each aligned range of [`RANGE_BLOCKS`] heights. It executes nothing and keeps no state but the chain's context, so
+//! its memory does not grow with the chain. A later writer continues in the same directory, and replaces the files of
+//! the last range. The tables are as trustworthy as their source: no signature is checked here.
+
+mod directory;
+mod error;
+mod file;
+mod range;
+mod rows;
+mod schema;
+mod state;
+mod writer;
+
+pub use self::error::TablesError;
+pub use self::range::RANGE_BLOCKS;
+pub use self::schema::Table;
+pub use self::writer::{TableWriter, TablesSummary};

@@ -1,0 +1,246 @@
+//! The rows that a block adds to each table, in the order of the columns in `schema.rs`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
+use quipu_ledger::block::{BlockKind, Header};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::{Condition, Operation};
+use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::recorded::{ChainContext, RecordedBlock};
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::transaction::SignedTransaction;
+
+use super::error::TablesError;
+use super::file::Cell::{self, Binary, Decimal, Flag, List, Null, Number, Time};
+use super::file::TableFile;
+use super::schema::Table;
+
+type Written = Result<(), TablesError>;
+
+/// The open files of one range, one for each table.
+pub(super) struct RangeFiles(BTreeMap<Table, TableFile>);
+
+impl RangeFiles {
+    pub(super) fn create(path_of: impl Fn(Table) -> PathBuf) -> Result<Self, TablesError> {
+        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table)?));
+        Table::ALL.iter().map(create).collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(super) fn finish(self) -> Written {
+        self.0.into_values().try_for_each(TableFile::finish)
+    }
+
+    /// Adds the rows of a block. `before` is the context before it: a policy applies only from the block after the one
+    /// that sets it.
+    pub(super) fn add_block(&mut self, recorded: &RecordedBlock, before: Option<&ChainContext>) -> Written {
+        let (block, header) = (recorded.block(), recorded.block().header());
+        let (hash, previous) = (block.hash().to_string(), header.previous.to_string());
+        let (height, time) = (Number(header.height.get()), Time(header.time));
+        let kind = match header.kind {
+            BlockKind::Opening => "opening",
+            BlockKind::Transactions => "transactions",
+            BlockKind::Membership => "membership",
+        };
+        let failed = recorded.outcomes().iter().filter(|outcome| **outcome != Outcome::Applied);
+        let row = [
+            height,
+            time,
+            Cell::text(&hash),
+            Cell::text(&previous),
+            Cell::text(kind),
+            Number(header.term.get()),
+            Number(header.proposer.get().into()),
+            Number(header.membership.get()),
+            Cell::count(recorded.outcomes().len()),
+            Cell::count(failed.count()),
+            Cell::count(block.size()),
+        ];
+        self.push(Table::Blocks, &[&row])?;
+        for member in block.membership().iter().flat_map(|membership| &membership.members) {
+            let key = member.key.to_string();
+            let names = [&member.name, &member.organisation, &key].map(|name| Cell::text(name));
+            self.push(Table::Members, &[&[height, time], &names, &[List(&member.roles)]])?;
+        }
+        let Some(before) = before else { return Ok(()) };
+        let mut transactions = recorded.transactions();
+        transactions.try_for_each(|transaction| self.add_transaction(header, before, transaction))
+    }
+
+    fn add_transaction(
+        &mut self,
+        header: &Header,
+        before: &ChainContext,
+        (position, transaction, outcome): (u32, &SignedTransaction, Outcome),
+    ) -> Written {
+        let (body, membership) = (transaction.body(), before.tip().membership());
+        let (id, sender) = (transaction.id().to_string(), body.sender.to_string());
+        let (height, position) = (Number(header.height.get()), Number(position.into()));
+        let (time, id) = (Time(header.time), Cell::text(&id));
+        let [member, organisation] = membership.member(&body.sender).map_or([Null; 2], |member| {
+            [Cell::text(&member.name), Cell::text(&member.organisation)]
+        });
+        let details = [
+            Cell::count(body.operations.len()),
+            Cell::count(transaction.bytes().len()),
+            Time(body.expires_at),
+            Binary(&body.memo),
+            Cell::if_text(&body.memo),
+        ];
+        let start = [height, position, time, id, Cell::text(&sender), member, organisation];
+        self.push(Table::Transactions, &[&start, &outcome_cells(outcome), &details])?;
+
+        let is_applied = outcome == Outcome::Applied;
+        let operations = body.operations.iter().zip(0_u64..);
+        let mut last_writes = BTreeMap::new();
+        for (operation, index) in operations.clone().filter(|(operation, _)| is_applied && operation.writes()) {
+            last_writes.insert((operation.namespace(), operation.key()), index);
+        }
+        for (operation, index) in operations {
+            let namespace = Cell::text(operation.namespace().as_str());
+            let origin = [height, position, Number(index), time, id, member, organisation, namespace];
+            self.add_operation(&origin, operation, is_applied)?;
+            if last_writes.get(&(operation.namespace(), operation.key())) != Some(&index) {
+                continue;
+            }
+            self.add_write(&origin, operation)?;
+            if let Operation::Put { namespace, key, value } = operation
+                && before.governance().policy(namespace) == Some(Policy::Assets)
+                && let (Ok(id), Ok(instruction)) = (asset::decode(key), asset::decode(value))
+            {
+                self.add_instruction(&origin, membership, &id, &instruction)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_operation(&mut self, origin: &[Cell<'_>], operation: &Operation, is_applied: bool) -> Written {
+        let version_text;
+        let (kind, details) = match operation {
+            Operation::Put { value, .. } => ("put", [Binary(value), Null, Null]),
+            Operation::Delete { .. } => ("delete", [Null; 3]),
+            Operation::Require { condition, .. } => {
+                let details = match condition {
+                    Condition::Absent => [Null, Cell::text("absent"), Null],
+                    Condition::Present => [Null, Cell::text("present"), Null],
+                    Condition::Value(value) => [Binary(value), Cell::text("value"), Null],
+                    Condition::Version(version) => {
+                        version_text = version.to_string();
+                        [Null, Cell::text("version"), Cell::text(&version_text)]
+                    }
+                };
+                ("require", details)
+            }
+        };
+        let key = operation.key();
+        let start = [Flag(is_applied), Cell::text(kind), Binary(key), Cell::if_text(key)];
+        self.push(Table::Operations, &[origin, &start, &details])
+    }
+
+    fn add_write(&mut self, origin: &[Cell<'_>], operation: &Operation) -> Written {
+        let key = [Binary(operation.key()), Cell::if_text(operation.key())];
+        let value = match operation {
+            Operation::Put { value, .. } => [Binary(value), Cell::if_text(value), Flag(false)],
+            _ => [Null, Null, Flag(true)],
+        };
+        self.push(Table::Writes, &[origin, &key, &value])
+    }
+
+    fn add_instruction(
+        &mut self,
+        origin: &[Cell<'_>],
+        membership: &Membership,
+        id: &InstructionId,
+        instruction: &Instruction,
+    ) -> Written {
+        let mut rows = InstructionRows {
+            files: self,
+            origin,
+            membership,
+            asset: &instruction.asset,
+        };
+        match &instruction.action {
+            AssetAction::Define(definition) => {
+                let cap = definition.cap.map_or(Null, |cap| Decimal(cap.units()));
+                let decimals = Number(definition.decimals.places().into());
+                rows.push(Table::Assets, &definition.issuer, &[decimals, cap])?;
+                rows.push(Table::Accounts, &definition.issuer, &[])
+            }
+            AssetAction::Open(account) => rows.push(Table::Accounts, account, &[]),
+            AssetAction::Transfer(payment) => rows.add_payment(PostingKind::Transfer, &id.id, payment),
+            AssetAction::Hold { payment, deadline } => {
+                let details = [Decimal(payment.amount.units()), Time(*deadline)];
+                rows.add_hold(PostingKind::Hold, &id.id, [&payment.from, &payment.to], details)
+            }
+            AssetAction::Post { hold, payment } => {
+                let details = [Decimal(payment.amount.units()), Null];
+                rows.add_hold(PostingKind::Post, hold, [&payment.from, &payment.to], details)?;
+                rows.add_payment(PostingKind::Post, &id.id, payment)
+            }
+            AssetAction::Void { hold, from, to } => rows.add_hold(PostingKind::Void, hold, [from, to], [Null; 2]),
+            // Any further action needs a protocol level at which the context refuses to follow the chain.
+            _ => Ok(()),
+        }
+    }
+
+    fn push(&mut self, table: Table, parts: &[&[Cell<'_>]]) -> Written {
+        self.0.get_mut(&table).expect("every table has a file").push(parts)
+    }
+}
+
+/// Writes the rows of one applied instruction.
+struct InstructionRows<'a> {
+    files: &'a mut RangeFiles,
+    origin: &'a [Cell<'a>],
+    membership: &'a Membership,
+    asset: &'a Name,
+}
+
+impl InstructionRows<'_> {
+    fn add_payment(&mut self, kind: PostingKind, id: &Name, Payment { from, to, amount }: &Payment) -> Written {
+        for (account, other, units) in [(from, to, amount.units().saturating_neg()), (to, from, amount.units())] {
+            let other = other.to_text(self.membership);
+            let [other, kind, id] = [&other, kind.name(), id.as_str()].map(Cell::text);
+            self.push(Table::Postings, account, &[other, kind, id, Decimal(units)])?;
+        }
+        Ok(())
+    }
+
+    fn add_hold(&mut self, kind: PostingKind, id: &Name, [from, to]: [&Account; 2], details: [Cell<'_>; 2]) -> Written {
+        let (to, [amount, deadline]) = (to.to_text(self.membership), details);
+        let [to, kind, id] = [&to, kind.name(), id.as_str()].map(Cell::text);
+        self.push(Table::Holds, from, &[to, kind, id, amount, deadline])
+    }
+
+    fn push(&mut self, table: Table, account: &Account, details: &[Cell<'_>]) -> Written {
+        let (name, id) = (account.to_text(self.membership), account_id(account));
+        let account = [self.asset.as_str(), &name, &id].map(Cell::text);
+        self.files.push(table, &[self.origin, &account, details])
+    }
+}
+
+/// A text that identifies an account whatever the membership is. A slash in the owner's name, which the tools do not
+/// allow but the chain does, is escaped so that it cannot pass for the start of a label.
+fn account_id(account: &Account) -> String {
+    let kind = match account.owner {
+        Owner::Member(_) => "member",
+        Owner::Organisation(_) => "organisation",
+    };
+    let owner = account.owner.name().as_str().replace('%', "%25").replace('/', "%2F");
+    match &account.label {
+        Some(label) => format!("{kind}:{owner}/{}", label.as_str()),
+        None => format!("{kind}:{owner}"),
+    }
+}
+
+/// The columns `outcome` and `failed_operation`.
+fn outcome_cells(outcome: Outcome) -> [Cell<'static>; 2] {
+    match outcome {
+        Outcome::Applied => [Cell::text("applied"), Null],
+        Outcome::Failed(reason @ (Reason::NotPermitted { operation } | Reason::RequirementFailed { operation })) => {
+            [Cell::text(reason.code()), Number(operation.into())]
+        }
+        Outcome::Failed(reason) => [Cell::text(reason.code()), Null],
+    }
+}

@@ -1,0 +1,71 @@
+//! The file from which a later export continues.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use quipu_ledger::codec;
+use quipu_ledger::recorded::{ChainContext, MAX_CONTEXT_BYTES};
+use serde_bytes::ByteBuf;
+
+use super::error::{TablesError, at};
+use super::range::HeightRange;
+
+/// The file starts with this title and a line with the format, which also covers the columns of the tables.
+const TITLE: &str = "quipu-tables ";
+const FORMAT: u32 = 1;
+/// The maximum size of the file in bytes: two contexts and their framing.
+const MAX_STATE_BYTES: usize = 2 * MAX_CONTEXT_BYTES + 1024;
+
+/// An encoded context, and its digest as a checksum.
+type StoredContext = (ByteBuf, Hash);
+
+/// How far the tables reach.
+pub(super) struct ExportState {
+    /// The context before the last range. `None` if that is the first one.
+    pub(super) range_start: Option<ChainContext>,
+    /// The context after the last block.
+    pub(super) end: ChainContext,
+}
+
+impl ExportState {
+    /// Reads the file at `path`, if it exists.
+    pub(super) fn read(path: &Path) -> Result<Option<Self>, TablesError> {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file.map_err(at(path))?,
+        };
+        let (mut bytes, limit) = (Vec::new(), u64::try_from(MAX_STATE_BYTES).unwrap_or(u64::MAX));
+        file.take(limit).read_to_end(&mut bytes).map_err(at(path))?;
+        match split_title(&bytes) {
+            Some((format, _)) if format > FORMAT => Err(TablesError::NewerFormat(path.to_owned())),
+            Some((FORMAT, body)) if let Some(state) = Self::decode(body) => Ok(Some(state)),
+            _ => Err(TablesError::Damaged(path.to_owned())),
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let store = |context: &ChainContext| (ByteBuf::from(context.encode()), context.digest());
+        let body = codec::encode(&(self.range_start.as_ref().map(store), store(&self.end)));
+        [format!("{TITLE}{FORMAT}\n").into_bytes(), body].concat()
+    }
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        let (start, end): (Option<StoredContext>, StoredContext) = codec::decode(body, MAX_STATE_BYTES).ok()?;
+        let load = |(bytes, digest): StoredContext| {
+            let context = ChainContext::decode(&bytes).ok();
+            context.filter(|context| context.digest() == digest)
+        };
+        let (range_start, end) = (start.and_then(load), load(end)?);
+        let first = range_start.as_ref().map_or(Height::ZERO, |start| start.height().next());
+        (first == HeightRange::of(end.height()).first()).then_some(Self { range_start, end })
+    }
+}
+
+/// Splits the file into its format and the rest.
+fn split_title(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let mut parts = bytes.strip_prefix(TITLE.as_bytes())?.splitn(2, |byte| *byte == b'\n');
+    Some((str::from_utf8(parts.next()?).ok()?.parse().ok()?, parts.next()?))
+}

@@ -1,0 +1,207 @@
+//! Writing blocks to a new directory of tables, or continuing an earlier export.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quipu_crypto::id::{BlockId, Height};
+use quipu_ledger::block::Header;
+use quipu_ledger::recorded::{ChainContext, ContextError, RecordedBlock};
+
+use super::directory::Directory;
+use super::error::TablesError;
+use super::file::read_block_hash;
+use super::range::HeightRange;
+use super::rows::RangeFiles;
+use super::schema::Table;
+use super::state::ExportState;
+
+/// Writes a chain as tables.
+///
+/// The caller pushes blocks in order from [`Self::next_height`], and then calls [`Self::finish`]. If its source ends
+/// below [`Self::height`], it calls [`Self::finish_behind`] instead. After an error it drops the writer.
+///
+/// A Parquet file cannot be extended, so a writer starts again at the first block of the last range, or at block 0 if a
+/// file is missing. It publishes nothing before it has reached the last block of the earlier export and found it equal.
+pub struct TableWriter {
+    /// The files of the range with the last pushed block, unless that range is complete already.
+    files: Option<RangeFiles>,
+    directory: Directory,
+    /// The context after the last block of the earlier export.
+    earlier: Option<ChainContext>,
+    missing: BTreeSet<(HeightRange, Table)>,
+    /// The context before the range with the last pushed block.
+    range_start: Option<ChainContext>,
+    /// The context after the last pushed block.
+    context: Option<ChainContext>,
+    added_blocks: u64,
+    added_transactions: u64,
+}
+
+/// What a [`TableWriter`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TablesSummary {
+    /// The last block in the tables. `None` if there has never been a block to write.
+    pub last: Option<BlockId>,
+    /// The number of blocks that the tables did not have before.
+    pub added_blocks: u64,
+    /// The number of transactions in those blocks.
+    pub added_transactions: u64,
+    /// The number of files that were missing, and have been written again.
+    pub restored_files: usize,
+}
+
+impl TableWriter {
+    /// Locks the directory `path`, which must be absent, empty or an earlier export.
+    ///
+    /// # Errors
+    /// If the directory cannot be used, is locked, or has other contents.
+    pub fn open(path: &Path) -> Result<Self, TablesError> {
+        let directory = Directory::open(path)?;
+        let (start, earlier, missing) = match directory.state()? {
+            Some(ExportState { range_start, end }) => {
+                let missing = directory.missing_files(HeightRange::of(end.height()))?;
+                let is_enough = missing.iter().all(|(range, _)| range.last() >= end.height());
+                (range_start.filter(|_| is_enough), Some(end), missing)
+            }
+            None => (None, None, BTreeSet::new()),
+        };
+        Ok(Self {
+            files: None,
+            directory,
+            earlier,
+            missing,
+            range_start: start.clone(),
+            context: start,
+            added_blocks: 0,
+            added_transactions: 0,
+        })
+    }
+
+    /// The height of the last block that the tables had when they were opened.
+    #[must_use]
+    pub fn height(&self) -> Option<Height> {
+        self.earlier.as_ref().map(ChainContext::height)
+    }
+
+    /// The height of the block to push next.
+    #[must_use]
+    pub fn next_height(&self) -> Height {
+        self.context.as_ref().map_or(Height::ZERO, |last| last.height().next())
+    }
+
+    /// Adds the next block. A block that completes a range publishes its files.
+    ///
+    /// # Errors
+    /// If the block does not continue the tables' chain, or a file cannot be written.
+    pub fn push(&mut self, recorded: &RecordedBlock) -> Result<(), TablesError> {
+        let after = self.follow(recorded)?;
+        let (height, range) = (recorded.height(), HeightRange::of(recorded.height()));
+        if height == range.first() {
+            self.range_start.clone_from(&self.context);
+            if self.height() < Some(range.last()) || self.is_missing(range) {
+                self.files = Some(RangeFiles::create(self.directory.stage(range)?)?);
+            }
+        }
+        if let Some(files) = &mut self.files {
+            files.add_block(recorded, self.context.as_ref())?;
+        }
+        if self.height() < Some(height) {
+            let count = u64::try_from(recorded.outcomes().len()).unwrap_or(u64::MAX);
+            self.added_blocks = self.added_blocks.saturating_add(1);
+            self.added_transactions = self.added_transactions.saturating_add(count);
+        }
+        self.context = Some(after);
+        if height == range.last() {
+            self.end_range()?;
+        }
+        Ok(())
+    }
+
+    /// Publishes the files of the last range, unless they would not change.
+    ///
+    /// # Errors
+    /// If a file cannot be written. Like [`Self::finish_behind`] if the blocks ended before those of the tables.
+    pub fn finish(mut self) -> Result<TablesSummary, TablesError> {
+        match self.context.clone() {
+            Some(last) if Some(last.height()) < self.height() => return self.finish_behind(last.tip().header()),
+            _ if self.files.is_some() => self.end_range()?,
+            _ => {}
+        }
+        Ok(self.summary(self.context.as_ref()))
+    }
+
+    /// Changes nothing, and checks that the tables have the block with this header, which is the last one of a source
+    /// that ends before they do.
+    ///
+    /// # Errors
+    /// If the tables have another block at that height, or a file is missing.
+    pub fn finish_behind(self, last: &Header) -> Result<TablesSummary, TablesError> {
+        self.check_network(last)?;
+        if let Some((&(range, table), needed)) = self.missing.first().zip(self.height()) {
+            let file = self.directory.file(range, table);
+            return Err(TablesError::Missing { file, needed });
+        }
+        let range = HeightRange::of(last.height);
+        let row = usize::try_from(last.height.since(range.first())).unwrap_or(usize::MAX);
+        if read_block_hash(&self.directory.file(range, Table::Blocks), row)? != last.hash().to_string() {
+            return Err(TablesError::OtherChain(last.height));
+        }
+        Ok(self.summary(self.earlier.as_ref()))
+    }
+
+    /// The context after `recorded`, which is checked against the earlier export.
+    fn follow(&self, recorded: &RecordedBlock) -> Result<ChainContext, TablesError> {
+        let height = recorded.height();
+        self.check_network(recorded.block().header())?;
+        let after = ChainContext::after(self.context.as_ref(), recorded).map_err(|source| match source {
+            ContextError::Invalid(_) if Some(height) <= self.height() => TablesError::OtherChain(height),
+            source => TablesError::Block { height, source },
+        })?;
+        match &self.earlier {
+            Some(end) if end.height() == height && end.digest() != after.digest() => {
+                Err(TablesError::OtherChain(height))
+            }
+            _ => Ok(after),
+        }
+    }
+
+    fn check_network(&self, header: &Header) -> Result<(), TablesError> {
+        match self.earlier.as_ref().map(|end| end.tip().network()) {
+            Some(tables) if tables != header.network => Err(TablesError::OtherNetwork {
+                tables,
+                source_network: header.network,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn is_missing(&self, range: HeightRange) -> bool {
+        Table::ALL.iter().any(|table| self.missing.contains(&(range, *table)))
+    }
+
+    /// Completes the open files. Commits all staged ones if they change the tables and the chain is known to be theirs.
+    fn end_range(&mut self) -> Result<(), TablesError> {
+        self.files.take().map(RangeFiles::finish).transpose()?;
+        let is_changed = self.added_blocks > 0 || !self.missing.is_empty();
+        match &self.context {
+            Some(end) if is_changed && Some(end.height()) >= self.height() => self.directory.commit(&ExportState {
+                range_start: self.range_start.clone(),
+                end: end.clone(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn summary(&self, last: Option<&ChainContext>) -> TablesSummary {
+        TablesSummary {
+            last: last.map(|last| BlockId {
+                height: last.height(),
+                hash: last.tip().header().hash(),
+            }),
+            added_blocks: self.added_blocks,
+            added_transactions: self.added_transactions,
+            restored_files: self.missing.len(),
+        }
+    }
+}
