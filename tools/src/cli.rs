@@ -183,10 +183,11 @@ pub(crate) enum Command {
     /// signatures and re-executes every transaction. Prints what was verified and any findings, and exits with code 3
     /// if verification fails, or with code 7 if the chain has a protocol level that this program lacks.
     Verify(verify::Verify),
-    /// Export the whole chain of a stopped node, a copy or a backup to one file.
+    /// Export a whole chain to one file, or as Parquet tables for SQL.
     ///
-    /// Works offline and does not modify the source, which must have every block since the genesis. Never overwrites an
-    /// existing file. Prints the last block and the number of transactions.
+    /// Does not modify the source, which must have every block since the genesis. Never overwrites an existing file.
+    /// Prints the last block and the number of transactions. With --format parquet, writes a directory of tables, to
+    /// which a repeated export adds what is new; the source then needs only the blocks of the last range.
     Export(export::Export),
     /// Verify an export or an archive, and create a copy of the chain from it.
     ///
@@ -249,7 +250,7 @@ impl Command {
             Self::Top(command) => command.run(global, *output),
             Self::Doctor(command) => command.run(*output),
             Self::Verify(command) => command.run(global, *output),
-            Self::Export(command) => command.run(*output),
+            Self::Export(command) => command.run(global, *output),
             Self::Import(command) => command.run(*output),
             Self::Archive(command) => command.run(global, *output),
             Self::Backup(command) => command.run(global, *output),

@@ -59,7 +59,7 @@ SELECT
     coalesce(total, 0) AS total,
     decimals
 FROM accounts
-JOIN assets USING (namespace, asset)
+JOIN (SELECT namespace, asset, decimals FROM assets) AS definitions USING (namespace, asset)
 JOIN names USING (account_id)
 LEFT JOIN totals USING (namespace, asset, account_id)
 LEFT JOIN reserved USING (namespace, asset, account_id)

@@ -9,6 +9,16 @@
 )]
 
 // Fixtures and harnesses.
+#[expect(unexpected_cfgs, reason = "it names a feature of the ledger")]
+#[path = "../../../ledger/tests/it/fixture/mod.rs"]
+mod fixture;
+#[allow(
+    clippy::cast_possible_truncation,
+    unreachable_pub,
+    reason = "it is written for the ledger's tests"
+)]
+#[path = "../../../ledger/tests/it/generated/mod.rs"]
+mod generated;
 #[path = "../run/lie.rs"]
 mod lie;
 mod organisations;
@@ -37,6 +47,7 @@ mod membership;
 mod network;
 mod operator;
 mod packages;
+mod parquet;
 mod policies;
 mod prepared_directories;
 mod provenance;

@@ -120,7 +120,9 @@ impl Directory {
                     fs::rename(committed.join(name), &target).map_err(at(&target))?;
                 }
             }
-            File::open(&folder).and_then(|open| open.sync_all()).map_err(at(&folder))?;
+            File::open(&folder)
+                .and_then(|open| open.sync_all())
+                .map_err(at(&folder))?;
         }
         if names.iter().any(|name| name == STATE) {
             let target = self.path.join(STATE);

@@ -31,12 +31,12 @@ pub enum TablesError {
     #[error("{} was written by a later version", .0.display())]
     NewerFormat(PathBuf),
     /// The tables are of another network than the source.
-    #[error("the tables are of network {tables}, but the source is of network {source_network}")]
+    #[error("the tables are of network {tables}, but the source is of network {network}")]
     OtherNetwork {
         /// The network of the tables.
         tables: NetworkId,
         /// The network of the source.
-        source_network: NetworkId,
+        network: NetworkId,
     },
     /// The source and the tables differ at this height or below it.
     #[error("the tables are of another chain than the source: they differ at or before block {0}")]

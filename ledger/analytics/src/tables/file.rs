@@ -108,10 +108,14 @@ impl Column {
     }
 
     fn write(self, writer: &mut ColumnWriter<'_>) -> Result<usize, ParquetError> {
-        // The writer ignores the levels that the column's type does not have.
-        let (definitions, repetitions) = (Some(self.definitions.as_slice()), Some(self.repetitions.as_slice()));
+        // The writer ignores the definition levels of a required column.
+        let definitions = Some(self.definitions.as_slice());
+        let repetitions = Some(self.repetitions.as_slice()).filter(|levels| !levels.is_empty());
         let mut bytes = Bytes::from(self.bytes);
-        let arrays = self.lengths.iter().map(|length| ByteArray::from(bytes.split_to(*length)));
+        let arrays = self
+            .lengths
+            .iter()
+            .map(|length| ByteArray::from(bytes.split_to(*length)));
         match writer {
             ColumnWriter::BoolColumnWriter(writer) => writer.write_batch(&self.flags, definitions, None),
             ColumnWriter::Int64ColumnWriter(writer) => writer.write_batch(&self.numbers, definitions, None),

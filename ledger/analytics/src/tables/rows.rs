@@ -43,7 +43,10 @@ impl RangeFiles {
             BlockKind::Transactions => "transactions",
             BlockKind::Membership => "membership",
         };
-        let failed = recorded.outcomes().iter().filter(|outcome| **outcome != Outcome::Applied);
+        let failed = recorded
+            .outcomes()
+            .iter()
+            .filter(|outcome| **outcome != Outcome::Applied);
         let row = [
             height,
             time,
@@ -94,12 +97,24 @@ impl RangeFiles {
         let is_applied = outcome == Outcome::Applied;
         let operations = body.operations.iter().zip(0_u64..);
         let mut last_writes = BTreeMap::new();
-        for (operation, index) in operations.clone().filter(|(operation, _)| is_applied && operation.writes()) {
+        for (operation, index) in operations
+            .clone()
+            .filter(|(operation, _)| is_applied && operation.writes())
+        {
             last_writes.insert((operation.namespace(), operation.key()), index);
         }
         for (operation, index) in operations {
             let namespace = Cell::text(operation.namespace().as_str());
-            let origin = [height, position, Number(index), time, id, member, organisation, namespace];
+            let origin = [
+                height,
+                position,
+                Number(index),
+                time,
+                id,
+                member,
+                organisation,
+                namespace,
+            ];
             self.add_operation(&origin, operation, is_applied)?;
             if last_writes.get(&(operation.namespace(), operation.key())) != Some(&index) {
                 continue;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use quipu_crypto::hash::Hash;
+use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
 use quipu_ledger::recorded::{ChainContext, MAX_CONTEXT_BYTES};
@@ -19,7 +19,7 @@ const FORMAT: u32 = 1;
 /// The maximum size of the file in bytes: two contexts and their framing.
 const MAX_STATE_BYTES: usize = 2 * MAX_CONTEXT_BYTES + 1024;
 
-/// An encoded context, and its digest as a checksum.
+/// An encoded context, and the checksum of its bytes.
 type StoredContext = (ByteBuf, Hash);
 
 /// How far the tables reach.
@@ -47,21 +47,26 @@ impl ExportState {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let store = |context: &ChainContext| (ByteBuf::from(context.encode()), context.digest());
+        let store = |context: &ChainContext| {
+            let bytes = context.encode();
+            let sum = checksum(&bytes);
+            (ByteBuf::from(bytes), sum)
+        };
         let body = codec::encode(&(self.range_start.as_ref().map(store), store(&self.end)));
         [format!("{TITLE}{FORMAT}\n").into_bytes(), body].concat()
     }
 
     fn decode(body: &[u8]) -> Option<Self> {
         let (start, end): (Option<StoredContext>, StoredContext) = codec::decode(body, MAX_STATE_BYTES).ok()?;
-        let load = |(bytes, digest): StoredContext| {
-            let context = ChainContext::decode(&bytes).ok();
-            context.filter(|context| context.digest() == digest)
-        };
+        let load = |(bytes, sum): StoredContext| ChainContext::decode(&bytes).ok().filter(|_| checksum(&bytes) == sum);
         let (range_start, end) = (start.and_then(load), load(end)?);
         let first = range_start.as_ref().map_or(Height::ZERO, |start| start.height().next());
         (first == HeightRange::of(end.height()).first()).then_some(Self { range_start, end })
     }
+}
+
+fn checksum(bytes: &[u8]) -> Hash {
+    Hash::of(Context::ArchiveChecksum, &[bytes])
 }
 
 /// Splits the file into its format and the rest.

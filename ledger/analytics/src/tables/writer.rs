@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quipu_crypto::id::{BlockId, Height};
-use quipu_ledger::block::Header;
+use quipu_crypto::id::{BlockId, Height, NetworkId};
 use quipu_ledger::recorded::{ChainContext, ContextError, RecordedBlock};
+use quipu_ledger::rules::ChainTip;
 
 use super::directory::Directory;
 use super::error::TablesError;
@@ -52,13 +52,17 @@ pub struct TablesSummary {
 }
 
 impl TableWriter {
-    /// Locks the directory `path`, which must be absent, empty or an earlier export.
+    /// Locks the directory `path`, which must be absent, empty or an earlier export of `network`.
     ///
     /// # Errors
     /// If the directory cannot be used, is locked, or has other contents.
-    pub fn open(path: &Path) -> Result<Self, TablesError> {
+    pub fn open(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
         let directory = Directory::open(path)?;
         let (start, earlier, missing) = match directory.state()? {
+            Some(ExportState { end, .. }) if end.tip().network() != network => {
+                let tables = end.tip().network();
+                return Err(TablesError::OtherNetwork { tables, network });
+            }
             Some(ExportState { range_start, end }) => {
                 let missing = directory.missing_files(HeightRange::of(end.height()))?;
                 let is_enough = missing.iter().all(|(range, _)| range.last() >= end.height());
@@ -123,28 +127,26 @@ impl TableWriter {
     /// # Errors
     /// If a file cannot be written. Like [`Self::finish_behind`] if the blocks ended before those of the tables.
     pub fn finish(mut self) -> Result<TablesSummary, TablesError> {
-        match self.context.clone() {
-            Some(last) if Some(last.height()) < self.height() => return self.finish_behind(last.tip().header()),
+        match self.context.as_ref().map(|last| last.tip().id()) {
+            Some(last) if Some(last.height) < self.height() => return self.finish_behind(last),
             _ if self.files.is_some() => self.end_range()?,
             _ => {}
         }
         Ok(self.summary(self.context.as_ref()))
     }
 
-    /// Changes nothing, and checks that the tables have the block with this header, which is the last one of a source
-    /// that ends before they do.
+    /// Changes nothing, and checks that the tables have `last`, the last block of a source that ends before they do.
     ///
     /// # Errors
     /// If the tables have another block at that height, or a file is missing.
-    pub fn finish_behind(self, last: &Header) -> Result<TablesSummary, TablesError> {
-        self.check_network(last)?;
+    pub fn finish_behind(self, last: BlockId) -> Result<TablesSummary, TablesError> {
         if let Some((&(range, table), needed)) = self.missing.first().zip(self.height()) {
             let file = self.directory.file(range, table);
             return Err(TablesError::Missing { file, needed });
         }
         let range = HeightRange::of(last.height);
         let row = usize::try_from(last.height.since(range.first())).unwrap_or(usize::MAX);
-        if read_block_hash(&self.directory.file(range, Table::Blocks), row)? != last.hash().to_string() {
+        if read_block_hash(&self.directory.file(range, Table::Blocks), row)? != last.hash.to_string() {
             return Err(TablesError::OtherChain(last.height));
         }
         Ok(self.summary(self.earlier.as_ref()))
@@ -153,7 +155,6 @@ impl TableWriter {
     /// The context after `recorded`, which is checked against the earlier export.
     fn follow(&self, recorded: &RecordedBlock) -> Result<ChainContext, TablesError> {
         let height = recorded.height();
-        self.check_network(recorded.block().header())?;
         let after = ChainContext::after(self.context.as_ref(), recorded).map_err(|source| match source {
             ContextError::Invalid(_) if Some(height) <= self.height() => TablesError::OtherChain(height),
             source => TablesError::Block { height, source },
@@ -163,16 +164,6 @@ impl TableWriter {
                 Err(TablesError::OtherChain(height))
             }
             _ => Ok(after),
-        }
-    }
-
-    fn check_network(&self, header: &Header) -> Result<(), TablesError> {
-        match self.earlier.as_ref().map(|end| end.tip().network()) {
-            Some(tables) if tables != header.network => Err(TablesError::OtherNetwork {
-                tables,
-                source_network: header.network,
-            }),
-            _ => Ok(()),
         }
     }
 
@@ -195,10 +186,7 @@ impl TableWriter {
 
     fn summary(&self, last: Option<&ChainContext>) -> TablesSummary {
         TablesSummary {
-            last: last.map(|last| BlockId {
-                height: last.height(),
-                hash: last.tip().header().hash(),
-            }),
+            last: last.map(ChainContext::tip).map(ChainTip::id),
             added_blocks: self.added_blocks,
             added_transactions: self.added_transactions,
             restored_files: self.missing.len(),

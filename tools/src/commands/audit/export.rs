@@ -1,16 +1,18 @@
-//! `export`: writes the whole chain of a stopped node, a copy or a backup to one file.
+//! `export`: writes a whole chain to one file, or as Parquet tables to a directory.
 //!
-//! The output file appears only when it is complete and never replaces an existing file. The source is not modified.
+//! An output file appears only when it is complete and never replaces an existing file. The source is not modified.
 //! Verifying the export is left to `quipu verify`.
 
 mod ndjson;
 mod sink;
+mod tables;
 
 use std::path::PathBuf;
 use std::{fs, io};
 
 use clap::{Args, ValueEnum};
-use quipu_crypto::id::BlockId;
+use quipu_crypto::id::{BlockId, Height};
+use quipu_ledger::certificate::Certificate;
 use quipu_ledger::export::ExportWriter;
 use quipu_ledger::store::{OpenError, StoreError};
 use quipu_ledger::transfer::{ExportSource, ExportSourceError};
@@ -18,22 +20,29 @@ use quipu_ledger::verify::VerifyError;
 use serde_json::json;
 use sink::ExportSink;
 
+use super::source::{SourceArgs, SourceBlock, check_network};
+use crate::args::GlobalArgs;
+use crate::args::archive::is_archive;
 use crate::error::{CliError, ExitKind};
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
 use crate::rpc::block::BlockWithOutcomes;
+use crate::session::read_genesis;
 
-/// Export the whole chain of a stopped node, a copy or a backup to one file.
+/// Export a whole chain to one file, or as Parquet tables.
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// A node's directory, its data directory, a copy of it, or a backup.
-    dir: PathBuf,
+    /// A stopped node's directory, its data directory, a copy of it, a backup, an archive, or a running node as
+    /// KEY@HOST:PORT. For Parquet also: a running node's name or directory, a development network, or an export file.
+    source: PathBuf,
     /// The export format.
     #[arg(long, value_enum, default_value_t)]
     format: ExportFormat,
-    /// The output file (default: standard output).
-    #[arg(long, value_name = "FILE")]
+    /// The output file (default: standard output), or for Parquet the directory of the tables.
+    #[arg(long, value_name = "PATH", required_if_eq("format", "parquet"))]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    access: SourceArgs,
 }
 
 /// The format of an export.
@@ -44,7 +53,12 @@ enum ExportFormat {
     Blocks,
     /// One line of JSON per block, with transactions and results, for other programs to read. Cannot be verified.
     Ndjson,
+    /// Tables for SQL engines such as DuckDB and Spark. A repeated export adds what is new. Cannot be verified.
+    Parquet,
 }
+
+/// A block with the outcomes that the format needs, and its certificate if no later block may carry it.
+type ExportedBlock = (BlockWithOutcomes, Option<Certificate>);
 
 /// An export in progress.
 enum ExportFileWriter {
@@ -53,42 +67,73 @@ enum ExportFileWriter {
 }
 
 impl Export {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let name = self.source.to_str();
+        if let (ExportFormat::Parquet, Some(dir)) = (self.format, &self.out) {
+            let name = name.ok_or_else(|| CliError::usage("the path of the source is not UTF-8"))?;
+            return tables::export(&self.access.open(name, global, output)?, dir, output);
+        }
         let sink = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
-        let chain = ExportSource::open(&self.dir).map_err(open_error)?;
-        let progress = Progress::new(output, "blocks", 0);
-        let transactions = self.write(&chain, sink, &progress)?;
-        drop(progress);
-        self.print_summary(chain.last(), transactions, output)
+        let is_contact = |name: &str| name.contains('@') && name.contains(':') && !self.source.exists();
+        let Some(name) = name.filter(|name| is_archive(name) || is_contact(name)) else {
+            return self.export_store(sink, output);
+        };
+        let source = self.access.open(name, global, output)?;
+        let convert = |SourceBlock { recorded, certificate }| {
+            let (block, outcomes) = (recorded.block().clone(), recorded.outcomes().to_vec());
+            (BlockWithOutcomes { block, outcomes }, certificate)
+        };
+        let blocks = source.blocks(Height::ZERO)?.map(|read| read.map(convert));
+        self.write(blocks, source.last(), sink, output)
     }
 
-    /// Writes the chain, and counts its transactions.
-    fn write(&self, chain: &ExportSource, sink: ExportSink, progress: &Progress) -> Result<u64, CliError> {
+    /// Exports a store. Unlike other sources, it can have committed blocks without outcomes, and these are included.
+    fn export_store(&self, sink: ExportSink, output: Output) -> Result<(), CliError> {
+        let genesis = self.access.genesis.as_deref().map(read_genesis).transpose()?;
+        let chain = ExportSource::open(&self.source).map_err(open_error)?;
+        let genesis = genesis.map(|genesis| genesis.block());
+        check_network(genesis.as_ref(), self.source.display(), chain.network())?;
+        let blocks = chain.blocks().map(|read| {
+            let (block, certificate) = read?;
+            let outcomes = match self.format {
+                ExportFormat::Ndjson => chain.outcomes(block.header().height)?.unwrap_or_default(),
+                _ => Vec::new(),
+            };
+            Ok((BlockWithOutcomes { block, outcomes }, certificate.cloned()))
+        });
+        self.write(blocks.map(|read| read.map_err(read_error)), chain.last(), sink, output)
+    }
+
+    /// Writes the blocks, which end with `last`, and prints the summary.
+    fn write(
+        &self,
+        blocks: impl Iterator<Item = Result<ExportedBlock, CliError>>,
+        last: BlockId,
+        sink: ExportSink,
+        output: Output,
+    ) -> Result<(), CliError> {
         let write_error = |error: io::Error| match &self.out {
             Some(file) => CliError::file(file, "write", &error),
             None => output::stdout_error(&error),
         };
+        let progress = Progress::new(output, "blocks", 0);
         let mut export = ExportFileWriter::new(self.format, sink).map_err(write_error)?;
-        let total = chain.last().height.next().get();
         let mut transactions = 0_u64;
-        for exported in chain.blocks() {
-            let (block, certificate) = exported.map_err(read_error)?;
+        for exported in blocks {
+            let (executed, certificate) = exported?;
+            let block = &executed.block;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
-            let done = block.header().height.next().get();
             match &mut export {
-                ExportFileWriter::Blocks(writer) => writer.put(&block, certificate),
-                ExportFileWriter::Ndjson(sink) => {
-                    let outcomes = chain.outcomes(block.header().height).map_err(read_error)?;
-                    let outcomes = outcomes.unwrap_or_default();
-                    ndjson::write(&BlockWithOutcomes { block, outcomes }, sink)
-                }
+                ExportFileWriter::Blocks(writer) => writer.put(block, certificate.as_ref()),
+                ExportFileWriter::Ndjson(sink) => ndjson::write(&executed, sink),
             }
             .map_err(write_error)?;
-            progress.set(done, total);
+            progress.set(block.header().height.next().get(), last.height.next().get());
         }
         export.finish().map_err(write_error)?;
-        Ok(transactions)
+        drop(progress);
+        self.print_summary(last, transactions, output)
     }
 
     fn print_summary(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), CliError> {
@@ -116,10 +161,10 @@ impl Export {
 
 impl ExportFileWriter {
     fn new(format: ExportFormat, sink: ExportSink) -> io::Result<Self> {
-        match format {
-            ExportFormat::Blocks => ExportWriter::begin(sink).map(Self::Blocks),
-            ExportFormat::Ndjson => Ok(Self::Ndjson(sink)),
+        if format == ExportFormat::Ndjson {
+            return Ok(Self::Ndjson(sink));
         }
+        ExportWriter::begin(sink).map(Self::Blocks)
     }
 
     fn finish(self) -> io::Result<()> {

@@ -14,6 +14,7 @@ use clap::Args;
 use quipu_archive::{Archive, ArchiveError, ArchiveReader, SegmentReader};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
+use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transfer::ExportSource;
@@ -69,17 +70,24 @@ impl SourceArgs {
         let genesis = self.genesis.as_deref().map(read_genesis).transpose()?;
         let genesis = genesis.map(|genesis| genesis.block());
         let source = locate::open(text, self, genesis.as_ref(), global, output)?;
-        match genesis.map(|genesis| genesis.header().network) {
-            Some(given) if given != source.network => {
-                let text = format!(
-                    "{source} belongs to network {}, but the genesis file defines {given}",
-                    source.network
-                );
-                Err(CliError::new(ExitKind::Verification, "wrong_network", text)
-                    .hint("give the genesis file of the source's network"))
-            }
-            _ => Ok(source),
+        check_network(genesis.as_ref(), &source, source.network)?;
+        Ok(source)
+    }
+}
+
+/// Checks that `source`, which is of `network`, belongs to the network of `genesis`, if that is given.
+pub(super) fn check_network(
+    genesis: Option<&Block>,
+    source: impl fmt::Display,
+    network: NetworkId,
+) -> Result<(), CliError> {
+    match genesis.map(|genesis| genesis.header().network) {
+        Some(given) if given != network => {
+            let text = format!("{source} belongs to network {network}, but the genesis file defines {given}");
+            Err(CliError::new(ExitKind::Verification, "wrong_network", text)
+                .hint("give the genesis file of the source's network"))
         }
+        _ => Ok(()),
     }
 }
 

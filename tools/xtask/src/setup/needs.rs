@@ -92,7 +92,7 @@ pub(super) const TESTS: &[Need] = &[
     }),
     Need {
         name: "Python packages",
-        why: "the Python client and its build, the independent verifier, API fuzzing and the linters need them",
+        why: "the Python client and its build, the independent verifier, API fuzzing, SQL and the linters need them",
         advice: "install Python 3.11 or later, with pip",
         find: python::describe,
         package: Some("python3-pip"),

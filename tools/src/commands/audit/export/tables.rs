@@ -1,0 +1,106 @@
+//! `export --format parquet`: feeds a source to the writer of the tables, and reports what was added.
+
+use std::path::Path;
+
+use quipu_analytics::tables::{TableWriter, TablesError, TablesSummary};
+use quipu_ledger::recorded::ContextError;
+use serde_json::json;
+
+use crate::commands::audit::source::ChainSource;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::progress::Progress;
+
+/// Adds the blocks of `source` that the tables in `dir` lack.
+pub(super) fn export(source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
+    let mut writer = TableWriter::open(dir, source.network())?;
+    if Some(source.last().height) < writer.height() {
+        return print_summary(writer.finish_behind(source.last())?, source, dir, output);
+    }
+    let first = writer.next_height();
+    let total = source.last().height.next().since(first);
+    let progress = Progress::new(output, "blocks", total);
+    for block in source.blocks(first)? {
+        writer.push(&block?.recorded)?;
+        progress.advance(1);
+    }
+    drop(progress);
+    print_summary(writer.finish()?, source, dir, output)
+}
+
+fn print_summary(summary: TablesSummary, source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
+    let (last, dir) = (summary.last.unwrap_or(source.last()), dir.display());
+    let (blocks, transactions) = (summary.added_blocks, summary.added_transactions);
+    let (behind, not_executed) = (last.height.since(source.last().height), source.not_executed());
+    let json = json!({
+        "directory": dir.to_string(),
+        "height": last.height.to_string(),
+        "tip": last.hash.to_string(),
+        "added_blocks": blocks.to_string(),
+        "added_transactions": transactions.to_string(),
+        "restored_files": summary.restored_files.to_string(),
+        "source_behind": behind.to_string(),
+        "not_executed": not_executed.to_string(),
+    });
+    let mut lines = vec![
+        format!("tables        {dir}"),
+        format!("last block    {} {}", last.height, last.hash),
+        match blocks {
+            0 => "added         nothing: the tables are up to date".to_owned(),
+            _ => format!("added         {blocks} block(s), {transactions} transaction(s)"),
+        },
+    ];
+    if summary.restored_files > 0 {
+        lines.push(format!("restored      {} missing file(s)", summary.restored_files));
+    }
+    if behind > 0 {
+        lines.push(format!(
+            "source        {source} is {behind} block(s) shorter than the tables"
+        ));
+    }
+    if not_executed > 0 {
+        lines.push(format!(
+            "not executed  {not_executed} newer block(s) have no outcomes: the node stopped before it executed them"
+        ));
+    }
+    output.done(
+        &json,
+        lines.join("\n"),
+        format_args!("the tables in {dir} were updated"),
+    )
+}
+
+impl From<TablesError> for CliError {
+    fn from(error: TablesError) -> Self {
+        let (exit, code, hint) = match &error {
+            TablesError::Io { path, source } => return Self::file(path, "write", source),
+            TablesError::NewerFormat(_)
+            | TablesError::Block {
+                source: ContextError::UpgradeNeeded(_),
+                ..
+            } => return Self::upgrade_needed(error),
+            TablesError::InUse(_) => return Self::general("in_use", error).hint("wait until it has finished"),
+            TablesError::Unrelated(_) => {
+                return Self::general("not_tables", error).hint("move it away, or give --out a new or empty directory");
+            }
+            TablesError::OtherNetwork { .. } => {
+                return Self::general("other_network", error).hint("use a separate directory for each network");
+            }
+            TablesError::Missing { .. } => {
+                return Self::general("file_missing", error).hint("run the export with a source that is up to date");
+            }
+            TablesError::OtherChain(_) => (
+                ExitKind::Verification,
+                "other_chain",
+                "check the source with `quipu verify`; after a forced recovery, export to a new directory",
+            ),
+            TablesError::Damaged(_) => (ExitKind::Verification, "tables_damaged", "export to a new directory"),
+            _ => (
+                ExitKind::Verification,
+                "damaged",
+                "`quipu verify` lists all problems in the source",
+            ),
+        };
+        Self::new(exit, code, error).hint(hint)
+    }
+}
