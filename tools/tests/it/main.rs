@@ -28,6 +28,7 @@ mod site;
 
 // Tests.
 mod addresses;
+mod archive;
 mod assets;
 mod backup;
 mod bench;
