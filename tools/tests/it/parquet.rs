@@ -55,7 +55,7 @@ fn duckdb_gives_the_answers_of_a_real_node_from_every_kind_of_source() {
     // Once a transaction has a receipt, a certificate covers its outcome, so an archive can include it.
     let last = text(&run(&network, 0, "tx put last word")["id"]);
     run(&network, 0, &format!("receipt get {last} --out receipt"));
-    let backup = text(&run(&network, 0, "backup create --node node1")["path"]);
+    let backup = text(&run(&network, 0, "backup create --node node1")["backup"]);
     network.down();
     run(&network, 0, "export node1 --out chain");
     run(&network, 0, "archive create node1 --to archive --segment-blocks 8");
