@@ -1,6 +1,6 @@
 """Runs SQL on exported tables with DuckDB: run_queries.py TABLES, with one request on each line of standard input.
 
-A request is [SQL, PARAMETERS], and its answer is one line with the rows. Both are JSON in the conventions of the command
+A request is [SQL, PARAMETERS], and its answer is one line with the rows. Both are JSON as on the command
 line: numbers and times (in milliseconds) are strings, and bytes are a string if they are UTF-8, or else {"hex": ...}.
 """
 
@@ -35,7 +35,7 @@ def main() -> None:
     database.execute(VIEWS.read_text())
     for line in sys.stdin:
         sql, given = json.loads(line)
-        bound = {name: value if isinstance(value, str) else bytes.fromhex(value["hex"]) for name, value in given.items()}
+        bound = {name: item if isinstance(item, str) else bytes.fromhex(item["hex"]) for name, item in given.items()}
         result = database.execute(sql, bound)
         names = [column[0] for column in result.description]
         rows = [dict(zip(names, map(to_json, row), strict=True)) for row in result.fetchall()]
