@@ -189,10 +189,11 @@ pub(crate) enum Command {
     /// `verify`. Unlike `verify` it builds no state, so it uses all cores in bounded memory, and `quipu-spark` can run it
     /// on a cluster. The report lists the two things that only `verify` checks.
     Audit(mapreduce::Audit),
-    /// Export the whole chain of a stopped node, a copy or a backup to one file.
+    /// Export a whole chain to one file, or as Parquet tables for SQL.
     ///
-    /// Works offline and does not modify the source, which must have every block since the genesis. Never overwrites an
-    /// existing file. Prints the last block and the number of transactions.
+    /// Does not modify the source, which must have every block since the genesis. Never overwrites an existing file.
+    /// Prints the last block and the number of transactions. With --format parquet, writes a directory of tables, to
+    /// which a repeated export adds what is new; the source then needs only the blocks of the last range.
     Export(export::Export),
     /// Verify an export or an archive, and create a copy of the chain from it.
     ///
@@ -256,7 +257,7 @@ impl Command {
             Self::Doctor(command) => command.run(*output),
             Self::Verify(command) => command.run(global, *output),
             Self::Audit(command) => command.run(*output),
-            Self::Export(command) => command.run(*output),
+            Self::Export(command) => command.run(global, *output),
             Self::Import(command) => command.run(*output),
             Self::Archive(command) => command.run(global, *output),
             Self::Backup(command) => command.run(global, *output),
