@@ -5,6 +5,7 @@ pub(crate) mod archive;
 pub(crate) mod evidence;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod mapreduce;
 pub(crate) mod proof;
 pub(crate) mod receipt;
 pub(crate) mod source;
