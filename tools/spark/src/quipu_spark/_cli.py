@@ -31,6 +31,13 @@ def _setting(text: str) -> tuple[str, str]:
     return key, value
 
 
+def _master(text: str) -> str:
+    # Spark's launcher answers any other text with a stack trace.
+    if not text.startswith(("spark://", "k8s://", "yarn", "local")):
+        raise argparse.ArgumentTypeError("expected spark://HOST:PORT, k8s://HOST:PORT, yarn or local[CORES]")
+    return text
+
+
 def _version() -> str:
     try:
         return metadata.version("quipu-spark")
@@ -65,7 +72,7 @@ def _parser() -> _Parser:
     add("--max-findings", metavar="N", type=int, help="report at most this many findings")
 
     add = audit.add_argument_group("options for Spark").add_argument
-    add("--master", metavar="URL", help="such as spark://HOST:7077 (default: Spark's settings, or else local[*])")
+    add("--master", metavar="URL", type=_master, help="such as spark://HOST:7077 (default: Spark's, or else local[*])")
     add("--conf", metavar="KEY=VALUE", type=_setting, action="append", default=[], help="a Spark setting; repeatable")
     add("--quipu", metavar="FILE", help="ship this program to the executors (default: quipu on each one's PATH)")
     add("--partitions", metavar="N", type=int, help=f"1 to {MAX_PARTITIONS} (default: by cores and segments)")

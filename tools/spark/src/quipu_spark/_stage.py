@@ -27,7 +27,8 @@ Packet = tuple[int, bytes]
 # The exit code, standard output and standard error of the last stage.
 Printed = tuple[int, str, str]
 
-HEADER = struct.Struct("<II")
+HEADER = "<II"
+HEADER_BYTES = struct.calcsize(HEADER)
 COORDINATOR = 0xFFFF_FFFF
 MAX_PACKET_BYTES = 4 << 20
 # Only the end of a stage's standard error is kept.
@@ -180,7 +181,7 @@ class _Process:
         try:
             for payload in inputs:
                 try:
-                    stdin.write(HEADER.pack(0, len(payload)) + payload)
+                    stdin.write(struct.pack(HEADER, 0, len(payload)) + payload)
                 except BrokenPipeError:
                     # The stage has ended, and its exit code says why.
                     return
@@ -213,8 +214,8 @@ class _Process:
 
 def _read_packets(stream: IO[bytes]) -> Generator[Packet, None, bool]:
     """Yields the packets up to the end of the stream, and returns whether the last one was whole."""
-    while len(header := stream.read(HEADER.size)) == HEADER.size:
-        partition, length = HEADER.unpack(header)
+    while len(header := stream.read(HEADER_BYTES)) == HEADER_BYTES:
+        partition, length = struct.unpack(HEADER, header)
         if length > MAX_PACKET_BYTES:
             raise _protocol_error(f"it announces a packet of {length} bytes")
         if len(payload := stream.read(length)) < length:
