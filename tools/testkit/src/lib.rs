@@ -9,12 +9,14 @@
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
 mod s3;
+mod spark;
 
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
 pub use s3::S3Server;
+pub use spark::SparkCluster;
 
 /// Environment variable that selects the quick tier if it is set.
 pub const QUICK: &str = "QUIPU_TEST_QUICK";

@@ -14,7 +14,7 @@ use count::Count;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
-use crate::{command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup};
+use crate::{command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark};
 
 /// A run of the checks.
 struct Suite<'a> {
@@ -45,6 +45,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     suite.end_to_end_beside_rust_lints()?;
     suite.tests()?;
     if full {
+        suite.spark()?;
         suite.installation_and_upgrade()?;
     }
     println!("\n== done in {} s: {tier}", started.elapsed().as_secs());
@@ -237,6 +238,28 @@ impl Suite<'_> {
             monitoring_test::check(root, &programs)
         });
         Ok(())
+    }
+
+    /// Installs Spark, and runs its example and its tests. Only the full tier does.
+    fn spark(&mut self) -> anyhow::Result<()> {
+        let (root, programs) = (self.root, self.output_folder().join("release"));
+        let mut is_installed = false;
+        self.check("example on Spark", |_| {
+            is_installed = setup::prepare(root, Purpose::Spark, false).is_ok();
+            if !is_installed {
+                return Ok(Outcome::Skipped("Java or Spark is not installed"));
+            }
+            spark::example(root, &programs).map(|()| Outcome::Passed)
+        });
+        if !is_installed {
+            return Ok(());
+        }
+        let mut runner = self.test_runner(Some("spark::"));
+        runner.env(
+            quipu_testkit::SparkCluster::PACKAGES,
+            setup::spark::packages(&self.target),
+        );
+        self.run_tests("tests on a Spark cluster", runner)
     }
 
     /// The slow end-to-end checks, which only the full tier runs.

@@ -5,20 +5,20 @@
 
 mod corrupt;
 mod keep;
-mod payments;
-mod runner;
+pub(crate) mod payments;
+pub(crate) mod runner;
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use runner::Runner;
 use serde_json::Value;
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::{command, setup};
-use runner::Runner;
 
 /// A package that appears once in [`PACKAGES`] and twice in [`UPDATES`].
 const KEY: &str = "libactivemq-java";

@@ -16,6 +16,7 @@
 //! | [`released`] | builds the released commit for the compatibility tests |
 //! | [`mod@package`] | builds the Debian package, and tests installing it |
 //! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
+//! | [`spark`] | the example on a Spark cluster: an audit and a query |
 //! | [`simulate`] | runs seeds of the simulator, or traces one |
 //! | [`mutants`] | searches for the seed that kills each mutant of the Raft engine |
 //! | [`mod@bench`] | `cargo xtask bench`: all benchmarks |
@@ -39,6 +40,7 @@ mod package;
 mod released;
 mod setup;
 mod simulate;
+mod spark;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -65,7 +67,7 @@ enum Task {
     },
     /// Run every check: format, lints, documentation and tests. Installs the tools that they need.
     Test {
-        /// Run the full tier: more seeds, longer chaos runs, the install from git, and the upgrade from the release.
+        /// Run the full tier: more seeds, longer chaos runs, the install from git, Spark, and the upgrade from the release.
         #[arg(long)]
         full: bool,
     },
@@ -102,6 +104,14 @@ enum Task {
     },
     /// Test the metrics, alert rules and dashboard with Prometheus on a live network.
     Observe {
+        /// Use the programs in this folder instead of building them.
+        #[arg(long, value_name = "DIR")]
+        programs: Option<PathBuf>,
+    },
+    /// Set up Apache Spark, and run an example: audit an archive on a cluster, and query its tables in SQL.
+    ///
+    /// Installs Spark into the target folder, and Java if it is missing, and says so first.
+    Spark {
         /// Use the programs in this folder instead of building them.
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
@@ -149,6 +159,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
         Task::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
         Task::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
+        Task::Spark { programs } => spark::run(&root, programs.as_deref()),
         Task::Bench(options) => bench::run(&root, options),
         Task::Audience(options) => bench::read_load::run(&root, options),
         Task::Join(options) => bench::state_sync::run(&root, options),

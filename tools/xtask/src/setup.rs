@@ -8,6 +8,7 @@ pub(crate) mod javascript;
 mod libclang;
 mod needs;
 mod python;
+pub(crate) mod spark;
 mod unity;
 
 use std::collections::BTreeMap;
@@ -31,8 +32,10 @@ pub(crate) enum Purpose {
     Build,
     /// Building them, and making the Debian package.
     Package,
-    /// Everything, for the tests.
+    /// The tests of both tiers.
     Tests,
+    /// Running Spark, which only the full tier and `cargo xtask spark` do.
+    Spark,
 }
 
 impl Purpose {
@@ -41,6 +44,7 @@ impl Purpose {
             Self::Build => &[needs::BUILD],
             Self::Package => &[needs::BUILD, needs::PACKAGE],
             Self::Tests => &[needs::BUILD, needs::PACKAGE, needs::TESTS],
+            Self::Spark => &[needs::SPARK],
         };
         lists.iter().copied().flatten().collect()
     }
@@ -266,7 +270,7 @@ mod tests {
 
     #[test]
     fn every_need_says_why_and_what_to_do() {
-        for need in Purpose::Tests.needs() {
+        for need in [Purpose::Tests, Purpose::Spark].into_iter().flat_map(Purpose::needs) {
             assert!(!need.why.is_empty() && !need.advice.is_empty(), "{}", need.name);
         }
     }

@@ -14,7 +14,7 @@ const PARTIES: [(&str, &str); 2] = [("bakery", "alice"), ("mill", "bob")];
 pub(super) const ASSET: &str = "--asset EUR --namespace cash";
 const INVOICE: &str = "asset transfer 12.50 --from bakery --to mill --id invoice-17";
 
-pub(super) fn run(runner: &Runner) -> anyhow::Result<()> {
+pub(crate) fn run(runner: &Runner) -> anyhow::Result<()> {
     admit_organisations(runner)?;
     open_accounts(runner)?;
     pay(runner)

@@ -21,7 +21,7 @@ const MAX_LINES: usize = 24;
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Runner {
+pub(crate) struct Runner {
     root: PathBuf,
     quipu: PathBuf,
     network: String,
@@ -36,7 +36,7 @@ pub(super) struct BackgroundCommand {
 }
 
 impl Runner {
-    pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> Self {
+    pub(crate) fn new(root: &Path, programs: &Path, folder: &Path) -> Self {
         Runner {
             root: root.to_owned(),
             quipu: programs.join("quipu"),
@@ -45,17 +45,17 @@ impl Runner {
         }
     }
 
-    pub(super) fn heading(&self, title: &str) {
+    pub(crate) fn heading(&self, title: &str) {
         self.heading.set(self.heading.get().saturating_add(1));
         println!("\n== {}. {title}", self.heading.get());
     }
 
     /// The folder of the network.
-    pub(super) fn network(&self) -> &str {
+    pub(crate) fn network(&self) -> &str {
         &self.network
     }
 
-    pub(super) fn in_network(&self, path: &str) -> String {
+    pub(crate) fn in_network(&self, path: &str) -> String {
         format!("{}/{path}", self.network)
     }
 
@@ -83,7 +83,7 @@ impl Runner {
     }
 
     /// Runs `quipu`, shows command and output, and expects success.
-    pub(super) fn show(&self, arguments: &[&str]) -> anyhow::Result<()> {
+    pub(crate) fn show(&self, arguments: &[&str]) -> anyhow::Result<()> {
         self.show_failing(arguments, 0)
     }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{downloads, javascript, libclang, python};
+use super::{downloads, javascript, libclang, python, spark};
 use crate::command;
 
 /// Installs something without root. Its argument is the target folder.
@@ -188,6 +188,36 @@ pub(super) const TESTS: &[Need] = &[
             downloads::install_seaweedfs,
         )),
         optional: true,
+    },
+];
+
+pub(super) const SPARK: &[Need] = &[
+    Need {
+        name: "Java",
+        why: "runs Spark",
+        advice: "install Java 17 or later, and put it on the PATH or set JAVA_HOME",
+        find: |_| spark::java(),
+        package: Some("default-jre-headless"),
+        install: None,
+        optional: false,
+    },
+    Need {
+        name: "Python",
+        why: "runs the Spark job, and its pip installs Spark",
+        advice: "install Python 3.11 or later, with pip",
+        find: |_| version("python3", &["-c", "import pip, sys, tomllib; print(sys.version)"]),
+        package: Some("python3-pip"),
+        install: None,
+        optional: false,
+    },
+    Need {
+        name: "Spark",
+        why: "runs the audit and SQL on a cluster",
+        advice: "check that pip can reach PyPI, and that the target folder has 2 GB of free space",
+        find: spark::describe,
+        package: None,
+        install: Some((FROM_PYPI, spark::install)),
+        optional: false,
     },
 ];
 
