@@ -29,6 +29,7 @@ mod site;
 // Tests.
 mod addresses;
 mod assets;
+mod audit;
 mod backup;
 mod bench;
 mod ceremony;
@@ -59,6 +60,7 @@ mod requests;
 mod rotation;
 mod rust_client;
 mod slow_links;
+mod spark;
 mod transactions;
 mod upgrades;
 mod usage;
