@@ -10,6 +10,7 @@
 
 mod relay;
 mod s3;
+mod spark;
 
 use std::env;
 use std::fs::OpenOptions;
@@ -17,6 +18,7 @@ use std::io::Write as _;
 
 pub use relay::Relay;
 pub use s3::S3Server;
+pub use spark::SparkCluster;
 
 /// Environment variable that selects the quick tier if it is set.
 pub const QUICK: &str = "QUIPU_TEST_QUICK";
