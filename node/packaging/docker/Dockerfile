@@ -13,7 +13,7 @@ RUN cargo build --release --locked --package quipu-node --package quipu-tools \
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends libstdc++6 \
+    && apt-get install -y --no-install-recommends ca-certificates libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --home-dir /var/lib/quipu quipu \
     && install -d -o quipu -g quipu -m 0750 /var/lib/quipu
