@@ -8,7 +8,6 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::MembershipRecord;
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 use quipu_ledger::recovery::RecoverySummary;
 use quipu_ledger::rules::signatures::{self, SIGNATURE_BATCH_SIZE};
@@ -41,7 +40,8 @@ pub(super) struct SegmentSummary {
     pub(super) uncertified: Vec<Height>,
     /// The newest state digest that a header of the segment introduces.
     pub(super) checkpoint: Option<Checkpoint>,
-    pub(super) probes: Vec<(Height, Namespace)>,
+    /// The number of packets with probes that were sent for the segment, one for each block that has any.
+    pub(super) probe_packets: u64,
     pub(super) recoveries: Vec<Recovery>,
     /// The findings that do not end the chain.
     pub(super) findings: Vec<Finding>,
@@ -56,6 +56,8 @@ pub(super) struct ValidEnd {
     /// The digest of the context after the block.
     pub(super) context: Hash,
     pub(super) level: Level,
+    /// Whether the network makes certificates.
+    pub(super) has_certificates: bool,
 }
 
 /// A state digest in a header.
@@ -157,7 +159,8 @@ impl Mapper<'_, '_> {
         self.context = reader.context().cloned();
         self.summary.start = self.context.as_ref().map(ChainContext::digest);
         self.context.iter().for_each(|start| self.ancestors.push(start));
-        let (mut batch, mut bytes, mut count) = (Vec::new(), 0_usize, 0_usize);
+        let mut batch: Vec<(RecordedBlock, ChainContext)> = Vec::new();
+        let (mut bytes, mut count) = (0_usize, 0_usize);
         let read = loop {
             let recorded = match reader.next_block() {
                 // A longer segment has replaced the listed one. Its further blocks matter only for the seal.
@@ -167,8 +170,12 @@ impl Mapper<'_, '_> {
             };
             bytes = bytes.saturating_add(recorded.block().size());
             count = count.saturating_add(recorded.outcomes().len());
+            // Contexts share their policies until a block changes them. A batch must not collect many copies.
+            let previous = batch.last().map(|(_, after)| after).or(self.context.as_ref());
+            let pair = previous.zip(reader.context());
+            let is_copied = pair.is_some_and(|(before, after)| !std::ptr::eq(before.governance(), after.governance()));
             batch.extend(reader.context().map(|after| (recorded, after.clone())));
-            if bytes >= BATCH_BYTES || count >= SIGNATURE_BATCH_SIZE {
+            if is_copied || bytes >= BATCH_BYTES || count >= SIGNATURE_BATCH_SIZE {
                 self.check_batch(std::mem::take(&mut batch))?;
                 (bytes, count) = (0, 0);
             }
@@ -192,9 +199,11 @@ impl Mapper<'_, '_> {
                 return Err(Finding::at(invalid.height, invalid.fault.code(), detail).into());
             }
             let probes = emit::block(self.output, self.context.as_ref(), &recorded, &after)?;
-            self.summary
-                .probes
-                .extend(probes.into_iter().map(|name| (recorded.height(), name)));
+            if !probes.is_empty() {
+                let probes = probes.into_iter().map(|name| (recorded.height(), name));
+                self.output.send(COORDINATOR, &Packet::Probes(probes.collect()))?;
+                self.summary.probe_packets = self.summary.probe_packets.saturating_add(1);
+            }
             self.note_commitment(recorded.block())?;
             self.note_valid(recorded.block(), after);
         }
@@ -265,6 +274,7 @@ impl Mapper<'_, '_> {
             hash,
             context: after.digest(),
             level: after.governance().level(),
+            has_certificates: after.tip().membership().parameters.certificates,
         });
         self.ancestors.push(&after);
         self.context = Some(after);

@@ -39,7 +39,7 @@ pub(super) enum Packet {
     Rows(ByteBuf),
     /// From `plan` to all later stages.
     Plan(Box<Plan>),
-    /// A part of the plan: the namespaces that may have to be empty before a block.
+    /// From `map` to `plan`, and then a part of the plan: the namespaces that may have to be empty before a block.
     Probes(Vec<(Height, Namespace)>),
     /// From `reduce` and `replay` to `report`.
     Partial(Partial),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Stop};
 use super::map::{Checkpoint, Recovery, SegmentSummary, ValidEnd};
-use super::packet::{self, Balance, COORDINATOR, Input, Output, Packet, UNEXPECTED};
+use super::packet::{self, Balance, COORDINATOR, Input, MALFORMED, Output, Packet, UNEXPECTED};
 use super::{AuditError, Job};
 
 /// The most state digests that are compared. Each costs every task of `reduce` 2 KiB.
@@ -43,23 +43,41 @@ pub(super) struct Plan {
 pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
     let (mut archives, mut sorter) = (Vec::new(), job.sorter());
     for packet in input {
-        match packet? {
-            Packet::Archive(archive) if archives.is_empty() => archives.push(archive),
-            Packet::Segment(segment) => {
-                let pushed = sorter.push(&segment.first.get().to_be_bytes(), &codec::encode(&segment));
-                pushed.map_err(AuditError::Scratch)?;
+        let packet = packet?;
+        // A segment's summary sorts before the probes of its blocks.
+        let (height, rank) = match packet {
+            Packet::Archive(archive) if archives.is_empty() => {
+                archives.push(archive);
+                continue;
             }
+            Packet::Segment(ref segment) => (segment.first, 0),
+            Packet::Probes(ref probes) => (probes.first().ok_or(MALFORMED)?.0, 1),
             _ => return Err(UNEXPECTED),
-        }
+        };
+        let key = [height.get().to_be_bytes().as_slice(), &[rank]].concat();
+        sorter
+            .push(&key, &codec::encode(&packet))
+            .map_err(AuditError::Scratch)?;
     }
     let archive = archives.pop().ok_or(AuditError::Packets("the listing is missing"))?;
     let stride = archive.segments.div_ceil(MAX_CHECKPOINTS).max(1);
     let (mut plan, mut count, mut next) = (Plan::default(), 0_u32, Height::ZERO);
+    let mut awaited_probes = 0_u64;
     for row in sorter.finish().map_err(AuditError::Scratch)? {
-        let segment: SegmentSummary = packet::decode(&row.map_err(AuditError::Scratch)?.1)?;
-        if segment.first != next || (count > 0 && segment.partitions != plan.partitions) {
+        let segment = match packet::decode(&row.map_err(AuditError::Scratch)?.1)? {
+            Packet::Segment(segment) => *segment,
+            Packet::Probes(mut probes) => {
+                awaited_probes = awaited_probes.checked_sub(1).ok_or(INCOMPLETE)?;
+                probes.retain(|(height, _)| plan.covers(*height));
+                plan.probes.extend(probes);
+                continue;
+            }
+            _ => return Err(UNEXPECTED),
+        };
+        if segment.first != next || awaited_probes > 0 || (count > 0 && segment.partitions != plan.partitions) {
             return Err(INCOMPLETE);
         }
+        awaited_probes = segment.probe_packets;
         (next, plan.partitions) = (segment.last.next(), segment.partitions);
         plan.sent.add(segment.sent);
         if plan.stop.is_none() {
@@ -69,7 +87,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         }
         count = count.saturating_add(1);
     }
-    if count != archive.segments {
+    if count != archive.segments || awaited_probes > 0 {
         return Err(INCOMPLETE);
     }
     plan.stop = plan.stop.or(archive.stop.map(Stop::Finding));
@@ -100,7 +118,6 @@ impl Plan {
         self.certified = self.certified.max(segment.certified);
         self.on_trust = u64::try_from(segment.uncertified.len()).unwrap_or(u64::MAX);
         self.recoveries.extend(segment.recoveries);
-        self.probes.extend(segment.probes);
         self.findings.extend(segment.findings);
         self.stop = segment.stop;
     }

@@ -82,7 +82,8 @@ impl Replayer<'_> {
             return Err(AuditError::Changed(height));
         }
         for (header, results_chain) in &inputs.committed {
-            if *results_chain != facts.results_chain {
+            // A header beyond the valid part of the chain may be from another chain.
+            if self.plan.covers(*header) && *results_chain != facts.results_chain {
                 let detail = format!("its results chain hash for height {height} differs from the recorded outcomes");
                 self.findings.extend([Finding::wrong_executed(*header, detail)]);
             }

@@ -97,7 +97,7 @@ fn to_audit(plan: Plan, findings: Vec<Finding>, unchecked: Vec<String>) -> Chain
         recoveries: plan.recoveries.into_iter().map(|recovery| recovery.0).collect(),
         findings: findings.into_iter().map(Into::into).collect(),
         // In a network without certificates, `verify` counts no block as taken on trust either.
-        on_trust: plan.stop.map_or(0, |_| plan.on_trust),
+        on_trust: plan.end.filter(|end| end.has_certificates).map_or(0, |_| plan.on_trust),
         partial: false,
         unchecked,
     });

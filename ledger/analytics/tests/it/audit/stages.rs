@@ -5,9 +5,12 @@ use std::num::NonZeroU16;
 
 use proptest::prelude::*;
 use quipu_analytics::audit::{AuditError, COORDINATOR, Job, Stage, read_packets};
+use quipu_ledger::policy::Policy;
 use quipu_ledger::verify::ChainAudit;
 
 use super::{Stored, random_chain};
+use crate::generated::chain::{ExportedChain, approve_request};
+use crate::generated::names::CAROL;
 
 type Packets = Vec<Vec<u8>>;
 type Routed = BTreeMap<u32, Packets>;
@@ -88,6 +91,37 @@ fn a_lost_or_doubled_packet_gives_no_verdict() {
                 "{stage:?} {is_lost}: {result:?}"
             );
         }
+    }
+}
+
+/// Otherwise a member who repeats approved requests could push a packet over its limit, and so prevent every audit.
+#[test]
+fn the_packets_of_a_segment_do_not_grow_with_its_repeated_requests() {
+    let mut chain = ExportedChain::new(2, |_| ());
+    chain.send([(CAROL, chain.upgrade(1).to_put())]);
+    let names = Vec::from_iter((0..20).map(|number| format!("n{number:049}")));
+    let request = |name: &String| (CAROL, approve_request(chain.request(9, name, Policy::Owned)).to_put());
+    let requests = Vec::from_iter(names.iter().map(request));
+    for _ in 3..8 {
+        chain.send(requests.clone());
+    }
+    let stored = Stored::new(&mut chain);
+    let (job, mut sizes) = (job_of(&stored, 1), Vec::new());
+    let audit = run(&job, |stage, input| {
+        if stage == Stage::Plan {
+            sizes.extend(input.iter().map(Vec::len));
+        }
+    });
+    assert!(audit.unwrap().report.ok());
+    // A block asks about 40 namespaces of up to 56 bytes.
+    assert!(sizes.iter().all(|size| *size < 3000), "{sizes:?}");
+    for lost in 0..sizes.len() {
+        let result = run(&job, |stage, input| {
+            if stage == Stage::Plan {
+                input.remove(lost);
+            }
+        });
+        assert!(matches!(result, Err(AuditError::Packets(_))), "{lost}: {result:?}");
     }
 }
 

@@ -10,6 +10,7 @@ use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::Condition;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::VerifyReport;
 use quipu_testkit::{by_tier, first_seed};
@@ -27,6 +28,11 @@ fn pad(chain: &mut ExportedChain, blocks: usize) {
     for _ in 0..blocks {
         chain.send([(ALICE, put("default", "padding", "x"))]);
     }
+}
+
+fn tip_of(chain: &ExportedChain) -> ChainTip {
+    let (genesis, later) = (ChainTip::genesis(&chain.blocks[0]).unwrap(), &chain.blocks[1..]);
+    later.iter().fold(genesis, |tip, block| tip.check(block).unwrap())
 }
 
 #[track_caller]
@@ -187,18 +193,41 @@ fn a_state_that_no_transaction_explains_is_found_by_its_digest() {
     pad(&mut chain, 4);
     let mut executed = chain.results.last().unwrap().0;
     executed.state_digest = Hash::ZERO;
-    let tip = chain.blocks[1..].iter().fold(
-        quipu_ledger::rules::ChainTip::genesis(&chain.blocks[0]).unwrap(),
-        |tip, block| tip.check(block).unwrap(),
-    );
     chain.blocks.push(fixture::next_executed(
-        &tip,
+        &tip_of(&chain),
         executed,
         fixture::transactions_of(Vec::new()),
     ));
     chain.results.push((executed, Vec::new()));
     let report = Stored::up_to(&chain, &chain.certificate(6)).verdict();
     assert_first(&report, "wrong_executed", "state digest for height 5");
+}
+
+/// An archive whose last segment, blocks 8 and 9, starts with a commitment to block 4.
+fn late_commitment(value: &str) -> Stored {
+    let mut chain = ExportedChain::new(2, |_| ());
+    chain.commits = false;
+    for _ in 2..8 {
+        chain.send([(ALICE, put("default", "key", value))]);
+    }
+    for committed in [4, 7] {
+        let executed = chain.results[committed - 1].0;
+        let block = fixture::next_executed(&tip_of(&chain), executed, fixture::transactions_of(Vec::new()));
+        chain.blocks.push(block);
+        chain.results.push((executed, Vec::new()));
+    }
+    Stored::up_to(&chain, &chain.certificate(9))
+}
+
+#[test]
+fn the_commitments_in_a_segment_of_another_chain_are_no_findings() {
+    let [stored, other] = ["ours", "theirs"].map(late_commitment);
+    assert!(stored.verdict().ok());
+    let name = "000000000008-000000000009.qseg";
+    std::fs::copy(other.dir.path().join(name), stored.dir.path().join(name)).unwrap();
+    let report = stored.verdict();
+    assert_first(&report, "fork", name);
+    assert_eq!(report.findings.len(), 1);
 }
 
 #[test]
