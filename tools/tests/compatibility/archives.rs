@@ -20,6 +20,8 @@ fn backup_and_export_agree(fixture: &Fixture) {
     let export = fixture.json(&["verify", "chain.export", "--genesis", "genesis.toml"]);
     let (_, identities) = archive(fixture, "chain.export", "archive");
     assert_eq!(archive(fixture, "backup", "of-backup").1, identities);
+    let audit = fixture.json(&["audit", "archive", "--genesis", "genesis.toml"]);
+    assert_eq!(tip(&audit), tip(&export));
     let imported = fixture.json(&["import", "archive", "--genesis", "genesis.toml", "--dir", "imported"]);
     assert_eq!(tip(&imported), tip(&export));
     assert_eq!(imported["protocol_level"], export["protocol_level"]);

@@ -215,6 +215,8 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     ] {
         let report = verify(&network, place).expect(3).json();
         assert_eq!(report["findings"][0]["kind"], kind, "{report}");
+        let audit = quipu(&network, &format!("audit {place} --genesis genesis.toml"));
+        assert_eq!(audit.expect(3).json()["findings"], report["findings"]);
         let import = format!("import {place} --genesis genesis.toml --dir imported");
         assert_eq!(
             quipu(&network, &import).expect(3).json()["findings"],
@@ -261,9 +263,14 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     let partial = create(&network, "single", "partial");
     let missing = number(&last["height"]) - number(&partial["height"]);
     assert!(missing > 0 && number(&partial["waiting"]) == missing, "{partial}");
+    let again = printed(&network, "archive create single --to partial", 0);
+    assert!(again.contains("waiting") && !again.contains("up to date"), "{again}");
 
     // An archive inside a node's directory does not stand in for the node's store.
-    create(&network, "sound", "node1");
+    quipu(&network, "archive create sound --to node1").expect(2);
+    for entry in fs::read_dir(network.path("sound")).unwrap().map(Result::unwrap) {
+        fs::copy(entry.path(), network.path("node1").join(entry.file_name())).unwrap();
+    }
     fs::remove_file(network.path("node1/data/CURRENT")).unwrap();
     verify(&network, "node1").expect(3);
 }
@@ -336,6 +343,12 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     assert!(!network.path("no-manifest").join(MANIFEST).exists());
     assert_eq!([list(&network, "short"), list(&network, "long")], before);
     assert_eq!(quipu(&network, "archive list empty").expect(1).error().0, "no_archive");
+    for copy in ["chain", "node1"] {
+        let refused = quipu(&network, &format!("audit {copy} --genesis genesis.toml")).expect(1);
+        assert!(refused.error().0 == "no_archive" && refused.err.contains("quipu verify"));
+    }
+    let refused = quipu(&network, "import node1 --genesis genesis.toml --dir new").expect(1);
+    assert!(refused.err.contains("not an archive"), "{}", refused.err);
     let foreign = quipu(&network, &format!("verify long --genesis {other_genesis}"));
     assert_eq!(foreign.expect(3).json()["findings"][0]["kind"], "other_network");
     let fork = verify(&network, "long --against short").expect(3).json();
@@ -377,7 +390,7 @@ fn a_network_without_certificates_is_archived() {
     let network = crate::organisations::Network::found_with(&["acme", "bank"], &["--without-certificates"]);
     let last = network.until(&["tx", "put", "key", "value"]);
     network
-        .quipu(&["archive", "create", "bank", "--to", "archive"])
+        .quipu(&["archive", "create", "bank", "--to", "archive", "--segment-blocks", "1"])
         .expect(0);
     let verify = [
         "verify",
@@ -388,6 +401,13 @@ fn a_network_without_certificates_is_archived() {
         &block_of(&last),
     ];
     assert_eq!(network.quipu(&verify).expect(0).json()["certified"], Value::Null);
+
+    let next = number(&last["height"]) + 1;
+    fs::remove_file(network.path(&format!("archive/{next:012}-{next:012}.qseg"))).unwrap();
+    for command in ["verify", "audit"] {
+        let report = network.quipu(&[command, "archive", "--genesis", "genesis.toml"]);
+        assert_eq!(report.expect(3).json()["on_trust"], "0", "{command}");
+    }
 }
 
 #[test]

@@ -67,6 +67,11 @@ impl Import {
             }
         });
         let audit = audit.map_err(|failure| match failure.code.as_ref() {
+            _ if place.is_none() && self.file.is_dir() && failure.code == "file" => CliError {
+                message: format!("{} is a directory, but not an archive", self.file.display()),
+                hint: "give an export or an archive; `quipu export` and `quipu archive create` write them".to_owned(),
+                ..failure
+            },
             // The replayed state becomes the copy, so the scratch space is in the target directory.
             "scratch" if failure.hint != ENVIRONMENT_HINT => {
                 failure.hint("check that the target directory's disk has enough free space")

@@ -2,16 +2,16 @@
 
 use std::io::{self, BufWriter, Write as _};
 use std::num::{NonZeroU16, NonZeroUsize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, thread};
 
 use clap::builder::TypedValueParser as _;
 use clap::{Args, ValueEnum, value_parser};
 use quipu_analytics::audit::{self, AuditError, Job, Stage};
-use quipu_ledger::verify::{ChainAudit, VerifyOptions};
+use quipu_ledger::verify::{self, ChainAudit, VerifyOptions};
 
 use super::verify::{TrustArgs, raise_open_file_limit, report_json, report_text, require_no_findings};
-use crate::args::archive::S3Args;
+use crate::args::archive::{S3Args, is_archive};
 use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
 use crate::output::progress::Progress;
@@ -89,7 +89,8 @@ impl Audit {
             ..self.trust.options()
         };
         raise_open_file_limit();
-        let mut job = Job::new(self.s3.connect(&self.archive)?, genesis, options)?;
+        let job = Job::new(self.s3.connect(&self.archive)?, genesis, options);
+        let mut job = job.map_err(|error| self.open_error(error))?;
         job.partitions = self.partitions.unwrap_or(job.partitions);
         let audit = match self.stage {
             Some(stage) => run_stage(&job, stage.into())?,
@@ -98,6 +99,16 @@ impl Audit {
         let Some(audit) = audit else { return Ok(()) };
         output.data(&report_json(&audit), report_text(&audit))?;
         require_no_findings(&audit.report)
+    }
+
+    /// Explains the mistake of giving `audit` another kind of copy, which `verify` would accept.
+    fn open_error(&self, error: AuditError) -> CliError {
+        let path = Path::new(&self.archive);
+        if is_archive(&self.archive) || !(path.is_file() || verify::has_store(path)) {
+            return error.into();
+        }
+        CliError::general("no_archive", format!("{} is not an archive", self.archive))
+            .hint("check an export or a node's data with `quipu verify`, or archive it with `quipu archive create`")
     }
 
     fn run_locally(&self, job: Job, output: Output) -> Result<ChainAudit, AuditError> {
@@ -129,7 +140,7 @@ impl From<AuditError> for CliError {
         let (code, hint) = match error {
             AuditError::Archive(error) => return error.into(),
             AuditError::Genesis(error) => return error.into(),
-            AuditError::Scratch(_) => ("scratch", "pass a directory with more free space with --scratch"),
+            AuditError::Scratch(_) => ("scratch", "give --scratch a writable directory with enough free space"),
             AuditError::Transfer(_) | AuditError::Packets(_) => (
                 "packets",
                 "--stage is for `quipu-spark`, which needs the same version of quipu on every machine",

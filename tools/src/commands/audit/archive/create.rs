@@ -1,9 +1,11 @@
 //! `archive create`: adds the blocks of a source that an archive lacks.
 
+use std::path::Path;
+
 use clap::Args;
 use quipu_archive::{Archive, ArchiveError, ArchiveWriter, Listing, SegmentLength};
 use quipu_crypto::id::Height;
-use quipu_ledger::verify::{AuditFinding, FindingKind, FindingLocation};
+use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
 use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
@@ -40,6 +42,11 @@ struct Summary {
 
 impl Create {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        // `verify` and `import` would not see an archive there.
+        if verify::has_store(Path::new(&self.to)) {
+            let text = format!("{} holds a node's data, so it cannot hold an archive", self.to);
+            return Err(CliError::usage(text).hint("give --to a directory of its own"));
+        }
         let backend = self.access.s3.connect(&self.to)?;
         let source = self.access.open(&self.source, global, output)?;
         match Archive::open(backend.clone()) {
@@ -168,7 +175,9 @@ impl Summary {
             |last| format!("0 to {last}, in {} segment(s)", self.after.contiguous().len()),
         );
         let added = match self.added_blocks() {
-            0 if self.after.gaps.is_empty() => "nothing: the archive is up to date".to_owned(),
+            0 if self.after.gaps.is_empty() && self.waiting(source) == 0 => {
+                "nothing: the archive is up to date".to_owned()
+            }
             0 => "nothing".to_owned(),
             count => format!(
                 "{count} block(s); wrote {} segment(s), {} bytes",
