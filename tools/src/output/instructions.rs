@@ -104,7 +104,7 @@ pub(crate) fn add_to(
 
 #[cfg(test)]
 mod tests {
-    use quipu_ledger::asset::{self, Account, AssetAction, AssetDefinition, Instruction, InstructionId};
+    use quipu_ledger::asset::{Account, AssetAction, AssetDefinition, Instruction, InstructionId};
     use quipu_ledger::operation::Namespace;
     use quipu_ledger::policy::{Name, Owner};
 
@@ -120,7 +120,7 @@ mod tests {
         };
         let action = AssetAction::Open(issuer.clone());
         let (decimals, cap) = (0.try_into().unwrap(), None);
-        let guards = asset::guards(&cash, &asset, &AssetDefinition { issuer, decimals, cap });
+        let guards = guards(&cash, &asset, &AssetDefinition { issuer, decimals, cap });
         let put = Instruction { asset, action }.to_put(&cash, &InstructionId { owner, id: name("1") });
         let operations: Vec<_> = [put].into_iter().chain(guards.into_iter().flatten()).collect();
         assert_eq!(
