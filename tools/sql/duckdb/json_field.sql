@@ -8,4 +8,6 @@ FROM (
 ) AS versions
 WHERE age = 1 AND NOT deleted
     AND CASE WHEN json_valid(value_text) THEN json_extract_string(value_text, $path) END = $value
+    -- DuckDB also accepts trailing commas, NaN and Infinity, so look for those outside the strings.
+    AND NOT regexp_matches(regexp_replace(value_text, '"(\\.|[^"\\])*"', '""', 'g'), '(?i),\s*[]}]|nan|inf')
 ORDER BY key

@@ -1,20 +1,17 @@
 -- Creates a view for each table. Set the directory of the tables first: SET VARIABLE tables = 'DIR';
 -- The views list their files in each query, so they also show what a later export adds.
-CREATE OR REPLACE TEMPORARY VIEW blocks AS
-    FROM read_parquet(getvariable('tables') || '/blocks/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW transactions AS
-    FROM read_parquet(getvariable('tables') || '/transactions/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW operations AS
-    FROM read_parquet(getvariable('tables') || '/operations/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW writes AS
-    FROM read_parquet(getvariable('tables') || '/writes/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW members AS
-    FROM read_parquet(getvariable('tables') || '/members/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW assets AS
-    FROM read_parquet(getvariable('tables') || '/assets/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW accounts AS
-    FROM read_parquet(getvariable('tables') || '/accounts/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW postings AS
-    FROM read_parquet(getvariable('tables') || '/postings/*.parquet', hive_partitioning = false);
-CREATE OR REPLACE TEMPORARY VIEW holds AS
-    FROM read_parquet(getvariable('tables') || '/holds/*.parquet', hive_partitioning = false);
+CREATE OR REPLACE TEMPORARY MACRO quipu_table(name) AS TABLE
+    -- DuckDB would read *, ? and [ in the directory's name as a pattern.
+    FROM read_parquet(
+        regexp_replace(getvariable('tables'), '[*?[]', '[\0]', 'g') || '/' || name || '/*.parquet',
+        hive_partitioning = false
+    );
+CREATE OR REPLACE TEMPORARY VIEW blocks AS FROM quipu_table('blocks');
+CREATE OR REPLACE TEMPORARY VIEW transactions AS FROM quipu_table('transactions');
+CREATE OR REPLACE TEMPORARY VIEW operations AS FROM quipu_table('operations');
+CREATE OR REPLACE TEMPORARY VIEW writes AS FROM quipu_table('writes');
+CREATE OR REPLACE TEMPORARY VIEW members AS FROM quipu_table('members');
+CREATE OR REPLACE TEMPORARY VIEW assets AS FROM quipu_table('assets');
+CREATE OR REPLACE TEMPORARY VIEW accounts AS FROM quipu_table('accounts');
+CREATE OR REPLACE TEMPORARY VIEW postings AS FROM quipu_table('postings');
+CREATE OR REPLACE TEMPORARY VIEW holds AS FROM quipu_table('holds');

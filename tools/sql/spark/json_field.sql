@@ -8,4 +8,6 @@ FROM (
 ) AS versions
 WHERE age = 1 AND NOT deleted
     AND get_json_object(value_text, :path) = :value
+    -- That function also accepts single quotes, raw control characters, and text after the JSON.
+    AND size(from_json('[' || value_text || ']', 'ARRAY<STRING>', map('allowSingleQuotes', 'false'))) = 1
 ORDER BY key

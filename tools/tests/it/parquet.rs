@@ -89,7 +89,9 @@ fn write_keys(network: &Network) -> String {
         put_text("empty", ""),
         put_text("gone", r#"{"colour": "red"}"#),
         put_text("repainted", r#"{"colour": "red"}"#),
-        put_text("it's é", r#"{"colour": "red"}"#),
+        put_text("it's é", r#"{"colour": "red", "note": "\",] info"}"#),
+        put_text("comma", r#"{"colour": "red", }"#),
+        put_text("nan", r#"{"colour": "red", "kg": NaN}"#),
         put_text("broken", r#"{"colour": "red"#),
         put_text("twice", "z"),
         put_text("twice", "a"),
@@ -142,7 +144,7 @@ fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
     let state = db.query("current_state", &json!({"namespace": "default"}));
     assert_eq!(select(&state, in_sql), select(&entries(network, "scan"), in_cli));
     assert_eq!(select(&state[..1], "key_text value_text"), json!([[null, null]]));
-    assert_eq!(state.len(), 6);
+    assert_eq!(state.len(), 8);
 
     let time = run(network, 0, &format!("block show {first_height}"))["time"].clone();
     let earlier = db.query("state_as_of", &json!({"namespace": "default", "time": time}));

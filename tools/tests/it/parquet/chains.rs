@@ -188,6 +188,22 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
 }
 
 #[test]
+fn the_name_of_the_directory_is_no_pattern() {
+    let dir = tempfile::tempdir().unwrap();
+    let blocks = ExportedChain::new(2, |_| ()).recorded();
+    for name in ["it's [a]", "b*", "b?", "bc"] {
+        write_tables(&dir.path().join(name), &blocks).unwrap();
+    }
+    for name in ["it's [a]", "b*", "b?"] {
+        let Some(mut db) = DuckDb::open(&dir.path().join(name)) else {
+            return;
+        };
+        let count = db.column("SELECT count(*) FROM blocks");
+        assert_eq!(count, json!([blocks.len().to_string()]), "{name}");
+    }
+}
+
+#[test]
 fn large_values_are_written_in_row_groups_of_bounded_size() {
     let (dir, mut chain) = (tempfile::tempdir().unwrap(), ExportedChain::new(2, |_| ()));
     for number in 0..80_u8 {

@@ -90,12 +90,14 @@ pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
 }
 
 fn write_documents(chain: &mut ExportedChain) {
-    let documents: [(&[u8], &[u8]); 6] = [
+    let documents: [(&[u8], &[u8]); 8] = [
         (b"a", br#"{"section": "net"}"#),
         (b"b", br#"{"section": "net"}"#),
         (b"c", br#"{"section": "net"}"#),
         (b"d", br#"{"section": "web"}"#),
         (b"e", b"net, and not JSON"),
+        (b"f", b"{'section': 'net'}"),
+        (b"g", br#"{"section": "net"} and more"#),
         (b"\xff", b"\xfe\x00"),
     ];
     chain.send(documents.map(|(key, value)| (ALICE, put_bytes("later", key, value))));
