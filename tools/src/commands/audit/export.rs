@@ -14,16 +14,14 @@ use clap::{Args, ValueEnum};
 use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::export::ExportWriter;
-use quipu_ledger::store::{OpenError, StoreError};
-use quipu_ledger::transfer::{ExportSource, ExportSourceError};
-use quipu_ledger::verify::VerifyError;
+use quipu_ledger::transfer::ExportSource;
 use serde_json::json;
 use sink::ExportSink;
 
-use super::source::{SourceArgs, SourceBlock, check_network};
+use super::source::{SourceArgs, SourceBlock, check_network, open_error, read_error};
 use crate::args::GlobalArgs;
 use crate::args::archive::is_archive;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
 use crate::rpc::block::BlockWithOutcomes;
@@ -71,6 +69,7 @@ impl Export {
         let name = self.source.to_str();
         if let (ExportFormat::Parquet, Some(dir)) = (self.format, &self.out) {
             let name = name.ok_or_else(|| CliError::usage("the path of the source is not UTF-8"))?;
+            tables::require_local(dir)?;
             return tables::export(&self.access.open(name, global, output)?, dir, output);
         }
         let sink = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
@@ -173,38 +172,4 @@ impl ExportFileWriter {
             Self::Ndjson(sink) => sink.finish(),
         }
     }
-}
-
-fn open_error(error: ExportSourceError) -> CliError {
-    let full_history_hint = "export from a node that has the full history; `quipu network status` shows which nodes do";
-    match error {
-        ExportSourceError::Place(error @ VerifyError::InUse { .. }) => {
-            CliError::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
-        }
-        ExportSourceError::Place(error) => error.into(),
-        ExportSourceError::Pruned { .. } | ExportSourceError::Gap { .. } => {
-            CliError::general("not_whole", error).hint(full_history_hint)
-        }
-        ExportSourceError::Scratch(_) | ExportSourceError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
-            CliError::general("not_opened", error)
-        }
-        ExportSourceError::Open(error) if error.is_upgrade_needed() => CliError::upgrade_needed(error),
-        ExportSourceError::Open(error) if error.is_environmental() => CliError::environment(error),
-        _ => corruption_error(error),
-    }
-}
-
-fn read_error(error: StoreError) -> CliError {
-    if error.is_upgrade_needed() {
-        return CliError::upgrade_needed(error);
-    }
-    if error.is_environmental() {
-        return CliError::environment(error);
-    }
-    corruption_error(error)
-}
-
-fn corruption_error(error: impl std::fmt::Display) -> CliError {
-    CliError::new(ExitKind::Verification, "damaged", error)
-        .hint("the export is incomplete; `quipu verify` lists all problems in the source directory")
 }

@@ -19,12 +19,16 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transfer::ExportSource;
 
+pub(super) use self::copy::{open_error, read_error};
 use self::node::NodeSource;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::session::read_genesis;
+
+const FULL_HISTORY_HINT: &str =
+    "use an archive, or a node that has the full history; `quipu network status` shows which nodes do";
 
 /// The options with which a source is opened. The command declares the source itself.
 #[derive(Args, Debug)]
@@ -185,6 +189,5 @@ fn damaged(error: impl fmt::Display) -> CliError {
 /// The error for a source that has pruned a block, or has not fetched it yet.
 fn not_whole(height: Height) -> CliError {
     let text = format!("the source does not have block {height}: its node has pruned it or has not fetched it yet");
-    CliError::general("not_whole", text)
-        .hint("use an archive, or a node that has the full history; `quipu network status` shows which nodes do")
+    CliError::general("not_whole", text).hint(FULL_HISTORY_HINT)
 }

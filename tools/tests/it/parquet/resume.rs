@@ -128,6 +128,7 @@ fn a_directory_with_other_contents_or_another_writer_is_refused_and_left_alone()
     refuses("short-fork", "tables", 3, "other_chain");
     assert_ne!(export(dir, "short", "tables").expect(0).json()["source_behind"], "0");
     refuses("sound", "fork", 1, "not_tables");
+    refuses("sound", "s3://bucket/tables", 2, "usage");
     refuses("sound", "tables/_quipu_state", 1, "not_tables");
 
     let writer = TableWriter::open(&tables, blocks[0].block().header().network).unwrap();

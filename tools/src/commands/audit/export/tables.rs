@@ -11,6 +11,15 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 
+/// Refuses a URL, which would otherwise create a local directory such as `s3:`.
+pub(super) fn require_local(dir: &Path) -> Result<(), CliError> {
+    if dir.to_string_lossy().contains("://") {
+        let text = format!("--out must be a local directory, not the URL {}", dir.display());
+        return Err(CliError::usage(text).hint("export to a local directory, and upload that"));
+    }
+    Ok(())
+}
+
 /// Adds the blocks of `source` that the tables in `dir` lack.
 pub(super) fn export(source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
     let mut writer = TableWriter::open(dir, source.network())?;
@@ -81,7 +90,8 @@ impl From<TablesError> for CliError {
             } => return Self::upgrade_needed(error),
             TablesError::InUse(_) => return Self::general("in_use", error).hint("wait until it has finished"),
             TablesError::Unrelated(_) => {
-                return Self::general("not_tables", error).hint("move it away, or give --out a new or empty directory");
+                return Self::general("not_tables", error)
+                    .hint("give --out a new or empty directory, or tables whose folders have no other files");
             }
             TablesError::OtherNetwork { .. } => {
                 return Self::general("other_network", error).hint("use a separate directory for each network");

@@ -7,8 +7,9 @@ use quipu_ledger::block::Block;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::store::{OpenError, StoreError};
 use quipu_ledger::transfer::{self, ExportSource, ExportSourceError};
+use quipu_ledger::verify::VerifyError;
 
-use super::{ChainSource, Reader, SourceBlock, damaged, not_whole};
+use super::{ChainSource, FULL_HISTORY_HINT, Reader, SourceBlock, damaged, not_whole};
 use crate::commands::audit::verify::{open_export, with_progress};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -50,8 +51,13 @@ pub(super) fn blocks(store: &ExportSource, from: Height) -> impl Iterator<Item =
     })
 }
 
-pub(super) fn open_error(error: ExportSourceError) -> CliError {
+pub(in crate::commands::audit) fn open_error(error: ExportSourceError) -> CliError {
     match error {
+        ExportSourceError::Place(error @ VerifyError::InUse { .. }) => CliError::general("in_use", error)
+            .hint("stop the node, name it as KEY@HOST:PORT, or use a backup of it: `quipu backup create`"),
+        ExportSourceError::Pruned { .. } | ExportSourceError::Gap { .. } => {
+            CliError::general("not_whole", error).hint(FULL_HISTORY_HINT)
+        }
         ExportSourceError::Place(error) => match CliError::from(error) {
             failure if failure.code == "scratch" => failure.hint("set TMPDIR to a directory with space for the chain"),
             failure => failure,
@@ -65,7 +71,7 @@ pub(super) fn open_error(error: ExportSourceError) -> CliError {
     }
 }
 
-fn read_error(error: StoreError) -> CliError {
+pub(in crate::commands::audit) fn read_error(error: StoreError) -> CliError {
     match error {
         StoreError::NotHere { height, .. } => not_whole(height),
         _ if error.is_upgrade_needed() => CliError::upgrade_needed(error),
