@@ -5,10 +5,11 @@ import sys
 from pyspark.sql import SparkSession
 from quipu_spark import open_tables
 
+# The short name of an account can change with the membership, so the rows are grouped by its id.
 QUERY = """
-SELECT namespace, asset, account, count(*) AS postings, sum(amount) AS balance
+SELECT namespace, asset, max_by(account, height) AS account, count(*) AS postings, sum(amount) AS balance
 FROM postings
-GROUP BY namespace, asset, account
+GROUP BY namespace, asset, account_id
 ORDER BY namespace, asset, account
 """
 

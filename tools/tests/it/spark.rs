@@ -70,8 +70,16 @@ fn errors_of_executors_are_no_verdict(session: &mut Session, dir: &Path) {
         "{text}"
     );
 
-    for (name, exit, passed_on) in [("too-old", 7, 7), ("claims-findings", 3, 1)] {
-        wrap_quipu(dir, name, &format!(r#"case "$*" in *--stage=map*) exit {exit};; esac"#));
+    for (name, stage, exit, passed_on) in [
+        ("too-old", "map", 7, 7),
+        ("claims-findings", "map", 3, 1),
+        ("prints-no-report", "report", 0, 1),
+    ] {
+        wrap_quipu(
+            dir,
+            name,
+            &format!(r#"case "$*" in *--stage={stage}*) exit {exit};; esac"#),
+        );
         assert_eq!(
             session.ask(&audit(SOUND, json!({"quipu": name})))["error"]["exit_code"],
             passed_on
@@ -133,6 +141,8 @@ fn the_command_and_spark_submit_report_and_exit_as_quipu_does() {
     let forged = cases.all.last().unwrap();
     let words = ["audit", forged.name, "--genesis", GENESIS];
     let local = quipu(dir, &words).expect(3);
+    let without_java = said(spark.command(dir).args(words).env("JAVA_HOME", "/nowhere")).expect(1);
+    assert!(without_java.err.contains("Java 17"), "{}", without_java.err);
     let output = run(&[&words[..], &["--master", "local[2]"]].concat()).expect(3);
     assert_eq!(output.out, local.out);
 

@@ -161,4 +161,7 @@ def _spark_error(text: str) -> AuditError:
     lines = [line.removeprefix(": ") for line in text.splitlines() if line[:1].strip()]
     noise = ("An error occurred while calling", "Traceback", "Driver stacktrace", "Caused by")
     causes = dict.fromkeys(line for line in lines if not line.startswith(noise))
-    return AuditError("spark", "Spark failed: " + " ".join(list(causes)[:3]), "Spark's log has the details")
+    hint = "Spark's log has the details; `quipu-spark audit --verbose` shows it"
+    if "JAVA_GATEWAY_EXITED" in text:
+        hint = "check that Java 17 or later is on the PATH or in JAVA_HOME, and that Spark's settings are valid"
+    return AuditError("spark", "Spark failed: " + " ".join(list(causes)[:3]), hint)

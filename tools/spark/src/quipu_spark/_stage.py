@@ -118,6 +118,8 @@ class Stages:
         with _failing_task(), self._start("report", output, itertools.chain(plan, _payloads(packets))) as process:
             stdout = process.stdout.read().decode(errors="replace")
             exit_code, stderr = process.finish(success=[0, EXIT_FINDINGS])
+            if not stdout:
+                raise _stage_error(exit_code, stderr.strip() or "quipu printed no report")
         yield exit_code, stdout, stderr
 
     def shuffle_partition(self, partition: int) -> int:
