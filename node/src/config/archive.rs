@@ -124,6 +124,10 @@ impl ArchiveConfig {
     }
 
     fn check_directory(&self, dir: &Path, place: &Path) -> Result<(), InvalidSetting> {
+        if self.place.starts_with(['~', '$']) {
+            let reason = "'~' and variables are not expanded; write the full path";
+            return Err(invalid("place", reason));
+        }
         let absolute = |path: &Path| path::absolute(path).unwrap_or_else(|_| path.to_owned());
         for reserved in [DATA_DIR, SCRUB_DIR, STATE_SYNC_DIR] {
             if absolute(place).starts_with(absolute(&dir.join(reserved))) {
@@ -232,6 +236,8 @@ mod tests {
             ("", "place"),
             ("place = ''", "archive.place"),
             ("place = 'gs://old'", "archive.place"),
+            ("place = '~/old'", "full path"),
+            ("place = '$HOME/old'", "full path"),
             ("place = './data/old'", "outside 'data'"),
             ("place = '/node/arrival'", "outside 'arrival'"),
             ("place = 'old'\ns3_region = 'eu'", "s3_ settings"),

@@ -39,7 +39,7 @@ impl ExtraSections {
 /// Parses the text of `node.toml`. An error message quotes the offending line.
 pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), SyntaxError> {
     let located = |mut error: toml::de::Error| {
-        error.set_input(Some(text));
+        error.set_input(Some(&mask_secrets(text)));
         let offset = error.span().map_or(0, |span| span.start);
         SyntaxError::Toml {
             error: Box::new(error),
@@ -52,6 +52,20 @@ pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), SyntaxErr
     let base = ConfigFile::deserialize(Deserializer::from(base)).map_err(located)?;
     let extra = ExtraSections::deserialize(Deserializer::from(extra)).map_err(located)?;
     Ok((base, extra))
+}
+
+/// Overwrites the values that look like credentials, and keeps all offsets. No setting takes one, so an S3 key that is
+/// pasted into the file is an error, whose line would be quoted in the log.
+fn mask_secrets(text: &str) -> String {
+    let is_secret = |name: &str| {
+        let name = name.to_ascii_lowercase();
+        ["secret", "token", "password"].iter().any(|word| name.contains(word))
+    };
+    let mask = |line: &str| match line.split_once('=') {
+        Some((name, value)) if is_secret(name) => format!("{name}={}", "*".repeat(value.len())),
+        _ => line.to_owned(),
+    };
+    text.split('\n').map(mask).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -73,6 +87,14 @@ mod tests {
         for wrong in ["[timing]\nelection = 1\n", "[memory]\ncache = 1\n"] {
             let error = parse(&format!("{LISTEN}{wrong}")).unwrap_err().to_string();
             assert!(error.contains("line 3") && error.contains("unknown field"), "{error}");
+        }
+    }
+
+    #[test]
+    fn an_error_does_not_quote_a_secret_in_the_archive_section() {
+        for wrong in ["s3_secret_key = 'hunter2'", "AWS_SECRET_ACCESS_KEY=hunter2ä"] {
+            let error = parse(&format!("{LISTEN}[archive]\n{wrong}\n")).unwrap_err().to_string();
+            assert!(error.contains("line 3") && !error.contains("hunter2"), "{error}");
         }
     }
 
