@@ -24,6 +24,8 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The pause between two listings is at least this many times as long as a listing takes.
 const LISTING_PAUSE_FACTOR: u32 = 100;
+/// The upper limit of that pause, because a listing takes as long as the storage hangs.
+const MAX_LISTING_PAUSE: Duration = Duration::from_secs(3600);
 /// An incomplete segment with up to this many bytes of blocks is stored at every interval.
 const SMALL_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 /// The longest time for which a larger one is not stored.
@@ -73,7 +75,7 @@ impl Archiver {
                 let started = Instant::now();
                 self.check_nothing_is_lost(&backend, &writer)?;
                 let pause = started.elapsed().saturating_mul(LISTING_PAUSE_FACTOR);
-                listed = (Instant::now(), pause.max(self.interval()));
+                listed = (Instant::now(), pause.min(MAX_LISTING_PAUSE).max(self.interval()));
             }
             // Taken before the executed height, so that it is likely to be for a block that is pushed.
             let certificate = self.store.newest_certificate()?;

@@ -3,6 +3,7 @@
 //! A block is pruned only if it is older than every limit that is set. The store decides what must be kept regardless
 //! of the configuration. With an archive, a block is also kept until its archived copy has been read back.
 
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,8 @@ use crate::config::HistoryConfig;
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// After reading back segments, the pruner pauses at least this many times as long, unless it has more to catch up.
 const CHECK_PAUSE_FACTOR: u32 = 10;
+/// The upper limit of that pause, because a check takes as long as the storage hangs.
+const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// One hour in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
@@ -37,10 +40,7 @@ pub(crate) fn run_with(store: &Store, retention: HistoryConfig, archive: Option<
             let Some(archive) = archive else { return below };
             let started = Instant::now();
             let confirmed = archive.confirm_below(store, below);
-            if confirmed == below {
-                // Otherwise a large segment would be read all the time, for a few more blocks each time.
-                pause = interval.max(started.elapsed().saturating_mul(CHECK_PAUSE_FACTOR));
-            }
+            pause = interval.max(pause_after_check(started.elapsed(), store.pruned()..below, confirmed));
             confirmed
         };
         match prune(store, retention, confirm) {
@@ -52,6 +52,16 @@ pub(crate) fn run_with(store: &Store, retention: HistoryConfig, archive: Option<
             }
         }
     }
+}
+
+/// The pause after a check of the blocks `wanted`. Without one, a large segment would be downloaded all the time: for a
+/// few more blocks each time, or to find the same damage again.
+fn pause_after_check(took: Duration, wanted: Range<Height>, confirmed: Height) -> Duration {
+    let is_catching_up = wanted.start < confirmed && confirmed < wanted.end;
+    if is_catching_up {
+        return Duration::ZERO;
+    }
+    took.saturating_mul(CHECK_PAUSE_FACTOR).min(MAX_CHECK_PAUSE)
 }
 
 /// Prunes if the number of prunable blocks exceeds a tenth of the number to keep. Returns the first height that still
@@ -84,4 +94,18 @@ fn prune(
     }
     let from = store.prune(below)?;
     Ok((from > already_pruned).then_some(from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_check_is_not_repeated_at_once_and_a_hung_one_does_not_suspend_pruning() {
+        let pause = |seconds, confirmed| {
+            pause_after_check(Duration::from_secs(seconds), Height(10)..Height(30), Height(confirmed)).as_secs()
+        };
+        assert_eq!([10, 20, 30].map(|confirmed| pause(5, confirmed)), [50, 0, 50]);
+        assert_eq!(pause(86_400, 30), 600);
+    }
 }
