@@ -75,6 +75,8 @@ pub(in crate::api::http) async fn get(
     found.definition = Some(namespace.definition(&records, &instruction.asset)?.0);
     let block = records.read(|_| match api.service.store.block(version.height) {
         Err(StoreError::NotHere { .. }) => Ok(None),
+        // Clients read an instruction to learn whether a payment was made, and the state alone answers that.
+        Err(error) if error.is_archive_failure() => Ok(None),
         block => block,
     })?;
     let position = usize::try_from(version.position).unwrap_or(usize::MAX);
