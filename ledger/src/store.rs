@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-pub use archived::BlockArchive;
+pub use archived::{BlockArchive, PageDeadline};
 pub use checkpoint::StoreSummary;
 use db::blob_gc::BlobGc;
 use db::compactor::Compactor;

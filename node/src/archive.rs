@@ -71,7 +71,7 @@ pub(crate) enum ArchivingError {
 fn advice(error: &ArchiveError) -> &'static str {
     match error {
         ArchiveError::Damaged(_) => {
-            "; restore the file from a copy, or remove a damaged segment whose blocks a node still has"
+            "; restore the file from a copy, or move a damaged segment away if a node still has all its blocks"
         }
         ArchiveError::OtherNetwork { .. } | ArchiveError::Refused(_) => "; check archive.place in node.toml",
         ArchiveError::OtherLength(_) => "; remove archive.segment_blocks from node.toml",

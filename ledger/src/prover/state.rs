@@ -236,7 +236,7 @@ impl StateProofBuilder<'_> {
     /// The entries that cover the query, or `None` if finding even one would take more reads of the journal than a
     /// single proof is allowed.
     fn collect_entries(&self, query: &StateQuery) -> Result<Option<Vec<ProofEntry>>, StoreError> {
-        let start_key = query.start_key();
+        let (start_key, deadline) = (query.start_key(), self.reader.view.store().page_deadline());
         let is_single_key = matches!(query, StateQuery::Key(_));
         let Some(first) = self.reader.find(&start_key, !is_single_key)? else {
             return Ok(None);
@@ -245,7 +245,7 @@ impl StateProofBuilder<'_> {
         let mut entries = vec![self.prove_entry(&first, &start_key)?];
         let mut bytes = 0_usize;
         while let Some(key) = next.filter(|key| !is_single_key && query.matches_key(key)) {
-            if entries.len() > self.limit || bytes >= PAGE_BYTES {
+            if entries.len() > self.limit || bytes >= PAGE_BYTES || (entries.len() > 1 && deadline.has_passed()) {
                 break;
             }
             let Some(found) = self.reader.find(key.as_bytes(), true)? else {

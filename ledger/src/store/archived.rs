@@ -27,11 +27,13 @@ pub trait BlockArchive: Send + Sync {
 }
 
 /// The time at which a page of a read ends early. There is none without an archive.
-#[derive(Clone, Copy)]
-pub(crate) struct PageDeadline(Option<Instant>);
+#[derive(Clone, Copy, Debug)]
+pub struct PageDeadline(Option<Instant>);
 
 impl PageDeadline {
-    pub(crate) fn has_passed(self) -> bool {
+    /// Whether the page should end, provided that it has made progress.
+    #[must_use]
+    pub fn has_passed(self) -> bool {
         self.0.is_some_and(|started| started.elapsed() >= PAGE_TIME)
     }
 }
@@ -75,7 +77,8 @@ impl Store {
     }
 
     /// Starts the clock for one page of a read that needs old blocks.
-    pub(crate) fn page_deadline(&self) -> PageDeadline {
+    #[must_use]
+    pub fn page_deadline(&self) -> PageDeadline {
         PageDeadline((self.has_archive() && self.pruned() > Height::ZERO).then(Instant::now))
     }
 }

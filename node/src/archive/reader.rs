@@ -128,7 +128,12 @@ impl CachingReader {
             return Ok(recorded);
         }
         self.segments.lock().remove(first);
-        let segment = Arc::new(archive.segment(height)?);
+        // If the whole archive has vanished, say that instead of reporting a missing segment.
+        let explain = |error| match error {
+            ArchiveError::Damaged(_) => self.archive.open().err().unwrap_or(error),
+            other => other,
+        };
+        let segment = Arc::new(archive.segment(height).map_err(explain)?);
         self.segments.lock().insert(first, Arc::clone(&segment), 1);
         segment.block(height)
     }

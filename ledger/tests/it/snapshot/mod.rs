@@ -1,6 +1,7 @@
 //! State sync of a store from honest and Byzantine peers, with interruptions.
 #![cfg(feature = "store")]
 
+mod archived;
 use crate::chain;
 mod byzantine;
 mod joining;

@@ -1,6 +1,7 @@
 //! Nodes with an archive: they prune only what it has, serve old reads from it, and keep committing when it fails.
 
 mod network;
+mod slow_link;
 
 use std::fs;
 use std::path::Path;
@@ -97,7 +98,7 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
     let (address, height) = (network.http(node), first.version.height);
     let get = |path: String| web::get(address, &path);
     let history = get("/v1/history/default/old?consistency=local".to_owned()).expect(200);
-    assert_eq!(history["entries"].as_array().unwrap().len(), 2);
+    assert!(history["entries"].as_array().unwrap().len() == 2 || history["next"].is_string());
     assert_eq!(history["entries"][0]["member"], "client");
     let transaction = get(format!("/v1/transactions/{}", first.id)).expect(200);
     assert_eq!(transaction["status"], "applied");
@@ -234,6 +235,19 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     network.wait_for_backfill(new);
     network.write_until("the new node has pruned", || network.pruned(new) > last);
     assert_serves_old_reads(&network, new, &written);
+
+    // The node has the archive open when it vanishes.
+    network.restart(new, &archive_in(&place));
+    eventually("no upload is under way", || {
+        network.metric(new, "quipu_archive_lag_blocks") == 0
+    });
+    web::get(network.http(new), "/v1/blocks/9").expect(200);
+    fs::rename(&place, place.with_file_name("unmounted")).unwrap();
+    let problem = web::get(network.http(new), "/v1/blocks/1").expect(500);
+    assert!(
+        problem["detail"].as_str().unwrap().contains("there is no archive"),
+        "{problem}"
+    );
 }
 
 #[test]
@@ -281,6 +295,18 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     });
     assert_serves_old_reads(&network, 0, &written);
     assert!(!network.processes.logged(0).contains(secret));
+
+    network.write_until("many versions are pruned", || network.pruned(0) > Height(40));
+    let slow = sections.replace(&server.endpoint(), &slow_link::start(server.port()));
+    network.restart(0, &slow.replace(PRUNING, "read_timeout_ms = 60000"));
+    for (path, list) in [
+        ("blocks?before=40", "blocks"),
+        ("history/default/filler?consistency=local", "entries"),
+    ] {
+        let page = web::get(network.http(0), &format!("/v1/{path}")).expect(200);
+        let count = page[list].as_array().unwrap().len();
+        assert!((1..10).contains(&count) && page["next"].is_string(), "{page}");
+    }
 }
 
 #[test]

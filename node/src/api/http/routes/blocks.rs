@@ -83,8 +83,11 @@ pub(in crate::api::http) async fn list(
         None => Some(newest),
     };
     let (mut blocks, mut bytes, mut next) = (Vec::new(), 0_usize, first);
+    let (store, limit) = (&api.service.store, usize::try_from(limit).unwrap_or(usize::MAX));
+    let deadline = store.page_deadline();
     while let Some(height) = next {
-        if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= MAX_PAGE_BLOCK_BYTES {
+        let is_late = !blocks.is_empty() && height < store.pruned() && deadline.has_passed();
+        if blocks.len() >= limit || bytes >= MAX_PAGE_BLOCK_BYTES || is_late {
             break;
         }
         let cached = match api.blocks.block(height) {

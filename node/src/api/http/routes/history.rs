@@ -1,7 +1,7 @@
 //! The route that lists the versions of a key, with the time, sender and operations of each.
 //!
 //! Each version costs a read of its whole block. A page is therefore built in batches, and ends early once it has read
-//! or listed too much.
+//! or listed too much, or has waited too long for the archive.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -109,6 +109,7 @@ pub(in crate::api::http) async fn history(
         bytes_read: 0,
         bytes_listed: 0,
     };
+    let deadline = api.service.store.page_deadline();
     let (mut versions, mut next, executed) = page.read_batch(cursor.after, consistency).await?;
     let height = cursor.at.unwrap_or(executed);
     if height > executed {
@@ -119,7 +120,8 @@ pub(in crate::api::http) async fn history(
             page.push(entry)?;
         }
         next = next.filter(|next| next.height <= height);
-        if next.is_none() || page.is_full() {
+        let is_late = |next: Version| next.height < api.service.store.pruned() && deadline.has_passed();
+        if next.is_none_or(is_late) || page.is_full() {
             break;
         }
         tokio::task::yield_now().await;
