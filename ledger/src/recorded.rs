@@ -244,6 +244,10 @@ impl ChainContext {
         let hash = record.header.hash();
         let tip = ChainTip::restore(record.header, hash, record.frontier, &membership_block);
         let governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
+        let listed = record.policies.iter().map(|(namespace, policy)| (namespace, *policy));
+        if !governance.policies().eq(listed) {
+            return Err(DecodeError::NotCanonical);
+        }
         Ok(Self {
             tip: tip.map_err(|_| DecodeError::Malformed)?,
             membership_block,

@@ -367,7 +367,9 @@ fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
     replace_file(&network.path("clock"), "864000");
     let later = |words: &[&str]| said(network.command(words).envs(variables.clone())).expect(0);
     later(&["network", "up", "--detach"]);
-    let last = later(&["tx", "put", "later", "1", "--wait", "certified"]).json();
+    let last = later(&["tx", "put", "later", "1"]).json();
+    // A receipt exists once the outcome is certified too, which an archive needs.
+    later(&["receipt", "get", &text(&last["id"]), "--out", "receipt"]);
     network.down();
     let store = Store::open(&network.path("node1/data")).unwrap();
     assert_eq!(store.prune(old).unwrap(), old);
