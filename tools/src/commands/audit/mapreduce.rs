@@ -29,7 +29,7 @@ pub(crate) struct Audit {
     /// The number of threads, up to 1024 (default: one for each core).
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1024).try_map(NonZeroU16::try_from))]
     threads: Option<NonZeroU16>,
-    /// The directory for temporary files (default: TMPDIR). They take about 150 bytes for each operation.
+    /// The directory for temporary files (default: TMPDIR). They take 200 bytes for a put, 700 for a payment.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     /// Run only one task of this stage, from packets on standard input to packets on standard output.
