@@ -271,10 +271,10 @@ impl MessageValidator {
         append: Append<BlockBytes>,
     ) -> Result<Append<ChainBlock>, ValidationError> {
         let (mut append, encoded) = take_blocks(append);
-        let mut parent = self.find_tip(&append.previous.hash);
+        let mut parent = None;
         let mut blocks: Vec<ChainBlock> = Vec::new();
         let (mut unverified, mut proposers) = (Vec::new(), ProposerSignatures::default());
-        for bytes in encoded {
+        for (index, bytes) in encoded.into_iter().enumerate() {
             let block = Block::decode(bytes.as_slice())?;
             if let Some(received) = SignedHeader::of(&block) {
                 self.observe_header(stored, &received, block.hash());
@@ -283,18 +283,14 @@ impl MessageValidator {
                 self.forks
                     .observe_certificate(stored, self.local_tip.id().height, certificate);
             }
-            if blocks.is_empty() {
-                // The cache has nothing below the block that was committed when this node started. Such old blocks
-                // cannot be validated and are not needed, so drop them from the append, up to the first one whose
-                // parent is cached.
+            if index == 0 {
                 parent = self.find_tip(&block.header().previous);
             }
             let Some(tip) = parent.clone() else {
-                // The parent is unknown, but the block itself may be known. If so, start the append there and validate
-                // the blocks after it.
-                if let Some(validated) = self.find_tip(&block.hash()) {
-                    append.previous = validated.id();
-                }
+                // The parent was evicted, or is older than the block that was committed at startup. If this node has
+                // the block itself, start the append there and validate the blocks after it.
+                parent = self.find_local_tip(stored, &block.hash());
+                append.previous = parent.as_ref().map_or(append.previous, |tip| tip.id());
                 continue;
             };
             if blocks.is_empty() {
@@ -443,14 +439,24 @@ impl MessageValidator {
         })?)
     }
 
+    /// Returns the tip at a valid block.
     fn find_tip(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
-        if let Some(tip) = [&self.local_tip, &self.match_point, &self.startup_tip]
-            .into_iter()
-            .find(|tip| tip.id().hash == *hash)
-        {
-            return Some(Arc::clone(tip));
-        }
-        self.cache.get(hash).map(|validated| Arc::clone(&validated.tip))
+        let tip = self.pinned_tip(hash).or_else(|| Some(&self.cache.get(hash)?.tip));
+        tip.cloned()
+    }
+
+    /// Returns the tip at a block of the local chain. The cache also has blocks that the engine never took, for example
+    /// those of an ended session, and the engine rejects an append that starts at one of them.
+    fn find_local_tip(&self, stored: &dyn Ancestors, hash: &Hash) -> Option<Arc<ChainTip>> {
+        let is_stored = |tip: &ChainTip| stored.header(tip.id().height).is_some_and(|(found, _)| found == *hash);
+        self.find_tip(hash)
+            .filter(|tip| self.pinned_tip(hash).is_some() || is_stored(tip))
+    }
+
+    /// Returns one of the tips that are never evicted.
+    fn pinned_tip(&self, hash: &Hash) -> Option<&Arc<ChainTip>> {
+        let pinned = [&self.local_tip, &self.match_point, &self.startup_tip];
+        pinned.into_iter().find(|tip| tip.id().hash == *hash)
     }
 
     /// Verifies a granted vote, and keeps only the signatures that count. The voter signs with all its keys, because it

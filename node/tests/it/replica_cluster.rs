@@ -308,45 +308,61 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
     vote(genesis.id()).expect_err("it is signed by nobody");
 }
 
-/// Regression: when the leader resent one message at a time, a follower with a small cache skipped the same first block
-/// endlessly.
-#[test]
-fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_shown() {
+/// The tip of the genesis, and a chain of three opening blocks.
+fn three_opening_blocks() -> (Arc<ChainTip>, Vec<ChainBlock>) {
     let founding = Founding::new(3);
     let genesis = Arc::new(ChainTip::genesis(&founding.genesis.block()).unwrap());
-    let mut tips = vec![Arc::clone(&genesis)];
-    let mut blocks = Vec::new();
+    let (mut tip, mut blocks) = (Arc::clone(&genesis), Vec::new());
     for term in 1..=3 {
         let body = Body {
             items: Items::Votes(Vec::new()),
             certificate: None,
         };
-        let tip = tips.last().unwrap();
         let slot = slot_of(&founding.genesis, &founding.keys[0]);
         let time = TimeMs(BEGIN_MS + term);
         let header = tip.next(Term(term), time, slot, ExecutionCommitment::genesis(), &body);
         let block = rules::seal(header, body, &founding.keys[0]).unwrap();
-        tips.push(Arc::new(tip.extend(&block).unwrap()));
-        blocks.push(ChainBlock::new(block, Arc::clone(tips.last().unwrap())));
+        tip = Arc::new(tip.extend(&block).unwrap());
+        blocks.push(ChainBlock::new(block, Arc::clone(&tip)));
     }
+    (genesis, blocks)
+}
+
+/// Validates an append of the second and third block with a validator that has evicted the first. `learn` gives it the
+/// third block. Returns the height after which the validated append starts.
+fn start_without_the_parent(learn: fn(&mut MessageValidator, ValidatedBlock)) -> Height {
+    let (genesis, blocks) = three_opening_blocks();
     let verified = Arc::new(SignatureCache::default());
-    let mut inspector = MessageValidator::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
-    inspector.on_tip_update(TipUpdate::Ends(ValidatedBlock::of(&blocks[2]).unwrap()));
+    let mut validator = MessageValidator::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
+    learn(&mut validator, ValidatedBlock::of(&blocks[2]).unwrap());
+    let parent = blocks[0].block().id();
     let append = Message::Append(Append {
         term: Term(3),
-        previous: tips[1].id(),
+        previous: parent,
         blocks: blocks[1..].to_vec(),
-        commit: tips[1].id(),
+        commit: parent,
         read_token: 0,
         sign_at: Height::ZERO,
     });
-    match inspector.validate(&NoAncestors, Slot(2), to_wire(append)) {
-        Ok(Message::Append(append)) => {
-            assert!(append.blocks.is_empty());
-            assert_eq!(append.previous, tips[3].id());
-        }
+    match validator.validate(&NoAncestors, Slot(2), to_wire(append)) {
+        Ok(Message::Append(append)) if append.blocks.is_empty() => append.previous.height,
         other => panic!("{other:?}"),
     }
+}
+
+/// Regression: when the leader resent one message at a time, a follower with a small cache skipped the same first block
+/// endlessly.
+#[test]
+fn an_append_with_an_evicted_parent_starts_at_the_last_block_that_the_node_has() {
+    let append_to_log = |validator: &mut MessageValidator, block| validator.on_tip_update(TipUpdate::Ends(block));
+    assert_eq!(start_without_the_parent(append_to_log), Height(3));
+}
+
+/// Regression: blocks of an ended session were cached but never appended. Each resent append then started behind them,
+/// so the follower rejected it and never caught up.
+#[test]
+fn an_append_with_an_evicted_parent_does_not_skip_blocks_that_are_only_cached() {
+    assert_eq!(start_without_the_parent(MessageValidator::cache_block), Height(1));
 }
 
 /// Regression: a late notification of a closed session replaced the live session.
