@@ -12,28 +12,40 @@ use quipu_crypto::id::{Slot, TimeMs};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::quorum;
 
+use crate::limits::CLOCK_INTERVAL_MS;
+
 /// A clock is wrong if it is further than this from the median, and has jumped if it moves by more at once. In
 /// milliseconds.
 const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
 /// How long a jump of the wall clock must last before it is accepted as a correction.
 const JUMP_HOLD_MS: u64 = 10_000;
+/// How long a peer's report counts. A link can fail while its session lasts, and either clock may change meanwhile.
+const REPORT_LIFETIME_MS: u64 = 3 * CLOCK_INTERVAL_MS;
 /// How long a leader's clock must be wrong before each attempt to transfer leadership. The delay allows for late
 /// reports from peers.
 const TRANSFER_AFTER_MS: u64 = 2_000;
+
+/// What another voter has reported during the current session.
+#[derive(Debug)]
+struct PeerClock {
+    /// Its clock.
+    offset: i64,
+    received_at: Tick,
+    /// The earlier of its clock and the local clock when the two last agreed.
+    agreed: Option<i64>,
+}
 
 /// The local and peer clocks. Each is stored as its offset from the monotonic clock in milliseconds, so a jump of one
 /// does not disturb the others.
 #[derive(Debug, Default)]
 pub(super) struct ClockTracker {
-    /// The clocks of the other voters that have a session with this node.
-    peers: BTreeMap<Slot, i64>,
-    /// For each such voter, the earlier of its clock and the local clock when the two last agreed during this session.
-    agreed: BTreeMap<Slot, i64>,
+    /// The other voters that have reported their clocks recently.
+    peers: BTreeMap<Slot, PeerClock>,
     /// The wall clock at the last [`Self::observe`].
     wall: i64,
-    /// The wall clock without a jump that is not accepted yet. `None` before the first observation.
+    /// The wall clock without a forward jump that is not accepted yet. `None` before the first observation.
     steady: Option<i64>,
-    /// Since when `wall` has been far from `steady`.
+    /// Since when `wall` has been far ahead of `steady`.
     jumped_at: Option<Tick>,
     /// The time of the last executed block.
     chain: i64,
@@ -45,27 +57,37 @@ impl ClockTracker {
     /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain_time: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain_time, now));
-        let has_jumped = self.steady.is_some_and(|steady| are_far_apart(steady, self.wall));
-        // A jump to a peer's time is a correction. Peers do not report their own recent jumps.
-        let is_confirmed = || self.peers.values().any(|peer| !are_far_apart(*peer, self.wall));
-        if !has_jumped || is_confirmed() || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
-            (self.steady, self.jumped_at) = (Some(self.wall), None);
+        self.peers
+            .retain(|_, peer| now.since(peer.received_at) <= REPORT_LIFETIME_MS);
+        let has_jumped = are_far_apart(self.own(), self.wall);
+        if !has_jumped || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
+            self.accept_wall_clock();
         }
+    }
+
+    fn accept_wall_clock(&mut self) {
+        (self.steady, self.jumped_at) = (Some(self.wall), None);
     }
 
     /// Records the time that another voter reported.
     pub(super) fn record_peer(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
         let theirs = offset(theirs, now);
-        self.peers.insert(peer, theirs);
-        if !are_far_apart(theirs, self.own()) {
-            self.agreed.insert(peer, theirs.min(self.own()));
+        // A jump to the time that a peer still has afterwards is a correction. Peers do not report their recent jumps.
+        if self.jumped_at.is_some() && !are_far_apart(theirs, self.wall) {
+            self.accept_wall_clock();
         }
+        let agreed = (!are_far_apart(theirs, self.own())).then(|| theirs.min(self.own()));
+        let clock = PeerClock {
+            offset: theirs,
+            received_at: now,
+            agreed: agreed.or_else(|| self.peers.get(&peer)?.agreed),
+        };
+        self.peers.insert(peer, clock);
     }
 
     /// Forgets a peer that is unreachable or has no vote.
     pub(super) fn remove_peer(&mut self, peer: Slot) {
         self.peers.remove(&peer);
-        self.agreed.remove(&peer);
     }
 
     /// The best estimate of the true time: the local clock, or the voters' median if the local clock is wrong.
@@ -119,12 +141,12 @@ impl ClockTracker {
     /// a reference time. The reference is the time last agreed with a peer or, failing that, the chain's time if the
     /// earlier value is well behind it.
     fn median(&self, own: i64) -> i64 {
-        let mut all: Vec<i64> = self.peers.values().copied().chain([own]).collect();
+        let mut all: Vec<i64> = self.peers.values().map(|peer| peer.offset).chain([own]).collect();
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
         let (earlier, later) = (middle(all.len().saturating_sub(1)), middle(all.len()));
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
-        let agreed = self.agreed.values().min().copied();
+        let agreed = self.peers.values().filter_map(|peer| peer.agreed).min();
         match agreed.or(is_behind_chain.then_some(self.chain)) {
             Some(reference) if later.abs_diff(reference) < earlier.abs_diff(reference) => later,
             _ => earlier,
@@ -204,11 +226,42 @@ mod tests {
         assert_eq!(block_at(&mut alone, 23_000, 0), 23_000, "a jump back counts at once");
     }
 
+    /// Regression: a node that had booted with a clock a day ahead accepted the next jump to that time at once.
+    #[test]
+    fn a_jump_back_to_the_time_at_boot_waits_like_any_other() {
+        let mut clocks = ClockTracker::default();
+        block_at(&mut clocks, 0, DAY);
+        assert_eq!(block_at(&mut clocks, 1_000, 0), 1_000);
+        assert_eq!(block_at(&mut clocks, 2_000, DAY), 2_000);
+    }
+
+    /// Regression: the last report of a peer whose clock had been corrected since confirmed a jump.
+    #[test]
+    fn only_a_report_after_a_jump_confirms_it() {
+        let mut clocks = clocks(&[DAY, DAY]);
+        block_at(&mut clocks, 1_000, DAY);
+        assert_eq!(clocks.to_report(Tick(1_000)), TimeMs(START + 1_000));
+        clocks.record_peer(Slot(2), TimeMs(START + 1_000 + DAY), Tick(1_000));
+        assert_eq!(clocks.to_report(Tick(1_000)), TimeMs(START + 1_000 + DAY));
+    }
+
+    /// Regression: old reports outvoted a right clock behind a link that was cut in one direction.
+    #[test]
+    fn a_report_expires() {
+        let mut clocks = clocks(&[DAY, DAY]);
+        block_at(&mut clocks, 3_000, 0);
+        assert_eq!(clocks.estimate(Tick(3_000)), TimeMs(START + 3_000 + DAY));
+        block_at(&mut clocks, 4_000, 0);
+        assert_eq!(clocks.estimate(Tick(4_000)), TimeMs(START + 4_000));
+        assert!(!clocks.can_lead(3));
+    }
+
     #[test]
     fn a_clock_that_stays_ahead_of_the_peers_is_never_used() {
         let mut clocks = clocks(&[0]);
         let mut handovers = Vec::new();
         for now in (0..16_000).step_by(1_000) {
+            clocks.record_peer(Slot(2), TimeMs(START + now), Tick(now));
             assert_eq!(block_at(&mut clocks, now, DAY), now);
             handovers.extend(clocks.is_transfer_due(Tick(now)).then_some(now));
         }
