@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot, Term};
 
-use super::coverage::CoverageMark;
 use super::faults::Fault;
 use super::process::{ProcessEvent, SimProcess};
 use super::run::Simulation;
@@ -87,7 +86,7 @@ impl<P: SimProcess> Simulation<P> {
         }
         // A node with a higher term than the first winner may force one more election.
         self.run_until(self.world.now.saturating_add(timeout_ms));
-        let elections_before = self.elections();
+        let elections_before = self.world.oracle.unplanned_elections();
         let acknowledged = self.world.stats.acknowledged;
         self.world.stats.backlog = 0;
         self.run_until(self.world.now.saturating_add(self.options.watch_ms));
@@ -100,7 +99,7 @@ impl<P: SimProcess> Simulation<P> {
                 format!("no write was acknowledged; {}", self.describe_nodes(&conditions)),
             );
         }
-        let elections = self.elections().saturating_sub(elections_before);
+        let elections = self.world.oracle.unplanned_elections().saturating_sub(elections_before);
         if elections > 1 && self.world.faults.amount(Fault::Transfer) == 0 {
             return self.fail("L5", format!("{elections} elections in a healed network"));
         }
@@ -109,12 +108,6 @@ impl<P: SimProcess> Simulation<P> {
             return self.fail("L4", format!("{backlog} items are queued in a healed network"));
         }
         self.check_convergence(&conditions);
-    }
-
-    /// The number of elections so far, excluding those that a removed leader triggered when it stepped down.
-    fn elections(&self) -> usize {
-        let by_removal = usize::try_from(self.world.coverage.seen(CoverageMark::LeaderLeft)).unwrap_or(usize::MAX);
-        self.world.oracle.elections().saturating_sub(by_removal)
     }
 
     /// Stops injecting faults, and chooses and applies the condition of each node.

@@ -84,6 +84,8 @@ pub struct Oracle {
     signatures: certificate::SignatureHistory,
     /// Whether any log has ever had a membership block.
     membership_changed: bool,
+    /// How many leaders stepped down after they had left the membership or become learners.
+    removed_leaders: usize,
     nodes: BTreeMap<Slot, NodeHistory>,
 }
 
@@ -136,6 +138,11 @@ impl Oracle {
         self.leaders.len()
     }
 
+    /// Like [`Self::elections`], without those that a leader caused by losing its vote.
+    pub(super) fn unplanned_elections(&self) -> usize {
+        self.elections().saturating_sub(self.removed_leaders)
+    }
+
     /// How many client requests are committed.
     pub(super) fn committed_requests(&self) -> usize {
         self.requests.len()
@@ -175,11 +182,14 @@ impl Oracle {
         if status.role == Role::Leader {
             self.check_election_safety(node, status)?;
             self.check_leader_completeness(node, status)?;
-            self.record_leader_log(node, status);
+            self.record_leader_log(node, status.term);
             self.check_match_acknowledged(node, status)?;
             self.check_match_durable(node, status, view_of)?;
-        } else {
-            self.nodes.entry(node.slot).or_default().leader_term = None;
+        } else if let Some(term) = self.nodes.entry(node.slot).or_default().leader_term.take() {
+            // A whole replica can propose a block and step down in one step.
+            self.record_leader_log(node, term);
+            let is_voter = self.configuration_at(node, status.tip.height).is_voter(node.slot);
+            self.removed_leaders = self.removed_leaders.saturating_add(usize::from(!is_voter));
         }
         Ok(())
     }

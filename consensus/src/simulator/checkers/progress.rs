@@ -2,7 +2,7 @@
 //!
 //! Rule numbers such as R-7 refer to `docs/consensus.md`.
 
-use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::id::{Height, Slot, Term};
 
 use super::{InvariantResult, Oracle, SimNodeView, contains_block, link_at, violation};
 use crate::engine::EngineStatus;
@@ -10,9 +10,11 @@ use crate::engine::EngineStatus;
 impl Oracle {
     /// Records the leader's log, which acknowledgements are checked against. A leader only appends, so the record only
     /// grows.
-    pub(super) fn record_leader_log(&mut self, node: SimNodeView<'_>, status: &EngineStatus) {
-        let log = self.leader_logs.entry(status.term).or_default();
-        log.extend(node.chain.iter().skip(log.len()).map(|link| link.id));
+    pub(super) fn record_leader_log(&mut self, node: SimNodeView<'_>, term: Term) {
+        let log = self.leader_logs.entry(term).or_default();
+        let added = node.chain.iter().skip(log.len()).map(|link| link.id);
+        let is_first_record = log.is_empty();
+        log.extend(added.take_while(|id| is_first_record || id.term == term));
     }
 
     /// Checks that the match index does not exceed what the peer acknowledged in this term (I10, R-7), and that the

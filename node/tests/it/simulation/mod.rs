@@ -118,6 +118,15 @@ fn seeds_that_once_broke_an_invariant_hold() {
     }
 }
 
+/// Seeds at which a check was wrong: a leader proposed a block and stepped down in one step, a sole voter had a wrong
+/// clock, and a leader became a learner after an executor had stalled.
+#[test]
+fn seeds_that_a_check_once_misjudged_hold() {
+    for (engines, seed) in [(PAXOS, 3_181_029), (PAXOS, 3_011_054), (EngineChoice::Mixed, 3_152_038)] {
+        assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn one_seed_is_one_run() {
     // Over the content of every event and effect.

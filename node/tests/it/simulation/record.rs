@@ -53,6 +53,8 @@ pub(crate) struct Record {
     pub(crate) named: Height,
     /// Blocks that were executed again, after a crash or by another node.
     pub(crate) compared: u64,
+    /// How much further ahead the chain's time may be, because a node with a wrong clock has been the only voter.
+    pub(crate) excused_lead_ms: u64,
 }
 
 pub(crate) fn violation(invariant: &'static str, detail: String) -> InvariantResult {
@@ -71,7 +73,7 @@ impl Record {
     ) -> InvariantResult {
         let (id, executed, fingerprint) = (derived.last, derived.executed(), derived.fingerprint());
         let time = block.header().time;
-        if time.get() > BEGIN_MS + now + FURTHEST_AHEAD_MS {
+        if time.get() > BEGIN_MS + now + FURTHEST_AHEAD_MS + self.excused_lead_ms {
             return violation("time", format!("{id} is of {time}, it is {}", BEGIN_MS + now));
         }
         self.executed.insert(slot, id.height);

@@ -3,11 +3,20 @@
 //!
 //! They perform the same steps as the real threads, in the same order.
 
+use quipu_ledger::membership::Membership;
+
 use super::*;
+
+/// The longest that a thread takes for an item once the network is healed.
+const HEALED_DELAY_MS: u64 = 2;
 
 impl Host {
     /// Handles one completed item, and returns whether there was one.
     pub(super) fn complete(&mut self, entropy: &mut dyn Entropy) -> Result<bool, Violation> {
+        if self.setup.clients.borrow().healed {
+            // A stall is a fault, so it ends with the others.
+            self.executing.finish_by(self.now + HEALED_DELAY_MS);
+        }
         if let Some(passed) = self.inspecting.done(self.now) {
             passed.into_iter().for_each(|input| self.pass(entropy, input));
         } else if let Some(batch) = self.admitting.done(self.now) {
@@ -85,7 +94,7 @@ impl Host {
     /// Samples the completion time of work that begins now.
     fn until(&self, entropy: &mut dyn Entropy, longest: u64, effects: &mut Effects) -> u64 {
         let longest = if self.setup.clients.borrow().healed {
-            longest.min(2)
+            longest.min(HEALED_DELAY_MS)
         } else {
             longest
         };
@@ -182,6 +191,13 @@ impl Host {
         let results = self.derived.execute(&block, self.setup.founding.genesis.membership());
         let mut clients = self.setup.clients.borrow_mut();
         let now = clients.now;
+        let has_only_the_wrong_clock = |membership: &Membership| {
+            let voters = membership.voters().map(|voter| voter.slot);
+            voters.eq(clients.slots.first().copied())
+        };
+        if block.membership().is_some_and(has_only_the_wrong_clock) {
+            clients.record.excused_lead_ms = self.setup.dose.wrong_ms.try_into().unwrap_or(0);
+        }
         clients.record.executed(slot, &block, &results, &self.derived, now)?;
         Ok(ExecutedBlock {
             id: block.id(),

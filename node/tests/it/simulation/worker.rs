@@ -42,6 +42,13 @@ impl<I, O> Worker<I, O> {
         self.busy = Some((until, outcome));
     }
 
+    /// Makes the current item complete at `latest`, if it would take longer.
+    pub(crate) fn finish_by(&mut self, latest: u64) {
+        if let Some((until, _)) = &mut self.busy {
+            *until = latest.min(*until);
+        }
+    }
+
     /// Returns the current item's result if it has completed.
     pub(crate) fn done(&mut self, now: u64) -> Option<O> {
         if self.busy.as_ref().is_none_or(|(until, _)| *until > now) {
