@@ -117,7 +117,7 @@ impl<E> From<E> for LoadError<E> {
     }
 }
 
-/// Loads everything that a replica needs to start with the consensus engine.
+/// Loads everything that a replica needs to start with Raft.
 ///
 /// # Errors
 /// A description of the unreadable, corrupt or inconsistent data.
