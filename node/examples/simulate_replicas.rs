@@ -28,6 +28,8 @@ mod network;
 mod record;
 #[path = "../../consensus/tests/it/network/runner.rs"]
 mod runner;
+#[path = "../tests/it/simulation/wall_clock.rs"]
+mod wall_clock;
 #[path = "../tests/it/simulation/worker.rs"]
 mod worker;
 

@@ -56,16 +56,12 @@ use super::clients::{Clients, block_of};
 use super::derived::Derived;
 use super::image::{Image, Write, place};
 use super::record::violation;
+use super::wall_clock::WallClock;
 use super::worker::Worker;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 /// The seed of the administrator's key in the `genesis` fixture.
 const ADMINISTRATOR: [u8; 32] = [201; 32];
-
-/// With [`Dose::clock_jumps`], a clock is wrong for the last `JUMP_MS` of every `JUMP_PERIOD_MS`.
-const JUMP_PERIOD_MS: u64 = 5_000;
-const JUMP_MS: u64 = 3_000;
-const DAY_MS: u64 = 86_400_000;
 
 /// Thread delays and clock errors of the nodes, sampled for each seed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -190,6 +186,7 @@ pub(crate) struct Host {
     setup: Setup,
     node: Node,
     now: u64,
+    wall: WallClock,
     replica: Replica,
     inspector: MessageValidator,
     verified: Arc<SignatureCache>,
@@ -265,6 +262,7 @@ impl SimProcess for Host {
             setup: setup.clone(),
             node,
             now: now.0,
+            wall: WallClock::default(),
             replica: Replica::new(restart.beginning),
             inspector,
             verified,
@@ -300,6 +298,7 @@ impl SimProcess for Host {
         effects: &mut Effects,
     ) {
         self.now = now.0;
+        self.wall.update(&self.setup, self.node.slot, now);
         // An assertion of the product is a violation like any other.
         let taken = catch_unwind(AssertUnwindSafe(|| self.take(entropy, disk, event, effects)));
         let verdict = taken.unwrap_or_else(|panic| violation("panic", text_of(panic.as_ref())));
@@ -522,7 +521,7 @@ impl Host {
     fn moment<'a>(&'a mut self, entropy: &'a mut dyn Entropy) -> (&'a mut Replica, StepContext<'a>) {
         let moment = StepContext {
             now: Tick(self.now),
-            wall: wall(&self.setup, self.node.slot),
+            wall: self.wall.now(),
             entropy,
         };
         (&mut self.replica, moment)
@@ -601,26 +600,6 @@ fn key_of(founding: &Founding, slot: Slot) -> SecretKey {
     keys.find(|key| slot_of(&founding.genesis, key) == slot)
         .unwrap()
         .clone()
-}
-
-/// A node's wall clock. It follows the true time, independently of the node's ticks.
-fn wall(setup: &Setup, slot: Slot) -> TimeMs {
-    let clients = setup.clients.borrow();
-    let mut now = BEGIN_MS + clients.now;
-    if !clients.healed && clients.slots.len() > 2 && clients.slots.first() == Some(&slot) {
-        now = now.saturating_add_signed(setup.dose.wrong_ms);
-    }
-    let (turn, elapsed) = (clients.now / JUMP_PERIOD_MS, clients.now % JUMP_PERIOD_MS);
-    let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
-    if setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS {
-        now += DAY_MS;
-    }
-    let off = u64::from(slot.get()) * 7_919 % (setup.dose.wall_ms + 1);
-    TimeMs(if slot.get().is_multiple_of(2) {
-        now + off
-    } else {
-        now - off
-    })
 }
 
 /// What a panic says.

@@ -11,6 +11,7 @@ mod network;
 mod record;
 #[path = "../../../../consensus/tests/it/network/runner.rs"]
 mod runner;
+mod wall_clock;
 mod worker;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -119,10 +120,15 @@ fn seeds_that_once_broke_an_invariant_hold() {
 }
 
 /// Seeds at which a check was wrong: a leader proposed a block and stepped down in one step, a sole voter had a wrong
-/// clock, and a leader became a learner after an executor had stalled.
+/// clock, a leader became a learner after an executor had stalled, and both clocks of a sole voter jumped.
 #[test]
 fn seeds_that_a_check_once_misjudged_hold() {
-    for (engines, seed) in [(PAXOS, 3_181_029), (PAXOS, 3_011_054), (EngineChoice::Mixed, 3_152_038)] {
+    for (engines, seed) in [
+        (PAXOS, 3_181_029),
+        (PAXOS, 3_011_054),
+        (EngineChoice::Mixed, 3_152_038),
+        (EngineChoice::Mixed, 5_000_712),
+    ] {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }
 }

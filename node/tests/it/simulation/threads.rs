@@ -144,7 +144,7 @@ impl Host {
         let rules = AdmissionRules {
             network: self.setup.founding.genesis.network_id(),
             membership: self.setup.founding.genesis.membership(),
-            now: wall(&self.setup, self.node.slot).max(self.derived.time),
+            now: self.wall.now().max(self.derived.time),
         };
         let mut outcome = Vec::new();
         let (mut origins, mut transactions): (Vec<Origin>, Vec<SignedTransaction>) = (Vec::new(), Vec::new());
