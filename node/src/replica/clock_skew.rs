@@ -19,7 +19,8 @@ use crate::limits::CLOCK_INTERVAL_MS;
 const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
 /// How long a jump of the wall clock must last before it is accepted as a correction.
 const JUMP_HOLD_MS: u64 = 10_000;
-/// How long a peer's report counts. A link can fail while its session lasts, and either clock may change meanwhile.
+/// How long a peer's report counts if it is far ahead of the local clock. A link can fail while its session lasts, and
+/// the peer's clock may have been corrected since. An old report that is not ahead can do no lasting harm.
 const REPORT_LIFETIME_MS: u64 = 3 * CLOCK_INTERVAL_MS;
 /// How long a leader's clock must be wrong before each attempt to transfer leadership. The delay allows for late
 /// reports from peers.
@@ -39,12 +40,18 @@ struct PeerClock {
 /// does not disturb the others.
 #[derive(Debug, Default)]
 pub(super) struct ClockTracker {
-    /// The other voters that have reported their clocks recently.
+    /// The other voters that have a session with this node.
     peers: BTreeMap<Slot, PeerClock>,
-    /// The wall clock at the last [`Self::observe`].
+    /// The monotonic clock at the last [`Self::observe`].
+    now: Tick,
+    /// The wall clock then.
     wall: i64,
     /// The wall clock without a forward jump that is not accepted yet. `None` before the first observation.
     steady: Option<i64>,
+    /// When `steady` last jumped.
+    steady_since: Tick,
+    /// The wall clock before its last step back, if it had lasted until then, and the time of that step.
+    before_step_back: Option<(i64, Tick)>,
     /// Since when `wall` has been far ahead of `steady`.
     jumped_at: Option<Tick>,
     /// The time of the last executed block.
@@ -57,16 +64,31 @@ impl ClockTracker {
     /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain_time: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain_time, now));
-        self.peers
-            .retain(|_, peer| now.since(peer.received_at) <= REPORT_LIFETIME_MS);
-        let has_jumped = are_far_apart(self.own(), self.wall);
+        let lasted_ms = std::mem::replace(&mut self.now, now).since(self.steady_since);
+        if let Some(steady) = self.steady.filter(|steady| is_far_ahead(*steady, self.wall)) {
+            self.before_step_back = (lasted_ms >= JUMP_HOLD_MS).then_some((steady, now));
+        }
+        let has_returned = self
+            .before_step_back
+            .is_some_and(|(before, at)| now.since(at) < JUMP_HOLD_MS && !are_far_apart(before, self.wall));
+        let has_jumped = is_far_ahead(self.wall, self.own()) && !has_returned;
         if !has_jumped || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
             self.accept_wall_clock();
         }
     }
 
     fn accept_wall_clock(&mut self) {
+        if self.steady.is_none_or(|steady| are_far_apart(steady, self.wall)) {
+            self.steady_since = self.now;
+        }
         (self.steady, self.jumped_at) = (Some(self.wall), None);
+    }
+
+    /// The peers whose reports count.
+    fn reports(&self) -> impl Iterator<Item = &PeerClock> {
+        let is_recent = |peer: &PeerClock| self.now.since(peer.received_at) <= REPORT_LIFETIME_MS;
+        let peers = self.peers.values();
+        peers.filter(move |peer| is_recent(peer) || !is_far_ahead(peer.offset, self.own()))
     }
 
     /// Records the time that another voter reported.
@@ -111,7 +133,7 @@ impl ClockTracker {
     /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
     pub(super) fn can_lead(&self, voters: usize) -> bool {
         let others = quorum::majority(voters).saturating_sub(1);
-        self.peers.len() >= others && !self.status().wrong
+        self.reports().count() >= others && !self.status().wrong
     }
 
     /// Whether a leader should try to transfer leadership now, because its clock stays wrong. Call it at every tick.
@@ -141,12 +163,12 @@ impl ClockTracker {
     /// a reference time. The reference is the time last agreed with a peer or, failing that, the chain's time if the
     /// earlier value is well behind it.
     fn median(&self, own: i64) -> i64 {
-        let mut all: Vec<i64> = self.peers.values().map(|peer| peer.offset).chain([own]).collect();
+        let mut all: Vec<i64> = self.reports().map(|peer| peer.offset).chain([own]).collect();
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
         let (earlier, later) = (middle(all.len().saturating_sub(1)), middle(all.len()));
         let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
-        let agreed = self.peers.values().filter_map(|peer| peer.agreed).min();
+        let agreed = self.reports().filter_map(|peer| peer.agreed).min();
         match agreed.or(is_behind_chain.then_some(self.chain)) {
             Some(reference) if later.abs_diff(reference) < earlier.abs_diff(reference) => later,
             _ => earlier,
@@ -156,6 +178,10 @@ impl ClockTracker {
 
 fn are_far_apart(one: i64, other: i64) -> bool {
     one.saturating_sub(other).saturating_abs() > MAX_CLOCK_DEVIATION_MS
+}
+
+fn is_far_ahead(one: i64, other: i64) -> bool {
+    one > other && are_far_apart(one, other)
 }
 
 fn offset(time: TimeMs, now: Tick) -> i64 {
@@ -247,13 +273,32 @@ mod tests {
 
     /// Regression: old reports outvoted a right clock behind a link that was cut in one direction.
     #[test]
-    fn a_report_expires() {
-        let mut clocks = clocks(&[DAY, DAY]);
-        block_at(&mut clocks, 3_000, 0);
-        assert_eq!(clocks.estimate(Tick(3_000)), TimeMs(START + 3_000 + DAY));
-        block_at(&mut clocks, 4_000, 0);
-        assert_eq!(clocks.estimate(Tick(4_000)), TimeMs(START + 4_000));
-        assert!(!clocks.can_lead(3));
+    fn an_old_report_counts_only_if_it_is_not_ahead() {
+        let mut ahead = clocks(&[DAY, DAY]);
+        block_at(&mut ahead, 3_000, 0);
+        assert_eq!(ahead.estimate(Tick(3_000)), TimeMs(START + 3_000 + DAY));
+        block_at(&mut ahead, 4_000, 0);
+        assert_eq!(ahead.estimate(Tick(4_000)), TimeMs(START + 4_000));
+        assert!(!ahead.can_lead(3));
+        let mut right = clocks(&[0]);
+        block_at(&mut right, 60_000, 0);
+        assert!(right.can_lead(3));
+    }
+
+    #[test]
+    fn a_clock_that_stepped_back_is_still_wrong_after_its_peer_was_silent() {
+        let mut clocks = clocks(&[0]);
+        clocks.observe(Tick(60_000), TimeMs(START + 40_000), TimeMs(START));
+        clocks.record_peer(Slot(2), TimeMs(START + 60_000), Tick(60_000));
+        assert!(clocks.status().wrong);
+    }
+
+    #[test]
+    fn a_short_step_back_ends_without_a_wait() {
+        let mut alone = clocks(&[]);
+        block_at(&mut alone, 20_000, 0);
+        alone.observe(Tick(21_000), TimeMs(START - DAY), TimeMs(START));
+        assert_eq!(block_at(&mut alone, 22_000, 0), 22_000);
     }
 
     #[test]
@@ -261,7 +306,6 @@ mod tests {
         let mut clocks = clocks(&[0]);
         let mut handovers = Vec::new();
         for now in (0..16_000).step_by(1_000) {
-            clocks.record_peer(Slot(2), TimeMs(START + now), Tick(now));
             assert_eq!(block_at(&mut clocks, now, DAY), now);
             handovers.extend(clocks.is_transfer_due(Tick(now)).then_some(now));
         }
