@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_client::protocol::TransactionStatus;
 use quipu_consensus::simulator::checkers::{InvariantResult, Violation};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TransactionId};
+use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
@@ -53,8 +53,12 @@ pub(crate) struct Record {
     pub(crate) named: Height,
     /// Blocks that were executed again, after a crash or by another node.
     pub(crate) compared: u64,
-    /// How much further ahead the chain's time may be, because a node with a wrong clock has been the only voter.
-    pub(crate) excused_lead_ms: u64,
+    /// The only voter of the latest membership, if it has only one. No other node checks its clock.
+    pub(crate) sole_voter: Option<Slot>,
+    /// The node whose clock is ahead from the start, and by how much.
+    pub(crate) fast_clock: Option<(Slot, u64)>,
+    /// The time of the last executed block.
+    time: TimeMs,
 }
 
 pub(crate) fn violation(invariant: &'static str, detail: String) -> InvariantResult {
@@ -72,9 +76,8 @@ impl Record {
         now: u64,
     ) -> InvariantResult {
         let (id, executed, fingerprint) = (derived.last, derived.executed(), derived.fingerprint());
-        let time = block.header().time;
-        if time.get() > BEGIN_MS + now + FURTHEST_AHEAD_MS + self.excused_lead_ms {
-            return violation("time", format!("{id} is of {time}, it is {}", BEGIN_MS + now));
+        if !self.heights.contains_key(&id.height) {
+            self.check_time(block, BEGIN_MS + now)?;
         }
         self.executed.insert(slot, id.height);
         let reached = self.reached.entry(slot).or_default();
@@ -130,6 +133,21 @@ impl Record {
             results: results.to_vec(),
         };
         self.heights.insert(id.height, found);
+        Ok(())
+    }
+
+    /// Checks that the next block of the chain does not move its time far past the true time `now`.
+    fn check_time(&mut self, block: &Block, now: u64) -> InvariantResult {
+        let excused = self.fast_clock.filter(|(slot, _)| self.sole_voter == Some(*slot));
+        let time = block.header().time;
+        if time > self.time && time.get() > now + FURTHEST_AHEAD_MS + excused.map_or(0, |(_, ms)| ms) {
+            return violation("time", format!("{} is of {time}, it is {now}", block.id()));
+        }
+        self.time = time;
+        if let Some(membership) = block.membership() {
+            let has_one = membership.outgoing.is_empty() && membership.voters().count() == 1;
+            self.sole_voter = membership.voters().map(|voter| voter.slot).next().filter(|_| has_one);
+        }
         Ok(())
     }
 

@@ -3,8 +3,6 @@
 //!
 //! They perform the same steps as the real threads, in the same order.
 
-use quipu_ledger::membership::Membership;
-
 use super::*;
 
 /// The longest that a thread takes for an item once the network is healed.
@@ -191,13 +189,6 @@ impl Host {
         let results = self.derived.execute(&block, self.setup.founding.genesis.membership());
         let mut clients = self.setup.clients.borrow_mut();
         let now = clients.now;
-        let has_only_the_wrong_clock = |membership: &Membership| {
-            let voters = membership.voters().map(|voter| voter.slot);
-            voters.eq(clients.slots.first().copied())
-        };
-        if block.membership().is_some_and(has_only_the_wrong_clock) {
-            clients.record.excused_lead_ms = self.setup.dose.wrong_ms.try_into().unwrap_or(0);
-        }
         clients.record.executed(slot, &block, &results, &self.derived, now)?;
         Ok(ExecutedBlock {
             id: block.id(),

@@ -30,8 +30,9 @@ impl WallClock {
         let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
         let is_jumping = setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS;
         self.jumped_at = is_jumping.then(|| self.jumped_at.unwrap_or(tick));
-        // The monotonic clock can jump too. No node could then tell a short jump from a lasting correction.
-        if self.jumped_at.is_some_and(|at| tick.since(at) < JUMP_MS) {
+        // The monotonic clock can jump too. A sole voter could then not tell a short jump from a lasting correction.
+        let is_alone = clients.slots.len() == 1 || clients.record.sole_voter.is_some();
+        if self.jumped_at.is_some_and(|at| !is_alone || tick.since(at) < JUMP_MS) {
             now += DAY_MS;
         }
         let off = u64::from(slot.get()) * 7_919 % (setup.dose.wall_ms + 1);
