@@ -125,6 +125,11 @@ const LAYERS: &[Layers] = &[
             "block",
         ],
     },
+    Layers {
+        source: "consensus/chord/src",
+        parent: &[],
+        order: &["chord", "walk hints rules placement", "message", "position"],
+    },
 ];
 
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
