@@ -1,4 +1,4 @@
-//! Peers that may be on another ring: those that the host introduced, and neighbours that stopped answering.
+//! Peers that may be on another ring: those that the host introduced, and neighbours that were lost or replaced.
 
 use crate::position::Contact;
 
@@ -59,9 +59,12 @@ impl<C: Contact> Hints<C> {
         }
     }
 
-    /// Returns a peer that is due and not `is_busy`, the least tried first, and schedules its next attempt.
-    pub(crate) fn next_due(&mut self, is_busy: impl Fn(&C) -> bool) -> Option<C> {
-        let due = self.0.iter_mut().filter(|hint| hint.wait == 0 && !is_busy(&hint.peer));
+    /// Returns a peer that is due, unless it `must_wait`, the least tried first, and schedules its next attempt.
+    pub(crate) fn next_due(&mut self, must_wait: impl Fn(&C) -> bool) -> Option<C> {
+        let due = self
+            .0
+            .iter_mut()
+            .filter(|hint| hint.wait == 0 && !must_wait(&hint.peer));
         let hint = due.min_by_key(|hint| hint.backoff)?;
         hint.wait = hint.backoff;
         hint.backoff = hint.backoff.saturating_mul(2).min(MAX_BACKOFF_INTERVALS);

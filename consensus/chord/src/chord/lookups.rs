@@ -50,18 +50,19 @@ impl<C: Contact, R: Rules> Chord<C, R> {
 
     /// Starts a probe for each hint that is due, and one lookup an interval for a finger or a loop.
     pub(super) fn start_lookups(&mut self) {
+        if let Some(first) = self.successors.first() {
+            self.hints.remove(first);
+        }
         while goals(self.pending.values()).count() < MAX_PROBES {
-            let is_busy = |peer: &C| {
-                goals(self.pending.values()).any(|goal| matches!(goal, Goal::Probe(probed) if probed == peer))
+            // A hint further down the list is kept for later. That entry may be stale, and proves no connection.
+            let must_wait = |peer: &C| {
+                self.successors.contains(peer)
+                    || goals(self.pending.values()).any(|goal| matches!(goal, Goal::Probe(probed) if probed == peer))
             };
-            let Some(hint) = self.hints.next_due(is_busy) else {
+            let Some(hint) = self.hints.next_due(must_wait) else {
                 break;
             };
-            if self.successors.contains(&hint) {
-                self.hints.remove(&hint);
-            } else {
-                self.start_lookup(Goal::Probe(hint.clone()), self.position().plus(1), vec![hint]);
-            }
+            self.start_lookup(Goal::Probe(hint.clone()), self.position().plus(1), vec![hint]);
         }
         if std::mem::take(&mut self.is_refresh_due)
             && goals(self.pending.values()).all(|goal| matches!(goal, Goal::Probe(_)))

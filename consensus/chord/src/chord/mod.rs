@@ -156,8 +156,7 @@ impl<C: Contact, R: Rules> Chord<C, R> {
         if self.has_left {
             return Vec::new();
         }
-        // Intervals are counted on a fixed grid, so that a timer that fires slightly early delays no round by a whole
-        // interval more than once.
+        // Intervals lie on a fixed grid. Counting from the last tick would skip one whenever a timer fires early.
         let interval = now_ms.checked_div(self.interval_ms).unwrap_or(now_ms);
         if self.interval.replace(interval) != Some(interval) {
             self.tick();

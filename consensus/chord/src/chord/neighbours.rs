@@ -46,6 +46,10 @@ impl<C: Contact, R: Rules> Chord<C, R> {
             list.extend(self.successors.iter().filter(|peer| distance(peer) > last).cloned());
         }
         list.truncate(self.rules.list_length());
+        if let Some(replaced) = self.successors.first().filter(|old| distance(old) != first) {
+            // While rings form or merge, this may be the only link to another ring.
+            self.hints.add(replaced.clone(), 1);
+        }
         self.is_list_changed |= list != self.successors;
         self.successors = list;
         if let Some(predecessor) = response.predecessor {
