@@ -1,8 +1,10 @@
 //! `cargo xtask simulate`: runs seeds of the deterministic simulator, or traces one.
 //!
-//! The simulator is part of `quipu-consensus`. This only builds and runs the example that drives it.
+//! The simulators are part of `quipu-consensus` and `quipu-chord`. This only builds and runs the examples that drive
+//! them.
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::ensure;
 
@@ -17,7 +19,7 @@ pub(crate) enum Participant {
     Replica,
 }
 
-/// The ordering engine of the simulated nodes.
+/// The protocol of the simulated nodes.
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Engine {
     /// All nodes run Raft.
@@ -26,6 +28,8 @@ enum Engine {
     Paxos,
     /// Each node picks one of the two whenever it starts.
     Mixed,
+    /// Archive peers in a Chord ring.
+    Chord,
 }
 
 #[derive(clap::Args)]
@@ -36,9 +40,9 @@ pub(crate) struct Options {
     /// Number of seeds [default: 2000, or no limit with --minutes].
     #[arg(long)]
     seeds: Option<u64>,
-    /// Simulated seconds in each run. Faults are injected during the first two thirds.
-    #[arg(long, default_value_t = 60)]
-    seconds: u64,
+    /// Simulated seconds in each run. Faults are injected during the first two thirds [default: 60].
+    #[arg(long)]
+    seconds: Option<u64>,
     /// In every N-th seed, also make disks lose writes and processes crash often (0: never).
     #[arg(long, value_name = "N", default_value_t = 0)]
     frail_disks: u64,
@@ -56,7 +60,7 @@ pub(crate) struct Options {
     /// progress in one that stays (0: never) [default: 2, or 0 with --engine raft].
     #[arg(long, value_name = "N")]
     topologies: Option<u64>,
-    /// The ordering engine of the simulated nodes.
+    /// The protocol of the simulated nodes.
     #[arg(long, value_enum, default_value = "raft")]
     engine: Engine,
     /// Keep running further seeds for this many minutes.
@@ -71,10 +75,20 @@ pub(crate) struct Options {
     /// Number of lines to print from the end of the trace.
     #[arg(long, default_value_t = 200)]
     lines: u64,
+    /// With --engine chord, measure rings of 16 to 4,096 peers, and print and check the table of docs/chord.md.
+    #[arg(long, conflicts_with_all = ["seeds", "minutes", "trace"])]
+    scale: bool,
 }
 
 /// Runs the seeds, and fails if one violates an invariant.
 pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
+    let engine = match options.engine {
+        Engine::Raft => "raft",
+        Engine::Paxos => "paxos",
+        Engine::Mixed => "mixed",
+        Engine::Chord => return run_chord(root, options),
+    };
+    ensure!(!options.scale, "--scale works only with --engine chord");
     let only_engine = options.ailing.max(options.parted) > 0;
     ensure!(
         options.participant == Participant::Engine || !only_engine,
@@ -91,11 +105,6 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     };
     let mut cargo = command::cargo(root, &environment);
     cargo.args(["run", "--release", "--package", package, "--example", example, "--"]);
-    let engine = match options.engine {
-        Engine::Raft => "raft",
-        Engine::Paxos => "paxos",
-        Engine::Mixed => "mixed",
-    };
     cargo.args(["--engine", engine]);
     let mut number = |name: &str, value: Option<u64>| {
         if let Some(value) = value {
@@ -103,7 +112,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         }
     };
     number("--first-seed", Some(options.first_seed));
-    number("--seconds", Some(options.seconds));
+    number("--seconds", Some(options.seconds.unwrap_or(60)));
     number("--frail-disks", Some(options.frail_disks));
     number("--changes", Some(options.changes));
     number("--ailing", Some(options.ailing));
@@ -119,8 +128,50 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     if options.trace.is_none() {
         println!("a summary is written to {} every minute", summary.display());
     }
+    run_simulator(&mut cargo)
+}
+
+fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
+    for (name, is_given) in [
+        ("--seconds", options.seconds.is_some()),
+        ("--frail-disks", options.frail_disks > 0),
+        ("--changes", options.changes > 0),
+        ("--ailing", options.ailing > 0),
+        ("--parted", options.parted > 0),
+        ("--topologies", options.topologies.is_some()),
+        ("--participant replica", options.participant == Participant::Replica),
+    ] {
+        ensure!(!is_given, "{name} does not apply to --engine chord");
+    }
+    let mut cargo = command::cargo(root, &setup::Environment::new());
+    cargo.args([
+        "run",
+        "--release",
+        "--package",
+        "quipu-chord",
+        "--example",
+        "simulate",
+        "--",
+    ]);
+    for (name, value) in [
+        ("--first-seed", Some(options.first_seed)),
+        ("--seeds", options.seeds),
+        ("--minutes", options.minutes),
+        ("--trace", options.trace),
+        ("--lines", Some(options.lines)),
+    ] {
+        if let Some(value) = value {
+            cargo.args([name, &value.to_string()]);
+        }
+    }
+    cargo.args(options.scale.then_some("--scale"));
+    println!("$ {}", command::display(&cargo));
+    run_simulator(&mut cargo)
+}
+
+fn run_simulator(cargo: &mut Command) -> anyhow::Result<()> {
     ensure!(
-        command::succeeds(&mut cargo)?,
+        command::succeeds(cargo)?,
         "an invariant was violated, or the simulator did not run; see above"
     );
     Ok(())
