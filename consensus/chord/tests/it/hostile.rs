@@ -95,7 +95,11 @@ proptest! {
     }
 
     #[test]
-    fn a_walk_ends_whatever_the_responses(key in position(), starts in vec(peer(), 0..4), replies in vec(reply(), 1..40)) {
+    fn a_walk_ends_whatever_the_responses(
+        key in position(),
+        starts in vec(peer(), 0..4),
+        replies in vec(reply(), 1..40),
+    ) {
         let mut walk = Walk::new(key, starts);
         let mut replies = replies.into_iter().cycle();
         let (mut asks, mut progress) = (0, None);

@@ -332,7 +332,7 @@ impl Ring {
 fn zaves_invariants_hold_to_the_last_state() {
     Ring::within_assumptions("mjmmm", 2, 0).check();
     Ring::within_assumptions("mjjmm", by_tier(0, 1), 0).check();
-    Ring::within_assumptions("mjmjm", by_tier(0, 1), 0).check();
+    Ring::within_assumptions("mjmjm", 0, 0).check();
     Ring::within_assumptions("mmmmm", by_tier(1, 2), 1).check();
 }
 

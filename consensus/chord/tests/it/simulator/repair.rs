@@ -21,7 +21,7 @@ enum Stage {
     ReadingBack(Vec<usize>),
 }
 
-/// One host's repair of one segment. Each step is one round trip, so repairs interleave with each other and with faults.
+/// One host's repair of one segment. A step is one round trip, so repairs interleave with each other and with faults.
 #[derive(Clone)]
 pub(crate) struct RepairTask {
     host: usize,

@@ -98,9 +98,9 @@ fn churn_within_assumptions(world: &mut World) {
         world.introduce(joiner, 0);
     } else if host != 0 && invariants::may_fail(&world.ring(), &world.hosts[host].peer, world.list_length) {
         if world.rng.percent(30) {
-            world.leave(host)
+            world.leave(host);
         } else {
-            world.crash(host)
+            world.crash(host);
         }
     }
 }
