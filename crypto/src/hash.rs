@@ -93,6 +93,10 @@ pub enum Context {
     ArchiveChecksum,
     /// The digest of the context after a block, by which neighbouring segments of an archive are compared.
     ChainContext,
+    /// The position of an archive peer on the ring.
+    RingPeer,
+    /// The position of a segment on the ring.
+    RingSegment,
 }
 
 impl Context {
@@ -176,6 +180,8 @@ impl Context {
             Self::GovernanceRequest => "quipu v1 governance request",
             Self::ArchiveChecksum => "quipu v1 archive checksum",
             Self::ChainContext => "quipu v1 chain context",
+            Self::RingPeer => "quipu v1 ring peer",
+            Self::RingSegment => "quipu v1 ring segment",
         }
     }
 }

@@ -100,12 +100,7 @@ impl Archive {
     ) -> Result<Self, ArchiveError> {
         let archive = match Self::open(Arc::clone(&backend)) {
             Err(ArchiveError::NoArchive(_)) => {
-                let manifest = Manifest {
-                    network,
-                    length: length.unwrap_or(SegmentLength::DEFAULT),
-                    blocks: 0,
-                };
-                let archive = Self { backend, manifest };
+                let archive = Self::without_manifest(backend, network, length.unwrap_or(SegmentLength::DEFAULT));
                 archive.write_manifest()?;
                 archive
             }
@@ -119,6 +114,13 @@ impl Archive {
             return Err(ArchiveError::OtherLength(archive.segment_length()));
         }
         Ok(archive)
+    }
+
+    /// Takes the segments in `backend` as an archive of `network`, without reading anything.
+    #[must_use]
+    pub fn without_manifest(backend: Arc<dyn Backend>, network: NetworkId, length: SegmentLength) -> Self {
+        let manifest = Manifest::new(network, length);
+        Self { backend, manifest }
     }
 
     /// The network that the archive belongs to, according to its manifest.

@@ -6,7 +6,7 @@ mod s3;
 use std::fmt;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use s3::{S3Credentials, S3Settings};
@@ -31,7 +31,8 @@ pub trait Backend: fmt::Display + Send + Sync {
     /// If the storage fails.
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>>;
 
-    /// Reads the last `length` bytes of a file, or all of a shorter one. Also returns the file's size.
+    /// Reads the last `length` bytes of a file, or all of a shorter one. Also returns the file's size. Of a
+    /// segment, it is enough to return the part of those bytes that belongs to the index and the trailer.
     ///
     /// # Errors
     /// If the storage fails.
@@ -72,23 +73,37 @@ pub enum Location {
         /// The prefix, without a slash at either end. It may be empty.
         prefix: String,
     },
+    /// The ring of archive peers, which the crate `quipu-ring` connects to.
+    Ring {
+        /// The `host:port` of some of its peers. They are not validated here.
+        peers: Vec<String>,
+    },
 }
 
 impl Location {
-    /// Parses `s3://BUCKET/PREFIX` or the path of a directory.
+    /// Parses `s3://BUCKET/PREFIX`, `ring://HOST:PORT,...` or the path of a directory.
     ///
     /// # Errors
     /// If the text is empty, is a URL of another kind, or has no valid bucket name.
     pub fn parse(text: &str) -> Result<Self, ArchiveError> {
-        let expected = "the place of an archive is a directory or s3://BUCKET/PREFIX";
+        let expected = "the place of an archive is a directory, s3://BUCKET/PREFIX or ring://HOST:PORT";
         match text.split_once("://") {
             Some(("s3", path)) => s3::parse_location(path),
+            Some(("ring", peers)) => Ok(Self::Ring {
+                peers: peers
+                    .trim_end_matches('/')
+                    .split(',')
+                    .map(|peer| peer.trim().to_owned())
+                    .collect(),
+            }),
             Some((scheme, _)) if !scheme.contains('/') => Err(ArchiveError::Settings(format!(
                 "{expected}, not a URL that starts with {}://",
                 scheme.escape_debug()
             ))),
             // Otherwise a mistyped URL would silently become a local directory.
-            _ if text.starts_with("s3:") => Err(ArchiveError::Settings(format!("{expected}, with two slashes"))),
+            _ if text.starts_with("s3:") || text.starts_with("ring:") => {
+                Err(ArchiveError::Settings(format!("{expected}, with two slashes")))
+            }
             _ if text.is_empty() => Err(ArchiveError::Settings(format!("{expected}, and cannot be empty"))),
             _ => Ok(Self::Directory(text.into())),
         }
@@ -97,14 +112,15 @@ impl Location {
     /// Prepares access to the place, without contacting it. `s3` is called only for a place in S3.
     ///
     /// # Errors
-    /// If the settings are not usable.
+    /// If the settings are not usable, or the place is a ring.
     pub fn connect(
         &self,
         s3: impl FnOnce() -> Result<S3Settings, ArchiveError>,
     ) -> Result<Arc<dyn Backend>, ArchiveError> {
         Ok(match self {
-            Self::Directory(path) => Arc::new(directory::Directory(path.clone())),
+            Self::Directory(path) => directory_backend(path),
             Self::S3 { bucket, prefix } => Arc::new(s3::S3::connect(bucket, prefix, s3()?)?),
+            Self::Ring { .. } => return Err(ArchiveError::Settings(format!("{self} needs a member's key"))),
         })
     }
 }
@@ -115,8 +131,15 @@ impl fmt::Display for Location {
             Self::Directory(path) => path.display().fmt(f),
             Self::S3 { bucket, prefix } if prefix.is_empty() => write!(f, "s3://{bucket}"),
             Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+            Self::Ring { peers } => write!(f, "ring://{}", peers.join(",")),
         }
     }
+}
+
+/// The backend for the files in a directory.
+#[must_use]
+pub fn directory_backend(path: &Path) -> Arc<dyn Backend> {
+    Arc::new(directory::Directory(path.to_owned()))
 }
 
 /// Adds a file to a listing, unless that has reached its limit.

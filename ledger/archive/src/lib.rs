@@ -28,11 +28,11 @@ mod source;
 mod writer;
 
 pub use archive::{Archive, Listing, SegmentEntry};
-pub use backend::{Backend, Location, S3Credentials, S3Settings, StoredObject};
+pub use backend::{Backend, Location, S3Credentials, S3Settings, StoredObject, directory_backend};
 pub use error::ArchiveError;
-pub use manifest::MANIFEST_FILE;
+pub use manifest::{MANIFEST_FILE, initial_manifest};
 pub use name::{SegmentLength, SegmentName};
 pub use reader::{ArchiveReader, SegmentReader, check_neighbours};
-pub use segment::Segment;
+pub use segment::{MAX_SEGMENT_BYTES, Segment};
 pub use source::ArchiveSource;
 pub use writer::{ArchiveWriter, WriterTotals};

@@ -23,7 +23,21 @@ pub(crate) struct Manifest {
     pub(crate) blocks: u64,
 }
 
+/// The manifest of an archive without blocks, for a backend that stores none.
+#[must_use]
+pub fn initial_manifest(network: NetworkId, length: SegmentLength) -> String {
+    Manifest::new(network, length).encode()
+}
+
 impl Manifest {
+    pub(crate) const fn new(network: NetworkId, length: SegmentLength) -> Self {
+        Self {
+            network,
+            length,
+            blocks: 0,
+        }
+    }
+
     pub(crate) fn encode(&self) -> String {
         let Self {
             network,

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use quipu_crypto::id::Height;
+use serde::{Deserialize, Serialize};
 
 /// The end of the name of every segment.
 pub(crate) const EXTENSION: &str = ".qseg";
@@ -59,7 +60,7 @@ impl FromStr for SegmentLength {
 }
 
 /// The range of a segment. It is displayed as the segment's file name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SegmentName {
     /// The height of the first block.
     pub first: Height,
@@ -69,15 +70,23 @@ pub struct SegmentName {
 
 impl SegmentName {
     /// Parses a file name. Returns `None` unless a segment of an archive with this `length` can have it.
-    pub(crate) fn parse(text: &str, length: SegmentLength) -> Option<Self> {
+    #[must_use]
+    pub fn parse(text: &str, length: SegmentLength) -> Option<Self> {
         let (first, last) = text.strip_suffix(EXTENSION)?.split_once('-')?;
         let (first, last) = (Height(first.parse().ok()?), Height(last.parse().ok()?));
         let name = Self { first, last };
-        (length.segment_of(last).first == first && last < Height::MAX && name.to_string() == text).then_some(name)
+        (name.fits(length) && name.to_string() == text).then_some(name)
+    }
+
+    /// Whether a segment of an archive with this `length` can have this range.
+    #[must_use]
+    pub fn fits(self, length: SegmentLength) -> bool {
+        length.segment_of(self.last).first == self.first && self.last < Height::MAX
     }
 
     /// The start of the names of all segments with the same first block.
-    pub(crate) fn prefix(self) -> String {
+    #[must_use]
+    pub fn prefix(self) -> String {
         format!("{:012}-", self.first.get())
     }
 

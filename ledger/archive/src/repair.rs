@@ -7,7 +7,6 @@ use quipu_crypto::id::NetworkId;
 use crate::archive::Archive;
 use crate::backend::Backend;
 use crate::error::ArchiveError;
-use crate::manifest::Manifest;
 use crate::name::{SegmentLength, SegmentName};
 
 impl Archive {
@@ -21,12 +20,7 @@ impl Archive {
         network: NetworkId,
         length: Option<SegmentLength>,
     ) -> Result<Self, ArchiveError> {
-        let manifest = Manifest {
-            network,
-            length: SegmentLength::DEFAULT,
-            blocks: 0,
-        };
-        let mut archive = Self { backend, manifest };
+        let mut archive = Self::without_manifest(backend, network, SegmentLength::DEFAULT);
         let objects = archive.backend.list("").map_err(|error| archive.unavailable(error))?;
         let fitting = |length: &SegmentLength| {
             let names = objects

@@ -1,5 +1,6 @@
 //! An open segment: its index, and range reads of its frames.
 
+mod bytes;
 pub(crate) mod format;
 
 use std::io::ErrorKind;
@@ -14,10 +15,14 @@ use quipu_ledger::verify::FindingKind;
 use self::format::{FrameEntry, Index, MAX_FRAME_BYTES, MAX_INDEX_BYTES, TITLE, TRAILER_BYTES};
 use crate::archive::{Archive, missing_blocks};
 use crate::error::{ArchiveError, at_block, at_file};
-use crate::name::SegmentName;
+use crate::name::{SegmentLength, SegmentName};
 
 /// How much of a segment's end is read first. That includes the whole index unless the membership is large.
 const TAIL_BYTES: u64 = 64 * 1024;
+
+/// The maximum size of a segment's file: the largest frames and the largest index, with the title and the trailer.
+pub const MAX_SEGMENT_BYTES: u64 =
+    SegmentLength::DEFAULT.get() * MAX_FRAME_BYTES as u64 + (MAX_INDEX_BYTES + TITLE.len() + TRAILER_BYTES) as u64;
 
 /// A segment whose index has been read. What the index says is a claim until a [`SegmentReader`](crate::SegmentReader)
 /// has read the segment to its end.
@@ -27,12 +32,16 @@ pub struct Segment {
     pub(crate) index: Index,
     /// The offset of each frame, and then that of the index.
     offsets: Vec<u64>,
+    index_checksum: Hash,
     bytes: u64,
 }
 
 impl Segment {
     /// Reads the index. Returns `None` if there is no such file.
-    pub(crate) fn open(archive: &Archive, name: SegmentName) -> Result<Option<Self>, ArchiveError> {
+    ///
+    /// # Errors
+    /// If the index is damaged, or the storage fails.
+    pub fn open(archive: &Archive, name: SegmentName) -> Result<Option<Self>, ArchiveError> {
         let damaged = |detail: &str| ArchiveError::from(at_file(FindingKind::ChangedFile, name, detail));
         let read_tail = |length| match archive.backend.read_tail(&name.to_string(), length) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -51,9 +60,10 @@ impl Segment {
         }
         let index = format::split_trailer(&tail).and_then(|(rest, length, checksum)| {
             let index = rest.get(rest.len().checked_sub(length)?..)?;
-            (format::checksum(index) == checksum).then_some(index)
+            (format::checksum(index) == checksum).then_some((index, checksum))
         });
-        let encoded = index.ok_or_else(|| damaged("it is truncated, or its index does not match its checksum"))?;
+        let (encoded, index_checksum) =
+            index.ok_or_else(|| damaged("it is truncated, or its index does not match its checksum"))?;
         let index: Index = codec::decode(encoded, MAX_INDEX_BYTES).map_err(|_| damaged("its index is malformed"))?;
         if index.network != archive.network() {
             let detail = format!("the segment belongs to another network: {}", index.network);
@@ -81,6 +91,7 @@ impl Segment {
             name,
             index,
             offsets,
+            index_checksum,
             bytes,
         }))
     }
