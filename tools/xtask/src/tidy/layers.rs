@@ -49,6 +49,21 @@ const LAYERS: &[Layers] = &[
         order: &["admin", "http", "service"],
     },
     Layers {
+        source: "node/ring/src",
+        parent: &[],
+        order: &[
+            "peer",
+            "backend status",
+            "spread inventory",
+            "ring choice",
+            "copy verify",
+            "ledger",
+            "transport",
+            "protocol",
+            "contact",
+        ],
+    },
+    Layers {
         source: "node/client/src",
         parent: &[],
         order: &["client", "transport process_usage", "protocol change_request file_hash"],

@@ -1,0 +1,174 @@
+//! What peers and their clients need to know about the chain, and a source of it that asks the ledger's nodes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_client::protocol::{RequestBody, ResponseBody, SyncRequest, SyncResponse};
+use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::block::{Block, Header};
+use quipu_ledger::codec;
+use quipu_ledger::limits::MAX_HEADER_BYTES;
+use quipu_ledger::membership::Membership;
+use tokio::runtime::{Handle, Runtime};
+
+use crate::transport::runtime;
+
+/// How long the nodes may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of block hashes that are cached.
+const MAX_CACHED_HASHES: usize = 16 * 1024;
+
+/// The chain, as far as the ring depends on it.
+pub trait Ledger: Send + Sync {
+    /// The latest membership that is known.
+    fn membership(&self) -> Arc<Membership>;
+
+    /// Whether members may have been added since that membership. A reader then also uses peers with unknown keys.
+    fn is_membership_outdated(&self) -> bool {
+        false
+    }
+
+    /// The hash of the committed block at `height`.
+    ///
+    /// # Errors
+    /// Why it is not known now.
+    fn block_hash(&self, height: Height) -> Result<Hash, String>;
+}
+
+/// A [`Ledger`] that asks the network's nodes as a member. It trusts a node's answer, as any client's read does.
+pub struct RemoteLedger {
+    runtime: &'static Runtime,
+    network: KnownNetwork,
+    key: SecretKey,
+    state: Mutex<State>,
+}
+
+struct State {
+    client: Client,
+    membership_block: Block,
+    membership: Arc<Membership>,
+    is_outdated: bool,
+    hashes: BTreeMap<Height, Hash>,
+}
+
+impl RemoteLedger {
+    /// Starts from `membership_block`, which is the genesis or a later one that is trusted. This contacts no node.
+    ///
+    /// # Errors
+    /// If the block has no membership, or the key or the runtime is not usable.
+    pub fn new(network: KnownNetwork, membership_block: Block, key: &SecretKey) -> io::Result<Self> {
+        let network = network.with_trusted_membership(membership_block.clone());
+        let state = State::new(network.clone(), membership_block, key).map_err(io::Error::other)?;
+        Ok(Self {
+            runtime: runtime()?,
+            network,
+            key: key.clone(),
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Asks for the current membership, and returns its block if it differs from the known one.
+    ///
+    /// # Errors
+    /// If no node reports one, or the nodes refuse the key.
+    pub fn refresh(&self) -> Result<Option<Block>, ClientError> {
+        let block = self.block(RequestBody::Membership)?;
+        let mut state = self.state.lock();
+        let changed = (block.id() != state.membership_block.id()).then_some(block);
+        if let Some(block) = &changed {
+            // This also forgets the cached hashes, which a forced recovery may have replaced.
+            let nodes = block.membership().map_or(&[][..], |membership| &membership.nodes);
+            let next = State::new(self.network.clone().starting_with(nodes), block.clone(), &self.key)?;
+            let previous = std::mem::replace(&mut *state, next);
+            self.runtime.spawn(async move { previous.client.close().await });
+        }
+        state.is_outdated = false;
+        Ok(changed)
+    }
+
+    /// Lets a reader use peers whose keys are not in the known membership, until [`Self::refresh`] succeeds.
+    pub fn mark_outdated(&self) {
+        self.state.lock().is_outdated = true;
+    }
+
+    fn call(&self, request: RequestBody) -> Result<ResponseBody, ClientError> {
+        let client = self.state.lock().client.clone();
+        self.runtime.block_on(client.call(request, TIMEOUT))
+    }
+
+    fn block(&self, request: RequestBody) -> Result<Block, ClientError> {
+        let reason = match self.call(request)? {
+            ResponseBody::Block { block: Some(block), .. } => match Block::decode(&block) {
+                Ok(block) => return Ok(block),
+                Err(error) => error.to_string(),
+            },
+            ResponseBody::Unavailable(unavailable) => unavailable.to_string(),
+            _ => "the node does not have the block yet".to_owned(),
+        };
+        Err(ClientError::Unreachable { tried: vec![reason] })
+    }
+}
+
+impl Drop for RemoteLedger {
+    /// Frees this client's connections at the nodes, which limit their number.
+    fn drop(&mut self) {
+        if Handle::try_current().is_err() {
+            self.runtime.block_on(self.state.get_mut().client.close());
+        }
+    }
+}
+
+impl State {
+    fn new(network: KnownNetwork, membership_block: Block, key: &SecretKey) -> Result<Self, ClientError> {
+        let membership = membership_block.membership().cloned();
+        Ok(Self {
+            client: Client::for_network(network, key, ClientSettings::default())?,
+            membership: Arc::new(membership.ok_or_else(|| ClientError::Setup("the block has no membership".into()))?),
+            membership_block,
+            is_outdated: false,
+            hashes: BTreeMap::new(),
+        })
+    }
+}
+
+impl Ledger for RemoteLedger {
+    fn membership(&self) -> Arc<Membership> {
+        Arc::clone(&self.state.lock().membership)
+    }
+
+    fn is_membership_outdated(&self) -> bool {
+        self.state.lock().is_outdated
+    }
+
+    fn block_hash(&self, height: Height) -> Result<Hash, String> {
+        if let Some(hash) = self.state.lock().hashes.get(&height) {
+            return Ok(*hash);
+        }
+        // Nodes never prune headers. They send them only up to a certificate, which some networks do not make.
+        let response = self.call(RequestBody::Supply(SyncRequest::Headers { first: height }));
+        let ResponseBody::Supply(SyncResponse::Headers(Some(batch))) = response.map_err(|error| error.to_string())?
+        else {
+            let block = self.block(RequestBody::Block { height: Some(height) });
+            return block.map(|block| block.hash()).map_err(|error| error.to_string());
+        };
+        let mut state = self.state.lock();
+        if state.hashes.len() >= MAX_CACHED_HASHES {
+            state.hashes.clear();
+        }
+        let headers = batch
+            .links
+            .iter()
+            .filter_map(|link| codec::decode::<Header>(&link.header, MAX_HEADER_BYTES).ok());
+        state
+            .hashes
+            .extend(headers.map(|header| (header.height, header.hash())));
+        let hash = state.hashes.get(&height).copied();
+        hash.ok_or_else(|| "the node sent other headers than those requested".to_owned())
+    }
+}

@@ -1,0 +1,128 @@
+//! The files of a peer other than its segments: its lock, its manifest, the membership and its neighbours.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use quipu_archive::{Archive, ArchiveError, SegmentLength, directory_backend};
+use quipu_chord::MAX_CONTACTS;
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::atomic_file::{self, WriteOptions};
+use quipu_ledger::block::Block;
+use quipu_ledger::codec;
+use quipu_ledger::limits::MAX_BLOCK_BYTES;
+
+use super::PeerError;
+use crate::contact::{ContactRecord, PeerContact};
+
+const LOCK_FILE: &str = "peer.lock";
+/// An archive with some of the segments.
+const SEGMENTS_DIR: &str = "segments";
+/// Uploads that are not verified yet.
+const INCOMING_DIR: &str = "incoming";
+const MEMBERSHIP_FILE: &str = "membership.block";
+const NEIGHBOURS_FILE: &str = "neighbours";
+const MAX_NEIGHBOURS_BYTES: usize = 16 * 1024;
+
+/// A peer's directory, locked against other processes.
+pub(super) struct PeerDirectory {
+    path: PathBuf,
+    network: NetworkId,
+    length: Option<SegmentLength>,
+    _lock: File,
+}
+
+impl PeerDirectory {
+    pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, PeerError> {
+        let failed = || PeerError::io(format!("cannot use the directory {}", path.display()));
+        fs::create_dir_all(path.join(SEGMENTS_DIR)).map_err(failed())?;
+        let lock = File::create(path.join(LOCK_FILE)).map_err(failed())?;
+        if lock.try_lock().is_err() {
+            return Err(PeerError::Settings(format!(
+                "{} is in use by another process",
+                path.display()
+            )));
+        }
+        let length = match Archive::open(directory_backend(&path.join(SEGMENTS_DIR))) {
+            Err(ArchiveError::NoArchive(_)) => None,
+            Ok(archive) if archive.network() == network => Some(archive.segment_length()),
+            Ok(archive) => {
+                let (dir, other) = (path.display(), archive.network());
+                return Err(PeerError::Settings(format!(
+                    "{dir} belongs to network {other}; use another --dir"
+                )));
+            }
+            // The manifest says nothing that the ring does not, so it is written again.
+            Err(ArchiveError::Damaged(finding)) => {
+                tracing::warn!(%finding, "the peer's manifest is damaged");
+                None
+            }
+            Err(error) => return Err(PeerError::Settings(format!("{}: {error}", path.display()))),
+        };
+        let directory = Self {
+            path: path.to_owned(),
+            network,
+            length,
+            _lock: lock,
+        };
+        fs::create_dir_all(directory.incoming()).map_err(failed())?;
+        for entry in fs::read_dir(directory.incoming()).map_err(failed())?.flatten() {
+            if entry.path().extension().is_some_and(|extension| extension == "qseg") {
+                fs::remove_file(entry.path()).map_err(failed())?;
+            }
+        }
+        Ok(directory)
+    }
+
+    pub(super) fn segments(&self) -> PathBuf {
+        self.path.join(SEGMENTS_DIR)
+    }
+
+    pub(super) fn incoming(&self) -> PathBuf {
+        self.path.join(INCOMING_DIR)
+    }
+
+    /// The segment length that the directory had when it was opened.
+    pub(super) const fn segment_length(&self) -> Option<SegmentLength> {
+        self.length
+    }
+
+    pub(super) fn save_segment_length(&self, length: SegmentLength) -> Result<(), PeerError> {
+        let manifest = quipu_archive::initial_manifest(self.network, length);
+        let path = self.segments().join(quipu_archive::MANIFEST_FILE);
+        self.length
+            .map_or_else(|| write(&path, manifest.as_bytes()), |_| Ok(()))
+    }
+
+    /// The last membership block that a node reported. An unreadable file counts as none.
+    pub(super) fn membership(&self) -> Option<Block> {
+        let block = Block::decode(&self.read(MEMBERSHIP_FILE, 2 * MAX_BLOCK_BYTES).ok()?).ok()?;
+        (block.header().network == self.network && block.membership().is_some()).then_some(block)
+    }
+
+    pub(super) fn save_membership(&self, block: &Block) -> Result<(), PeerError> {
+        write(&self.path.join(MEMBERSHIP_FILE), &block.encode())
+    }
+
+    /// The peers through which this one can rejoin after a restart. An unreadable file counts as empty.
+    pub(super) fn neighbours(&self) -> Vec<ContactRecord> {
+        let bytes = self.read(NEIGHBOURS_FILE, MAX_NEIGHBOURS_BYTES).unwrap_or_default();
+        codec::decode(&bytes, MAX_NEIGHBOURS_BYTES).unwrap_or_default()
+    }
+
+    pub(super) fn save_neighbours(&self, peers: &[PeerContact]) -> Result<(), PeerError> {
+        let records = Vec::from_iter(peers.iter().take(MAX_CONTACTS).map(PeerContact::record));
+        write(&self.path.join(NEIGHBOURS_FILE), &codec::encode(&records))
+    }
+
+    fn read(&self, name: &str, limit: usize) -> io::Result<Vec<u8>> {
+        let (mut bytes, limit) = (Vec::new(), u64::try_from(limit).unwrap_or(u64::MAX));
+        File::open(self.path.join(name))?.take(limit).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+fn write(path: &Path, bytes: &[u8]) -> Result<(), PeerError> {
+    let written = atomic_file::write(path, bytes, WriteOptions::default());
+    written.map_err(PeerError::io(format!("cannot write {}", path.display())))
+}

@@ -1,0 +1,205 @@
+//! The repair thread. In each pass it checks every local copy and the other copies of that segment, uploads missing
+//! ones, and deletes its own once other peers should hold the segment and do.
+//!
+//! A pass remembers nothing from the previous one, so joins, departures, losses and damage need no separate handling.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use parking_lot::{Condvar, Mutex};
+use quipu_archive::{ArchiveError, Segment, SegmentReader};
+use quipu_crypto::id::Height;
+
+use super::{PeerError, Shared};
+use crate::choice::{HeldCopy, random};
+use crate::protocol::{Damage, Held};
+use crate::spread::{LocalCopy, Placement};
+use crate::verify::VerifyError;
+
+/// The number of intervals between two passes, and that number while a segment lacks copies.
+const PAUSE_INTERVALS: u32 = 60;
+const SHORT_PAUSE_INTERVALS: u32 = 5;
+/// The pause is also at least this many times as long as the pass, up to [`MAX_PAUSE`].
+const PAUSE_FACTOR: u32 = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
+/// The number of intervals for which the ring may settle after a change, before a pass begins.
+const SETTLE_INTERVALS: u32 = 2;
+/// A leaving peer gives up after this many passes in a row without a hand-over.
+const MAX_FRUITLESS_PASSES: u32 = 5;
+
+/// What other threads ask of the repair thread.
+#[derive(Default)]
+pub(super) struct RepairQueue {
+    requests: Mutex<Requests>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Requests {
+    wants_pass: bool,
+    /// The local copies to check in full.
+    checks: BTreeSet<Height>,
+}
+
+impl RepairQueue {
+    pub(super) fn request_pass(&self) {
+        self.requests.lock().wants_pass = true;
+        self.changed.notify_one();
+    }
+
+    pub(super) fn request_check(&self, first: Height) {
+        self.requests.lock().checks.insert(first);
+        self.changed.notify_one();
+    }
+
+    /// Waits for a check to make. Returns `None` when a pass is due.
+    fn next_check(&self, started: Instant, pause: Duration) -> Option<Height> {
+        let mut requests = self.requests.lock();
+        while !requests.wants_pass && started.elapsed() < pause {
+            if let Some(first) = requests.checks.pop_first() {
+                return Some(first);
+            }
+            self.changed
+                .wait_for(&mut requests, pause.saturating_sub(started.elapsed()));
+        }
+        None
+    }
+}
+
+/// What a pass has left undone.
+#[derive(Default)]
+struct Shortfall {
+    segments: u64,
+    reason: Option<String>,
+}
+
+/// Repairs for ever, or until a leaving peer has no segments.
+pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
+    let mut fruitless = 0_u32;
+    loop {
+        thread::sleep(shared.interval.saturating_mul(SETTLE_INTERVALS));
+        shared.repairs.requests.lock().wants_pass = false;
+        let (started, before) = (Instant::now(), shared.store.firsts().len());
+        let shortfall = pass(shared);
+        let was_short = shared.under_replicated.swap(shortfall.segments, Ordering::Relaxed);
+        let reason = shortfall
+            .reason
+            .unwrap_or_else(|| "there are too few other peers".to_owned());
+        if shortfall.segments > was_short && !shared.is_leaving {
+            tracing::warn!(segments = shortfall.segments, reason, "segments have too few copies");
+        }
+        if shared.is_leaving {
+            let segments = shared.store.firsts().len();
+            fruitless = if segments < before {
+                0
+            } else {
+                fruitless.saturating_add(1)
+            };
+            match segments {
+                0 => return Ok(()),
+                _ if fruitless >= MAX_FRUITLESS_PASSES => return Err(PeerError::NotHandedOver { segments, reason }),
+                _ => continue,
+            }
+        }
+        let intervals = if shortfall.segments > 0 {
+            SHORT_PAUSE_INTERVALS
+        } else {
+            PAUSE_INTERVALS
+        };
+        let pause = started.elapsed().saturating_mul(PAUSE_FACTOR).min(MAX_PAUSE);
+        let (ended, pause) = (Instant::now(), pause.max(shared.interval.saturating_mul(intervals)));
+        while let Some(first) = shared.repairs.next_check(ended, pause) {
+            check_in_full(shared, first);
+        }
+    }
+}
+
+fn pass(shared: &Shared) -> Shortfall {
+    let (mut firsts, mut shortfall) = (shared.store.firsts(), Shortfall::default());
+    // The holders of a segment then rarely repair it at the same time, and restarts do not starve the last segments.
+    let offset = usize::try_from(random()).unwrap_or(0).checked_rem(firsts.len());
+    firsts.rotate_left(offset.unwrap_or(0));
+    for first in firsts {
+        let requested = shared.repairs.requests.lock().checks.pop_first();
+        requested.into_iter().for_each(|first| check_in_full(shared, first));
+        let reason = match repair(shared, first) {
+            Ok(None) => continue,
+            Ok(Some(placement)) => placement.failures.into_iter().next(),
+            Err(error) => Some(error.to_string()),
+        };
+        shortfall.segments = shortfall.segments.saturating_add(1);
+        shortfall.reason = shortfall.reason.or(reason);
+    }
+    shortfall
+}
+
+/// Repairs one segment. Returns its placement if that is still incomplete.
+fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
+    if let Some(held) = shared.store.held(first) {
+        check_own(shared, held, |segment| segment.spot_check(random()));
+    }
+    let Some(copy) = shared.store.get(first) else {
+        return Ok(None);
+    };
+    let file = (!copy.is_damaged).then(|| shared.store.file(copy.held.name));
+    let placement = shared.ring.spread(&LocalCopy {
+        held: copy.held,
+        file: file.transpose()?.as_ref(),
+        owner: Some((&shared.own, !shared.is_leaving)),
+    })?;
+    shared.sent.fetch_add(placement.sent, Ordering::Relaxed);
+    if placement.was_refused {
+        check_in_full(shared, first);
+    }
+    if placement.is_surplus && placement.copies.iter().all(|other| reads_back(shared, other)) {
+        shared.store.remove(copy.held)?;
+        shared.handed_over.fetch_add(1, Ordering::Relaxed);
+        tracing::debug!(name = %copy.held.name, "handed over a segment");
+    }
+    Ok((!placement.is_complete).then_some(placement))
+}
+
+/// Whether another peer serves its whole copy without a fault. The placement has already checked the copy's index.
+fn reads_back(shared: &Shared, copy: &HeldCopy) -> bool {
+    let read = shared
+        .ring
+        .open_copy(copy)
+        .and_then(|segment| segment.map(read_all).transpose());
+    match read.map_err(VerifyError::from) {
+        Ok(read) => read.is_some(),
+        Err(error) => {
+            if let VerifyError::Invalid(reason) = error {
+                shared.ring.report(copy, &reason);
+            }
+            false
+        }
+    }
+}
+
+fn read_all(segment: Segment) -> Result<(), ArchiveError> {
+    SegmentReader::new(segment)?.finish().map(drop)
+}
+
+fn check_in_full(shared: &Shared, first: Height) {
+    if let Some(held) = shared.store.held(first) {
+        check_own(shared, held, read_all);
+    }
+}
+
+/// Stops serving a local copy if it fails `check`.
+fn check_own(shared: &Shared, held: Held, check: impl FnOnce(Segment) -> Result<(), ArchiveError>) {
+    let reason = match shared
+        .store
+        .segment(held)
+        .and_then(|segment| segment.map(check).transpose())
+    {
+        Ok(Some(())) | Err(ArchiveError::UpgradeNeeded(_)) => return,
+        Ok(None) => "its file has been removed or replaced".to_owned(),
+        Err(error) => VerifyError::from(error).to_string(),
+    };
+    if shared.store.mark_damaged(held) {
+        shared.reports.record(&Damage::new(&shared.own, held.name, &reason));
+    }
+}

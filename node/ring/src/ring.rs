@@ -1,0 +1,309 @@
+//! The client of a ring: finding a peer to start from, and walking the ring from a position.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use quipu_archive::{ArchiveError, Location, SegmentLength};
+use quipu_chord::{Position, Step, Walk};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{Height, NetworkId};
+use quipu_crypto::key::{PublicKey, SecretKey};
+
+use crate::choice::Choices;
+use crate::contact::{ContactRecord, PeerContact, check_addresses, segment_position};
+use crate::ledger::Ledger;
+use crate::protocol::{Damage, Description, Holding, Request, Response, Sender};
+use crate::transport::{CallError, Transport};
+
+/// How long walks start from the same peer.
+const ENTRY_LIFETIME: Duration = Duration::from_secs(5);
+/// The number of peers from earlier walks that are tried besides the configured ones.
+const REMEMBERED_PEERS: usize = 8;
+/// The number of peers that are asked about a segment at the same time.
+const SURVEY_BATCH: usize = 4;
+/// Stands for the organisation of all peers whose keys are not known.
+const UNKNOWN_ORGANISATION: &str = "(unknown)";
+
+/// What a [`Ring`] needs.
+pub struct RingSettings {
+    /// The network whose archive the ring holds.
+    pub network: NetworkId,
+    /// The `host:port` of some peers. One that answers is enough.
+    pub peers: Vec<String>,
+    /// The key of a member or of a node.
+    pub key: SecretKey,
+    /// The source of the membership and of block hashes.
+    pub ledger: Arc<dyn Ledger>,
+    /// The directory in which a writer keeps a segment while it uploads it.
+    pub scratch: PathBuf,
+    /// Called for each copy that fails a check. The read continues with another copy.
+    pub on_damage: Box<dyn Fn(&Damage) + Send + Sync>,
+}
+
+/// A client of the ring of archive peers. It is displayed as its place.
+pub struct Ring {
+    pub(crate) network: NetworkId,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) ledger: Arc<dyn Ledger>,
+    pub(crate) on_damage: Box<dyn Fn(&Damage) + Send + Sync>,
+    pub(crate) scratch: PathBuf,
+    /// The index checksums of copies that were verified in full.
+    pub(crate) verified: Mutex<BTreeSet<Hash>>,
+    pub(crate) choices: Choices,
+    length: OnceLock<SegmentLength>,
+    addresses: Vec<String>,
+    remembered: Mutex<Vec<PeerContact>>,
+    entry: Mutex<Option<(Instant, PeerContact)>>,
+    /// The peer whose client this is. Its walks start there.
+    home: OnceLock<PeerContact>,
+}
+
+/// A peer near a segment's position, and what it says about the segment.
+#[derive(Clone, Debug)]
+pub(crate) struct Neighbour {
+    pub(crate) peer: PeerContact,
+    pub(crate) organisation: String,
+    pub(crate) holding: Result<Holding, CallError>,
+}
+
+impl Ring {
+    /// Prepares access to the ring, without contacting it.
+    ///
+    /// # Errors
+    /// If an address or the key is not usable.
+    pub fn new(settings: RingSettings) -> Result<Self, ArchiveError> {
+        check_addresses(&settings.peers).map_err(ArchiveError::Settings)?;
+        let transport = Transport::new(settings.network, &settings.key);
+        Ok(Self {
+            network: settings.network,
+            transport: Arc::new(transport.map_err(|error| ArchiveError::Settings(error.to_string()))?),
+            ledger: settings.ledger,
+            on_damage: settings.on_damage,
+            scratch: settings.scratch,
+            verified: Mutex::default(),
+            choices: Choices::default(),
+            length: OnceLock::new(),
+            addresses: settings.peers,
+            remembered: Mutex::default(),
+            entry: Mutex::default(),
+            home: OnceLock::new(),
+        })
+    }
+
+    /// The number of blocks in a full segment, which is the same for all peers of a ring.
+    pub(crate) fn segment_length(&self) -> io::Result<SegmentLength> {
+        if self.length.get().is_none() {
+            self.entry()?;
+        }
+        let length = self.length.get().copied();
+        length.ok_or_else(|| io::Error::other("its peer reports no valid segment length"))
+    }
+
+    /// Makes the client of a peer use that peer's segment length.
+    pub(crate) fn set_segment_length(&self, length: SegmentLength) {
+        self.length.get_or_init(|| length);
+    }
+
+    pub(crate) fn set_home(&self, peer: PeerContact) {
+        self.home.get_or_init(|| peer);
+    }
+
+    /// The organisation of the member with this key, or `None` if its peers must not be used.
+    pub(crate) fn organisation(&self, key: &PublicKey) -> Option<String> {
+        let membership = self.ledger.membership();
+        let known = membership.member(key).map(|member| member.organisation.clone());
+        known.or_else(|| {
+            self.ledger
+                .is_membership_outdated()
+                .then(|| UNKNOWN_ORGANISATION.to_owned())
+        })
+    }
+
+    /// The peer of a record, unless the record is invalid or its key is not a member's.
+    pub(crate) fn locate(&self, record: ContactRecord) -> Option<PeerContact> {
+        self.organisation(&record.key)?;
+        record.locate(self.network)
+    }
+
+    /// Asks the peer at `address` to describe itself.
+    pub(crate) async fn describe(&self, address: &str) -> Result<(PeerContact, Description), String> {
+        let described = self.transport.describe(address, |key| self.organisation(key).is_some());
+        let described = described.await.and_then(|(key, response)| match response {
+            Response::Description(description) if description.contact.key == key => {
+                let contact = description.contact.clone().locate(self.network);
+                Ok((contact.ok_or(CallError::Unexpected)?, *description))
+            }
+            _ => Err(CallError::Unexpected),
+        });
+        described.map_err(|error| match error {
+            CallError::OtherKey(key) => format!("{address}: its key {key} is not that of a current member"),
+            other => format!("{address}: {other}"),
+        })
+    }
+
+    /// Remembers peers as ways into the ring, for when the configured ones are gone.
+    pub(crate) fn remember(&self, peers: impl IntoIterator<Item = PeerContact>) {
+        let mut remembered = self.remembered.lock();
+        for peer in peers {
+            remembered.retain(|other| other.position() != peer.position());
+            remembered.insert(0, peer);
+        }
+        remembered.truncate(REMEMBERED_PEERS);
+    }
+
+    /// A running peer. One that knows no others is the last choice, because it may just have started.
+    fn entry(&self) -> io::Result<PeerContact> {
+        if let Some(home) = self.home.get() {
+            return Ok(home.clone());
+        }
+        let recent = self.entry.lock().clone();
+        if let Some((_, peer)) = recent.filter(|(found_at, _)| found_at.elapsed() < ENTRY_LIFETIME) {
+            return Ok(peer);
+        }
+        let mut addresses: BTreeSet<String> = self.addresses.iter().cloned().collect();
+        addresses.extend(self.remembered.lock().iter().map(|peer| peer.address().to_owned()));
+        let (peer, description) = self.transport.runtime.block_on(async {
+            let mut answers: FuturesUnordered<_> = addresses.iter().map(|address| self.describe(address)).collect();
+            let (mut alone, mut errors) = (None, Vec::new());
+            while let Some(answer) = answers.next().await {
+                match answer {
+                    Ok((peer, description)) if description.is_alone => alone = Some((peer, description)),
+                    Ok(found) => return Ok(found),
+                    Err(error) => errors.push(error),
+                }
+            }
+            alone.ok_or_else(|| io::Error::other(format!("no peer can be used; {}", errors.join("; "))))
+        })?;
+        if let Some(length) = description.segment_length() {
+            self.set_segment_length(length);
+        }
+        *self.entry.lock() = (!description.is_alone).then(|| (Instant::now(), peer.clone()));
+        Ok(peer)
+    }
+
+    /// Sends one request of Chord. Returns `None` if the peer does not give a usable answer.
+    pub(crate) async fn ask(
+        &self,
+        peer: &PeerContact,
+        from: Option<Sender>,
+        request: quipu_chord::Request,
+    ) -> Option<quipu_chord::Response<PeerContact>> {
+        self.organisation(&peer.key())?;
+        let Ok(Response::Chord(response)) = self.transport.call(peer, Request::Chord { from, request }).await else {
+            return None;
+        };
+        let response = response.locate(|record| self.locate(record));
+        response.filter(|response| response.own.position() == peer.position())
+    }
+
+    /// The peers in ring order from `position` on, without those that do not answer.
+    pub(crate) fn walk(&self, position: Position) -> io::Result<PeerWalk<'_>> {
+        Ok(PeerWalk {
+            ring: self,
+            position,
+            walk: Walk::new(position, vec![self.entry()?]),
+            may_restart: true,
+        })
+    }
+
+    /// The peers in ring order from the position of the segment that starts at `first`.
+    pub(crate) fn survey(&self, first: Height) -> io::Result<Survey<'_>> {
+        Ok(Survey {
+            peers: self.walk(segment_position(self.network, first))?,
+            first,
+            asked: Vec::new().into_iter(),
+        })
+    }
+
+    /// Asks `peer` about the segment that starts at `first`. A claim about another segment counts as no answer.
+    pub(crate) async fn holding(&self, peer: &PeerContact, first: Height) -> Result<Holding, CallError> {
+        let is_plausible = |holding: &Holding| {
+            let fits = |length: &SegmentLength| holding.held.is_none_or(|held| held.name.fits(*length));
+            holding.held.is_none_or(|held| held.name.first == first) && self.length.get().is_some_and(fits)
+        };
+        match self.transport.call(peer, Request::Holding(first)).await? {
+            Response::Holding(holding) if is_plausible(&holding) => Ok(holding),
+            _ => Err(CallError::Unexpected),
+        }
+    }
+}
+
+impl fmt::Display for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let peers = self.addresses.clone();
+        Location::Ring { peers }.fmt(f)
+    }
+}
+
+/// A walk that performs its requests.
+pub(crate) struct PeerWalk<'r> {
+    ring: &'r Ring,
+    position: Position,
+    walk: Walk<PeerContact>,
+    /// Whether it has found no peer yet, and has not tried a second entry.
+    may_restart: bool,
+}
+
+impl PeerWalk<'_> {
+    /// The next peer, or `None` after the last one.
+    pub(crate) fn next(&mut self) -> io::Result<Option<PeerContact>> {
+        loop {
+            match self.walk.poll() {
+                Step::Ask(peer, request) => {
+                    let asked = self.ring.ask(&peer, None, request);
+                    let response = self.ring.transport.runtime.block_on(asked);
+                    self.ring
+                        .remember(response.as_ref().map(|response| response.own.clone()));
+                    self.walk.on_response(response);
+                }
+                Step::Peer(peer) => {
+                    self.may_restart = false;
+                    return Ok(Some(peer));
+                }
+                Step::End => return Ok(None),
+                Step::Failed if std::mem::take(&mut self.may_restart) => {
+                    self.ring.entry.lock().take();
+                    let entry = self.ring.entry()?;
+                    self.ring.transport.forget_failure(&entry);
+                    self.walk = Walk::new(self.position, vec![entry]);
+                }
+                Step::Failed => return Err(io::Error::other("a lookup failed, because the peers do not answer")),
+            }
+        }
+    }
+}
+
+/// A walk that asks each peer about one segment.
+pub(crate) struct Survey<'r> {
+    peers: PeerWalk<'r>,
+    first: Height,
+    asked: std::vec::IntoIter<Neighbour>,
+}
+
+impl Survey<'_> {
+    /// The next peer, or `None` after the last one.
+    pub(crate) fn next(&mut self) -> io::Result<Option<Neighbour>> {
+        if self.asked.len() == 0 {
+            let (ring, first, mut batch) = (self.peers.ring, self.first, Vec::new());
+            while batch.len() < SURVEY_BATCH
+                && let Some(peer) = self.peers.next()?
+            {
+                batch.extend(ring.organisation(&peer.key()).map(|organisation| (peer, organisation)));
+            }
+            let answers = batch.into_iter().map(async |(peer, organisation)| Neighbour {
+                holding: ring.holding(&peer, first).await,
+                peer,
+                organisation,
+            });
+            self.asked = ring.transport.runtime.block_on(join_all(answers)).into_iter();
+        }
+        Ok(self.asked.next())
+    }
+}
