@@ -7,16 +7,18 @@ mod archiver;
 mod cache;
 mod prune_check;
 mod reader;
+mod ring;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quipu_archive::{Archive, ArchiveError};
+use quipu_archive::{Archive, ArchiveError, Backend};
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::store::StoreError;
 
 pub(crate) use self::archiver::Archiver;
 pub(crate) use self::reader::{CachingReader, MAX_WAITING_READS};
+pub(crate) use self::ring::{NodeRing, OwnLedger};
 use crate::config::ArchiveConfig;
 use crate::telemetry::archive::ArchiveStats;
 
@@ -28,12 +30,22 @@ pub(crate) struct NodeArchive {
     pub(crate) dir: PathBuf,
     pub(crate) network: NetworkId,
     pub(crate) stats: Arc<ArchiveStats>,
+    /// If the place is a ring, its client or why there is none.
+    pub(crate) ring: Option<Result<Arc<NodeRing>, String>>,
 }
 
 impl NodeArchive {
-    /// Opens the existing archive, with freshly read credentials.
+    /// Prepares access to the place, with freshly read credentials.
+    fn connect(&self) -> Result<Arc<dyn Backend>, ArchiveError> {
+        match self.ring.clone() {
+            Some(ring) => Ok(ring.map_err(ArchiveError::Settings)?.client.clone()),
+            None => self.config.connect(&self.dir),
+        }
+    }
+
+    /// Opens the existing archive.
     fn open(&self) -> Result<Archive, ArchiveError> {
-        let opened = Archive::open(self.config.connect(&self.dir)?)?;
+        let opened = Archive::open(self.connect()?)?;
         if opened.network() != self.network {
             let (archive, blocks) = (opened.network(), self.network);
             return Err(ArchiveError::OtherNetwork { archive, blocks });
@@ -66,6 +78,17 @@ pub(crate) enum ArchivingError {
     NotBackfilled(Height),
     #[error("the archive has lost the blocks from {0} on; the node stores them again if it still has them")]
     Lost(Height),
+    #[error(
+        "block {height} was read back from {} peer(s) of {} organisation(s), and pruning needs {} of {}; see `quipu \
+         archive status`, and add peers or room, or lower archive.ring_copies",
+        found.0, found.1, required.0, required.1
+    )]
+    TooFewCopies {
+        height: Height,
+        /// The numbers of copies and of their organisations.
+        found: (usize, usize),
+        required: (usize, usize),
+    },
 }
 
 fn advice(error: &ArchiveError) -> &'static str {

@@ -1,8 +1,9 @@
-//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `config check`, `completions` and `man`.
+//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `archive-peer`, `config check`, `completions` and `man`.
 //!
 //! Results go to stdout, and everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for a usage
 //! error.
 
+mod archive_peer;
 mod docs;
 #[cfg(test)]
 mod help_tests;
@@ -23,6 +24,7 @@ use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 
+use self::archive_peer::ArchivePeerArgs;
 use self::docs::{Completions, Man};
 use self::recover::RecoverArgs;
 
@@ -97,6 +99,14 @@ enum Command {
     /// request with --request, have the organisations sign it with `quipu request sign`, and apply it with --signed.
     /// Only that last step changes the chain.
     Recover(RecoverArgs),
+    /// Contribute a disk to the archive that the members hold together
+    ///
+    /// Runs an archive peer in the foreground. It needs a member's key, but no node and no change of membership. The
+    /// peers form a ring that keeps three copies of each segment of the chain, in different organisations, and repairs
+    /// lost or damaged ones. A peer admits only current members and nodes, and stores only segments that verify.
+    ///
+    /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer for good, run it once more with --leave.
+    ArchivePeer(ArchivePeerArgs),
     /// Inspect a node's configuration
     ///
     /// The configuration is the file node.toml in the node's directory. To change it, edit the file, check it with
@@ -182,13 +192,19 @@ impl Cli {
                 ))
             }
             Command::Recover(recover) => recover.run(),
+            Command::ArchivePeer(peer) => peer.run(),
             Command::Completions(completions) => completions.run(),
             Command::Man(man) => man.run(),
             Command::Config {
                 command: ConfigCommand::Check { dir, passphrase },
             } => {
                 let prepared = start::prepare(&dir, passphrase.as_deref())?;
-                if let Some(archive) = &prepared.extra.archive {
+                if let Some(archive) = prepared
+                    .extra
+                    .archive
+                    .as_ref()
+                    .filter(|archive| archive.ring_peers().is_none())
+                {
                     archive.connect(&dir).context("the [archive] section is not usable")?;
                 }
                 print_warnings(&prepared.config);
@@ -252,9 +268,7 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     print_warnings(&prepared.config);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
-    if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILE_LIMIT) {
-        tracing::warn!(%error, "cannot raise the limit on open files");
-    }
+    raise_open_file_limit();
     let result = runtime.block_on(async {
         let stop = signals::shutdown_signal()?;
         start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)
@@ -266,6 +280,12 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
             Ok(())
         }
         ExitReason::BeginsAgain => Err(restart_process()),
+    }
+}
+
+fn raise_open_file_limit() {
+    if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILE_LIMIT) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
 }
 

@@ -204,3 +204,31 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, result: failed, severity: warning}
             exp_annotations: {summary: a cannot read pruned blocks from its archive}
+  # Archive peer a has lasting trouble. Peer b repairs its segments in time, and found damage only long ago.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_ring_under_replicated_segments{instance="a"}', values: "2x40"}
+      - {series: 'quipu_ring_under_replicated_segments{instance="b"}', values: "9x20 0x20"}
+      - {series: 'quipu_ring_failed_checks_total{instance="a"}', values: "0x10 1x30"}
+      - {series: 'quipu_ring_failed_checks_total{instance="b"}', values: "4x40"}
+      - {series: 'quipu_ring_free_bytes{instance="a"}', values: "4x40"}
+      - {series: 'quipu_ring_used_bytes{instance="a"}', values: "96x40"}
+      - {series: 'quipu_ring_free_bytes{instance="b"}', values: "6x40"}
+      - {series: 'quipu_ring_used_bytes{instance="b"}', values: "94x40"}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: QuipuRingUnderReplicated}
+      - eval_time: 35m
+        alertname: QuipuRingUnderReplicated
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: segments of a have too few copies}
+      - eval_time: 35m
+        alertname: QuipuRingDamage
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: a has found a damaged copy}
+      - eval_time: 35m
+        alertname: QuipuRingPeerFull
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: a has little room for further segments}

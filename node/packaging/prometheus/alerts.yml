@@ -109,3 +109,18 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot read pruned blocks from its archive"}
+      # These three are for archive peers.
+      - alert: QuipuRingUnderReplicated
+        expr: quipu_ring_under_replicated_segments > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "segments of {{ $labels.instance }} have too few copies"}
+      - alert: QuipuRingDamage
+        expr: increase(quipu_ring_failed_checks_total[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has found a damaged copy"}
+      - alert: QuipuRingPeerFull
+        expr: quipu_ring_free_bytes < 0.05 * (quipu_ring_free_bytes + quipu_ring_used_bytes)
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has little room for further segments"}

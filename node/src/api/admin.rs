@@ -10,6 +10,7 @@
 //!
 //! The server is not on the path of a transaction. It reuses the listener, tokens and error format of [`http`].
 
+pub mod archive_peer;
 pub mod health;
 pub mod metrics;
 pub mod systemd;

@@ -65,7 +65,7 @@ impl Archiver {
 
     /// Opens the archive and appends to it, until something fails.
     fn follow(&self) -> Result<Infallible, ArchivingError> {
-        let backend = self.archive.config.connect(&self.archive.dir)?;
+        let backend = self.archive.connect()?;
         let mut writer = self.open_writer(&backend)?;
         self.archive.stats.set_archived(writer.stored());
         let mut tail = ShortSegment::resumed(&writer)?;

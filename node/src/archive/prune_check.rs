@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_archive::SegmentReader;
+use quipu_archive::{Segment, SegmentReader};
 use quipu_crypto::id::Height;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::store::Store;
@@ -36,16 +36,31 @@ impl NodeArchive {
     fn compare(&self, store: &Store, mut next: Height, below: Height) -> Result<Height, ArchivingError> {
         let (archive, started) = (self.open()?, Instant::now());
         while next < below && started.elapsed() < MAX_CHECK_TIME {
-            let mut reader = SegmentReader::new(archive.segment(next)?)?;
-            while let Some(recorded) = reader.next_block()? {
-                if !is_own(store, &recorded)? {
-                    return Err(ArchivingError::Differs(recorded.height()));
+            let last = match &self.ring {
+                Some(Ok(ring)) => {
+                    let needed = below.previous().unwrap_or(next);
+                    let last = archive.segment_length().segment_of(next).last.min(needed);
+                    let required = usize::try_from(self.config.ring_copies).unwrap_or(usize::MAX);
+                    ring.confirm_copies(last, required, |copy| compare_segment(store, copy).map(drop))?;
+                    last
                 }
-            }
-            next = reader.segment().name().last.next();
+                _ => compare_segment(store, archive.segment(next)?)?,
+            };
+            next = last.next();
         }
         Ok(next.min(below))
     }
+}
+
+/// Reads a whole segment and compares it with the store. Returns its last height.
+fn compare_segment(store: &Store, segment: Segment) -> Result<Height, ArchivingError> {
+    let mut reader = SegmentReader::new(segment)?;
+    while let Some(recorded) = reader.next_block()? {
+        if !is_own(store, &recorded)? {
+            return Err(ArchivingError::Differs(recorded.height()));
+        }
+    }
+    Ok(reader.segment().name().last)
 }
 
 /// Whether the store does not contradict `recorded`. Another node may have archived blocks that this one has not

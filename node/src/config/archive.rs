@@ -21,7 +21,8 @@ const MAX_CREDENTIALS_BYTES: usize = 16 * 1024;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ArchiveConfig {
-    /// A directory or `s3://BUCKET/PREFIX`. A relative path is resolved against the node's directory.
+    /// A directory, `s3://BUCKET/PREFIX`, or `ring://HOST:PORT,...` with some [archive peers](archive-peers.md). A
+    /// relative path is resolved against the node's directory.
     pub place: String,
     /// How often the last, incomplete segment is stored, in seconds: 1 to 3600. Above 4 MiB, it is stored only after
     /// it has grown by half, or after an hour.
@@ -37,6 +38,10 @@ pub struct ArchiveConfig {
     /// Size of the cache of blocks read from the archive, in MiB: 8 to 1048576.
     #[serde(default = "default_cache_mib")]
     pub cache_mib: u64,
+    /// With a ring, the number of peers from which the node reads a segment back before it prunes it: 1 to 3. They
+    /// must be of different organisations, as far as the network has that many with members.
+    #[serde(default = "default_ring_copies")]
+    pub ring_copies: u64,
     /// URL of an S3-compatible server. If omitted, `AWS_ENDPOINT_URL` applies, or else Amazon S3.
     #[serde(default)]
     pub s3_endpoint: Option<String>,
@@ -75,6 +80,10 @@ const fn default_read_timeout_ms() -> u64 {
     3_000
 }
 
+const fn default_ring_copies() -> u64 {
+    quipu_ring::COPIES as u64
+}
+
 const fn default_cache_mib() -> u64 {
     64
 }
@@ -83,7 +92,7 @@ impl ArchiveConfig {
     /// Prepares access to the archive of the node in `dir`. This reads the credentials, but does not contact the place.
     ///
     /// # Errors
-    /// If the settings or the credentials are not usable. The message never contains a secret.
+    /// If the settings or the credentials are not usable, or the place is a ring. The message never contains a secret.
     pub fn connect(&self, dir: &Path) -> Result<Arc<dyn Backend>, ArchiveError> {
         self.location(dir)?.connect(|| {
             let mut settings = S3Settings::new(match (self.s3_credentials, &self.s3_credentials_file) {
@@ -96,6 +105,15 @@ impl ArchiveConfig {
             settings.region = self.s3_region.clone().unwrap_or(settings.region);
             Ok(settings)
         })
+    }
+
+    /// The addresses of the peers, if the place is a ring.
+    #[must_use]
+    pub fn ring_peers(&self) -> Option<Vec<String>> {
+        match Location::parse(&self.place) {
+            Ok(Location::Ring { peers }) => Some(peers),
+            _ => None,
+        }
     }
 
     pub(crate) fn segment_length(&self) -> Result<Option<SegmentLength>, ArchiveError> {
@@ -115,10 +133,15 @@ impl ArchiveConfig {
         check_range("archive.interval_seconds", self.interval_seconds, 1..=3_600)?;
         check_range("archive.read_timeout_ms", self.read_timeout_ms, 100..=60_000)?;
         check_range("archive.cache_mib", self.cache_mib, 8..=1024 * 1024)?;
+        check_range("archive.ring_copies", self.ring_copies, 1..=default_ring_copies())?;
         self.segment_length()
             .map_err(|error| invalid("segment_blocks", error))?;
         match self.location(dir).map_err(|error| invalid("place", error))? {
             Location::Directory(path) => self.check_directory(dir, &path),
+            Location::Ring { peers } => {
+                quipu_ring::check_addresses(&peers).map_err(|reason| invalid("place", reason))?;
+                self.check_has_no_s3_settings("a ring")
+            }
             _ => self.check_s3(),
         }
     }
@@ -135,12 +158,16 @@ impl ArchiveConfig {
                 return Err(invalid("place", reason));
             }
         }
+        self.check_has_no_s3_settings("a directory")
+    }
+
+    fn check_has_no_s3_settings(&self, kind: &str) -> Result<(), InvalidSetting> {
         let has_s3_settings = self.s3_endpoint.is_some()
             || self.s3_region.is_some()
             || self.s3_credentials != CredentialsKind::Key
             || self.s3_credentials_file.is_some();
         if has_s3_settings {
-            let reason = "it is a directory, but there are s3_ settings; write s3://BUCKET/PREFIX or remove them";
+            let reason = format!("it is {kind}, but there are s3_ settings; write s3://BUCKET/PREFIX or remove them");
             return Err(invalid("place", reason));
         }
         Ok(())

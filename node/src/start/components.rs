@@ -24,7 +24,7 @@ use super::{PreparedNode, StartError, state_sync};
 use crate::api::admin::health::NodeHandles;
 use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
 use crate::api::service::ClientService;
-use crate::archive::{Archiver, CachingReader, NodeArchive};
+use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR, STATE_SYNC_DIR};
@@ -101,7 +101,7 @@ impl Components {
             signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
             corruption: CorruptionReporter::new(store.clone(), events.clone()),
             stages: Arc::new(PipelineLatencies::default()),
-            archive: open_archive(prepared),
+            archive: open_archive(prepared, keys.in_use(), &store, publisher.members()),
             store,
         };
         let governance = committed_governance(&shared, &startup.base);
@@ -206,12 +206,25 @@ fn committed_governance(shared: &SharedHandles, base: &ChainTip) -> Governance {
 }
 
 /// The configured archive and its reader. This does not contact the archive.
-fn open_archive(prepared: &PreparedNode) -> Option<(NodeArchive, Arc<CachingReader>)> {
+fn open_archive(
+    prepared: &PreparedNode,
+    key: &SecretKey,
+    store: &Store,
+    members: CurrentMembership,
+) -> Option<(NodeArchive, Arc<CachingReader>)> {
+    let (config, network) = (prepared.extra.archive.clone()?, prepared.genesis.network_id());
+    let (store, stats) = (store.clone(), Arc::default());
+    let ring = config.ring_peers().map(|peers| {
+        let ledger = OwnLedger { store, members };
+        let ring = NodeRing::new((network, peers), (&prepared.dir, key), ledger, Arc::clone(&stats));
+        ring.map(Arc::new).map_err(|error| error.to_string())
+    });
     let archive = NodeArchive {
-        config: Arc::new(prepared.extra.archive.clone()?),
+        config: Arc::new(config),
         dir: prepared.dir.clone(),
-        network: prepared.genesis.network_id(),
-        stats: Arc::default(),
+        network,
+        stats,
+        ring,
     };
     let reader = CachingReader::start(archive.clone(), |work| spawn("archive-read", work));
     Some((archive, reader))

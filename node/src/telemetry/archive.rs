@@ -24,6 +24,8 @@ pub(crate) struct ArchiveStats {
     pub(crate) writes: Failures,
     /// The checks of segments before pruning.
     pub(crate) checks: Failures,
+    /// The damaged copies that archive peers have served.
+    pub(crate) copies: Failures,
 }
 
 impl ArchiveStats {

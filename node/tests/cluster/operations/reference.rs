@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quipu_node::api::admin::archive_peer::PEER_CATALOGUE;
 use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::{ConfigFile, ExtraSections};
 
@@ -175,6 +176,11 @@ fn metrics() -> String {
         let (kind, labels) = (metric.kind.name(), labels.join(", "));
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
     }
+    page += "\n## Archive peers\n\nAn [archive peer](archive-peers.md) serves these at the address of `--operations`. \
+             Those that end in `_total` are\ncounters, and the others gauges.\n\n| metric | meaning |\n| --- | --- |\n";
+    for metric in PEER_CATALOGUE {
+        writeln!(page, "| `{}` | {}. |", metric.name, metric.help).unwrap();
+    }
     page
 }
 
@@ -216,7 +222,9 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn whatever_metric_is_looked_at_exists() {
-    let known: BTreeSet<String> = CATALOGUE.iter().map(|metric| metric.name.to_owned()).collect();
+    let names = CATALOGUE.iter().map(|metric| metric.name);
+    let names = names.chain(PEER_CATALOGUE.iter().map(|metric| metric.name));
+    let known: BTreeSet<String> = names.map(str::to_owned).collect();
     for file in [
         "node/packaging/prometheus/alerts.yml",
         "node/packaging/prometheus/alerts.test.yml",

@@ -396,6 +396,11 @@ pub const CATALOGUE: &[Metric] = &[
     )
     .labelled(&["task"]),
     counter(
+        "quipu_archive_damaged_copies_total",
+        "Copies from archive peers that failed a check. The log names the peers.",
+        |scrape| archive(scrape, |archive| MetricValue::Integer(archive.stats.copies.count())),
+    ),
+    counter(
         "quipu_archive_written_bytes_total",
         "Bytes of the segments that this node has uploaded, including those that were replaced later.",
         |scrape| {
