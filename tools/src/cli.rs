@@ -200,7 +200,7 @@ pub(crate) enum Command {
     /// Re-executes every transaction, and fills the directory only if the source is valid. The result is a backup,
     /// which `quipu backup restore` can turn into a node. Exits with code 3 if verification fails.
     Import(import::Import),
-    /// Keep the chain in an archive, in a directory or in S3, and list its segments.
+    /// Keep the chain in an archive: in a directory, in S3, or on a ring of peers.
     ///
     /// An archive holds certified blocks and the outcomes of their transactions, in compressed files called segments.
     /// Its storage need not be trusted: `quipu verify` checks it against the genesis, and `quipu import` creates a copy
@@ -256,9 +256,9 @@ impl Command {
             Self::Top(command) => command.run(global, *output),
             Self::Doctor(command) => command.run(*output),
             Self::Verify(command) => command.run(global, *output),
-            Self::Audit(command) => command.run(*output),
+            Self::Audit(command) => command.run(global, *output),
             Self::Export(command) => command.run(global, *output),
-            Self::Import(command) => command.run(*output),
+            Self::Import(command) => command.run(global, *output),
             Self::Archive(command) => command.run(global, *output),
             Self::Backup(command) => command.run(global, *output),
             Self::Bench(command) => command.run(global, *output),

@@ -3,6 +3,7 @@
 //! The genesis is checked to be valid and fully signed before anything is sent. [`Session::call`] converts
 //! "unavailable" and "busy" responses into a [`CliError`], and leaves all other responses to the subcommand.
 
+pub(crate) mod archive;
 pub(crate) mod offline;
 pub(crate) mod passphrase;
 

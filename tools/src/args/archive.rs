@@ -1,11 +1,10 @@
 //! The options with which commands reach an archive, and the hints for its errors.
 
 use std::fs;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quipu_archive::{Archive, ArchiveError, Backend, Location, MANIFEST_FILE, S3Credentials, S3Settings};
+use quipu_archive::{ArchiveError, Location, MANIFEST_FILE, S3Credentials, S3Settings};
 use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
 
 use crate::error::{CliError, ExitKind};
@@ -44,17 +43,7 @@ enum CredentialsArg {
 }
 
 impl S3Args {
-    /// Prepares access to `place`, a directory or `s3://BUCKET/PREFIX`.
-    pub(crate) fn connect(&self, place: &str) -> Result<Arc<dyn Backend>, ArchiveError> {
-        Location::parse(place)?.connect(|| self.settings())
-    }
-
-    /// Opens the existing archive in `place`.
-    pub(crate) fn open(&self, place: &str) -> Result<Archive, ArchiveError> {
-        Archive::open(self.connect(place)?)
-    }
-
-    fn settings(&self) -> Result<S3Settings, ArchiveError> {
+    pub(crate) fn settings(&self) -> Result<S3Settings, ArchiveError> {
         let mut settings = S3Settings::new(match self.s3_credentials {
             CredentialsArg::Key => S3Credentials::from_env()?,
             CredentialsArg::Role => S3Credentials::Role,

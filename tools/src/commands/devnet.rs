@@ -6,6 +6,7 @@
 mod create;
 mod engine;
 mod paths;
+mod peers;
 mod ports;
 mod process;
 mod status;
@@ -16,6 +17,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use paths::{Devnet, DevnetNode};
+use peers::DevnetPeer;
+use process::DaemonFiles;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::upgrade::Upgrade;
@@ -56,7 +59,7 @@ pub(crate) enum NetworkCommand {
     ///
     /// Waits until the node responds and, if there is a leader, has caught up. Then prints the network's status.
     Start(Start),
-    /// Stop all nodes of a development network.
+    /// Stop all nodes and archive peers of a development network.
     ///
     /// A node that has not stopped after 15 seconds is killed. The data is kept, and `quipu network up` starts the
     /// nodes again.
@@ -81,7 +84,7 @@ pub(crate) struct Status {
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// The node's name, like node1.
+    /// The name of the node or the archive peer, like node1 or peer1.
     node: String,
     /// Kill the node with SIGKILL instead of shutting it down gracefully.
     #[arg(long)]
@@ -92,7 +95,7 @@ pub(crate) struct Stop {
 
 #[derive(Args, Debug)]
 pub(crate) struct Start {
-    /// The node's name, like node1.
+    /// The name of the node or the archive peer, like node1 or peer1.
     node: String,
     #[command(flatten)]
     dir: DevnetArgs,
@@ -115,12 +118,19 @@ impl NetworkCommand {
             Self::Upgrade(upgrade) => upgrade.run(global, output),
             Self::Stop(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                stop(&devnet, devnet.node(&args.node)?, args.kill)?;
+                let files = match devnet.peer(&args.node) {
+                    Some(peer) => peer.files(),
+                    None => devnet.node(&args.node)?.files(),
+                };
+                stop(&devnet, &files, args.kill)?;
                 status::show_after_stop(&devnet, output)
             }
             Self::Start(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                start(&devnet, devnet.node(&args.node)?, global)?;
+                match devnet.peer(&args.node) {
+                    Some(peer) => start_peer(&devnet, peer, global, output)?,
+                    None => start(&devnet, devnet.node(&args.node)?, global)?,
+                }
                 status::show(&devnet, output)
             }
             Self::Down(args) => {
@@ -152,8 +162,8 @@ impl DevnetArgs {
     }
 }
 
-/// Stops one node and waits for its process to exit.
-fn stop(devnet: &Devnet, node: &DevnetNode, kill: bool) -> Result<(), CliError> {
+/// Stops one node or archive peer, and waits for its process to exit.
+fn stop(devnet: &Devnet, node: &DaemonFiles, kill: bool) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let Some(process) = node.process()? else {
         let text = format!("{} is not running", node.name);
@@ -169,17 +179,14 @@ fn stop(devnet: &Devnet, node: &DevnetNode, kill: bool) -> Result<(), CliError> 
         process.pid()
     );
     Err(CliError::new(ExitKind::Unavailable, "still_running", text)
-        .hint(format!("see {}, or add --kill", node.log_file().display())))
+        .hint(format!("see {}, or add --kill", node.log.display())))
 }
 
 /// Starts one node and waits until it responds. If there is a leader, also waits until the node has executed everything
 /// that was committed when it first responded.
 fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), CliError> {
     let lock = devnet.lock()?;
-    if let Some(process) = node.process()? {
-        let text = format!("{} is already running as process {}", node.name, process.pid());
-        return Err(CliError::general("running", text).hint("`quipu network status` shows which nodes are running"));
-    }
+    require_stopped(&node.files())?;
     let program = process::find_node_program()?;
     let mut child = node.start(&program)?;
     drop(lock);
@@ -193,11 +200,33 @@ fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), 
     )
 }
 
-/// Stops all nodes concurrently, and kills those that do not stop in time.
+/// Starts one archive peer, and waits until it is on the ring.
+fn start_peer(devnet: &Devnet, peer: &DevnetPeer, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    let lock = devnet.lock()?;
+    require_stopped(&peer.files())?;
+    let child = peer.start(devnet, &process::find_node_program()?)?;
+    drop(lock);
+    peers::wait_for_ring(
+        devnet,
+        &mut [child],
+        (global, global.timeout.unwrap_or(START_WAIT)),
+        output,
+    )
+}
+
+fn require_stopped(daemon: &DaemonFiles) -> Result<(), CliError> {
+    daemon.process()?.map_or(Ok(()), |process| {
+        let text = format!("{} is already running as process {}", daemon.name, process.pid());
+        Err(CliError::general("running", text).hint("`quipu network status` shows which nodes are running"))
+    })
+}
+
+/// Stops all nodes and archive peers concurrently, and kills those that do not stop in time.
 fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let mut running = Vec::new();
-    for node in &devnet.nodes {
+    let nodes = devnet.nodes.iter().map(DevnetNode::files);
+    for node in nodes.chain(devnet.peers.iter().map(DevnetPeer::files)) {
         if let Some(process) = node.process()? {
             process.signal(false)?;
             running.push((node, process));

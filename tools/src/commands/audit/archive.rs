@@ -1,7 +1,8 @@
-//! `archive`: writes the chain to an archive, and lists an archive's segments.
+//! `archive`: writes the chain to an archive, lists an archive's segments, and shows the state of a ring.
 
 mod create;
 mod list;
+mod status;
 
 use clap::Subcommand;
 
@@ -23,13 +24,20 @@ pub(crate) enum ArchiveCommand {
     /// Prints each segment's blocks, transactions, size, time and identity. Exits with code 3 if a segment is missing,
     /// its index is damaged, or a file does not belong there. It reads no blocks; `quipu verify` checks those.
     List(list::List),
+    /// Show the peers of a ring, and the segments that lack copies.
+    ///
+    /// Visits every archive peer and spot-checks every copy. Prints the peers with their room, the segments with fewer
+    /// than three sound copies in different organisations, and the peers that have served damaged data. Exits with code
+    /// 3 if a segment has no sound copy.
+    Status(status::Status),
 }
 
 impl ArchiveCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Create(command) => command.run(global, output),
-            Self::List(command) => command.run(output),
+            Self::List(command) => command.run(global, output),
+            Self::Status(command) => command.run(global, output),
         }
     }
 }

@@ -13,6 +13,7 @@ use quipu_node::config::staging::Staging;
 use serde_json::json;
 
 use crate::args::archive::{S3Args, is_archive};
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::verify::{TrustArgs, archive, open_export, report_json, report_text, require_no_findings};
 use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
@@ -21,7 +22,7 @@ use crate::output::format::with_fields;
 /// Create a copy of the chain from an export or an archive, fully verifying it in the process.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// An export file in the `blocks` format, or an archive: a directory or s3://BUCKET/PREFIX.
+    /// An export file in the `blocks` format, or an archive: a directory, s3://BUCKET/PREFIX, or ring://HOST:PORT.
     #[arg(value_name = "FILE|ARCHIVE")]
     file: PathBuf,
     /// A new or empty directory. The result is a backup, which `quipu backup restore` can turn into a node.
@@ -30,11 +31,14 @@ pub(crate) struct Import {
     #[command(flatten)]
     against: TrustArgs,
     #[command(flatten)]
+    identity: IdentityArgs,
+    #[command(flatten)]
     s3: S3Args,
 }
 
 impl Import {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let archives = self.against.archives(&self.s3, &self.identity, global, output);
         let create_error = |error| CliError::file(&self.dir, "create", &error);
         let exists_error = || {
             let text = format!(
@@ -54,7 +58,7 @@ impl Import {
         let audit = self.against.verify(output, |genesis, progress| {
             let (dir, options) = (staging.path(), self.against.options());
             match place {
-                Some(place) => archive::audit(&self.s3.connect(place)?, genesis, Level::Replay, |blocks| {
+                Some(place) => archive::audit(&archives.connect(place)?, genesis, Level::Replay, |blocks| {
                     transfer::import_blocks(blocks, genesis, dir, options, progress)
                 }),
                 None => Ok(transfer::audit_import(

@@ -12,6 +12,7 @@ use quipu_ledger::verify::{self, ChainAudit, VerifyOptions};
 
 use super::verify::{TrustArgs, raise_open_file_limit, report_json, report_text, require_no_findings};
 use crate::args::archive::{S3Args, is_archive};
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
 use crate::output::progress::Progress;
@@ -22,7 +23,7 @@ const CLUSTER_HEADING: &str = "Options that quipu-spark uses";
 /// Verify an archive in parallel, as map, shuffle and reduce.
 #[derive(Args, Debug)]
 pub(crate) struct Audit {
-    /// The archive: a directory, or s3://BUCKET/PREFIX.
+    /// The archive: a directory, s3://BUCKET/PREFIX, or ring://HOST:PORT.
     archive: String,
     #[command(flatten)]
     trust: TrustArgs,
@@ -44,6 +45,8 @@ pub(crate) struct Audit {
         value_parser = value_parser!(u16).range(1..=4096).try_map(NonZeroU16::try_from)
     )]
     partitions: Option<NonZeroU16>,
+    #[command(flatten)]
+    identity: IdentityArgs,
     #[command(flatten)]
     s3: S3Args,
 }
@@ -79,7 +82,8 @@ impl From<StageArg> for Stage {
 }
 
 impl Audit {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let archives = self.trust.archives(&self.s3, &self.identity, global, output);
         let genesis = self.trust.genesis_block()?;
         if let Some(dir) = &self.scratch {
             fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
@@ -89,7 +93,7 @@ impl Audit {
             ..self.trust.options()
         };
         raise_open_file_limit();
-        let job = Job::new(self.s3.connect(&self.archive)?, genesis, options);
+        let job = Job::new(archives.connect(&self.archive)?, genesis, options);
         let mut job = job.map_err(|error| self.open_error(error))?;
         job.partitions = self.partitions.unwrap_or(job.partitions);
         let audit = match self.stage {

@@ -25,6 +25,7 @@ use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
+use crate::session::archive::ArchiveAccess;
 use crate::session::read_genesis;
 
 const FULL_HISTORY_HINT: &str =
@@ -68,6 +69,11 @@ pub(crate) struct SourceBlock {
 type Blocks<'s> = Box<dyn Iterator<Item = Result<SourceBlock, CliError>> + 's>;
 
 impl SourceArgs {
+    /// The means to reach an archive, as a source or as a target.
+    pub(crate) fn archives<'a>(&'a self, global: &'a GlobalArgs, output: Output) -> ArchiveAccess<'a> {
+        ArchiveAccess::new(&self.s3, self.genesis.as_deref(), &self.identity, global, output)
+    }
+
     /// Opens `text`: an archive, the directory of a node, a backup or a development network, an export file, the name
     /// of a running node, or `KEY@HOST:PORT`.
     pub(crate) fn open(&self, text: &str, global: &GlobalArgs, output: Output) -> Result<ChainSource, CliError> {

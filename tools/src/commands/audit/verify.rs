@@ -33,13 +33,14 @@ use crate::output::format::{read_block_ref, with_fields};
 use crate::output::progress::Progress;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recoveries;
+use crate::session::archive::ArchiveAccess;
 use crate::session::{CLIENT_KEY_FILE, missing_key_error, read_genesis};
 
 /// Verify a stopped node, a copy, an export or an archive, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// What to verify: a stopped node's directory, its data directory, a copy of either, an export file, or an
-    /// archive (a directory or s3://BUCKET/PREFIX). For a running node, give its name in the genesis or KEY@HOST:PORT.
+    /// archive (a directory, s3://BUCKET/PREFIX or ring://HOST:PORT). For a running node, give its name in the genesis or KEY@HOST:PORT.
     #[arg(value_name = "DIR|FILE|NODE")]
     copy: String,
     #[command(flatten)]
@@ -97,7 +98,8 @@ impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let genesis = read_genesis(&self.check.against.genesis)?;
         let remote_access = || self.remote_access(global);
-        let location = ChainLocation::resolve(&self.copy, &genesis, &self.s3)?;
+        let archives = self.check.against.archives(&self.s3, &self.identity, global, output);
+        let location = ChainLocation::resolve(&self.copy, &genesis, archives)?;
         if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
             && !file.is_file()
         {
@@ -114,7 +116,7 @@ impl Verify {
         let other = self
             .other
             .as_deref()
-            .map(|other| ChainLocation::resolve(other, &genesis, &self.s3));
+            .map(|other| ChainLocation::resolve(other, &genesis, archives));
         let other = other.transpose()?;
         let comparison =
             other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
@@ -245,6 +247,17 @@ impl TrustArgs {
     /// Block 0, as the genesis file defines it.
     pub(crate) fn genesis_block(&self) -> Result<Block, CliError> {
         Ok(read_genesis(&self.genesis)?.block())
+    }
+
+    /// The means to reach an archive of this network.
+    pub(crate) fn archives<'a>(
+        &'a self,
+        s3: &'a S3Args,
+        identity: &'a IdentityArgs,
+        global: &'a GlobalArgs,
+        output: Output,
+    ) -> ArchiveAccess<'a> {
+        ArchiveAccess::new(s3, Some(&self.genesis), identity, global, output)
     }
 
     /// The options for a full verification.

@@ -1,13 +1,10 @@
 //! Sets `engine` in the `node.toml` of a development network's nodes, and leaves the rest of each file as it is.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::path::Path;
 
 use clap::ValueEnum;
 use quipu_client::protocol::OrderingEngine;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
-use tempfile::NamedTempFile;
 use toml::de::DeTable;
 
 use super::paths::Devnet;
@@ -42,12 +39,10 @@ pub(super) fn configure(devnet: &Devnet, engine: OrderingEngine) -> Result<(), C
         let old = fs::read_to_string(&path).map_err(|error| CliError::file(&path, "read", &error))?;
         let new = with_engine(&old, engine).map_err(|error| invalid(format!("{}: {error}", path.display())))?;
         if new != old {
-            changes.push((&node.dir, path, new));
+            changes.push((node, new));
         }
     }
-    changes.iter().try_for_each(|(dir, path, text)| {
-        replace(dir, path, text).map_err(|error| CliError::file(path, "write", &error))
-    })
+    changes.iter().try_for_each(|(node, text)| node.replace_config(text))
 }
 
 /// Replaces the value of the top-level key `engine`, or adds the key as the first line. It is not added for the default
@@ -64,16 +59,6 @@ fn with_engine(text: &str, engine: OrderingEngine) -> Result<String, toml::de::E
     let mut text = text.to_owned();
     text.replace_range(value.span(), &format!("\"{engine}\""));
     Ok(text)
-}
-
-/// Replaces a file in `dir` atomically. It keeps its permissions, because it may hold tokens.
-fn replace(dir: &Path, path: &Path, text: &str) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().set_permissions(fs::metadata(path)?.permissions())?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    Ok(())
 }
 
 #[cfg(test)]

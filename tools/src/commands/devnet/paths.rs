@@ -2,13 +2,17 @@
 //!
 //! The list of nodes comes from the genesis, not from the subdirectories that exist.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::Slot;
 use quipu_genesis::Genesis;
+use quipu_node::config::CONFIG_FILE;
+use tempfile::NamedTempFile;
 
-use super::process::{NodeProcess, SpawnedNode};
+use super::peers::DevnetPeer;
+use super::process::{DaemonFiles, NodeProcess, SpawnedNode};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::session::{self, CLIENT_KEY_FILE, GENESIS_FILE, Session};
@@ -21,6 +25,7 @@ pub(super) struct Devnet {
     pub(super) dir: PathBuf,
     pub(super) genesis: Genesis,
     pub(super) nodes: Vec<DevnetNode>,
+    pub(super) peers: Vec<DevnetPeer>,
 }
 
 /// A node of a development network.
@@ -62,6 +67,7 @@ impl Devnet {
             })
             .collect();
         Ok(Self {
+            peers: DevnetPeer::all_in(&dir),
             dir,
             genesis,
             nodes: members,
@@ -74,6 +80,10 @@ impl Devnet {
             CliError::usage(format!("there is no node '{name}' in {}", self.dir.display()))
                 .hint(format!("its nodes are {}", names.join(", ")))
         })
+    }
+
+    pub(super) fn peer(&self, name: &str) -> Option<&DevnetPeer> {
+        self.peers.iter().find(|peer| peer.name == name)
     }
 
     /// Prevents other `quipu network` commands from starting or stopping nodes until the returned file is dropped.
@@ -108,26 +118,40 @@ pub(super) fn lock(dir: &Path) -> Result<File, CliError> {
 }
 
 impl DevnetNode {
-    /// The file that receives the node's standard output and standard error.
-    pub(super) fn log_file(&self) -> PathBuf {
-        self.dir.join("node.log")
+    pub(super) fn files(&self) -> DaemonFiles {
+        DaemonFiles {
+            name: self.name.clone(),
+            log: self.dir.join("node.log"),
+            pid: self.dir.join("node.pid"),
+        }
+    }
+
+    /// Replaces `node.toml` atomically. It keeps its permissions, because it may hold tokens.
+    pub(super) fn replace_config(&self, text: &str) -> Result<(), CliError> {
+        let path = self.dir.join(CONFIG_FILE);
+        let replace = || {
+            let mut file = NamedTempFile::new_in(&self.dir)?;
+            file.write_all(text.as_bytes())?;
+            file.as_file().set_permissions(fs::metadata(&path)?.permissions())?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            File::open(&self.dir)?.sync_all()
+        };
+        replace().map_err(|error| CliError::file(&path, "write", &error))
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
-    fn pid_file(&self) -> PathBuf {
-        self.dir.join("node.pid")
-    }
-
     /// The node's process, if it is running.
     pub(super) fn process(&self) -> Result<Option<NodeProcess>, CliError> {
-        NodeProcess::find(&self.pid_file())
+        self.files().process()
     }
 
     /// Starts the node. The process outlives this program.
     pub(super) fn start(&self, program: &Path) -> Result<SpawnedNode, CliError> {
-        SpawnedNode::start(program, &self.name, &self.dir, &self.log_file(), &self.pid_file())
+        let files = self.files();
+        SpawnedNode::start(program, &self.name, &self.dir, &files.log, &files.pid)
     }
 }

@@ -38,6 +38,21 @@ pub(super) struct NodeProcess {
     handle: OwnedFd,
 }
 
+/// The name of a node or an archive peer, and the files of its process.
+pub(super) struct DaemonFiles {
+    pub(super) name: String,
+    /// Receives its standard output and standard error.
+    pub(super) log: PathBuf,
+    pub(super) pid: PathBuf,
+}
+
+impl DaemonFiles {
+    /// The process, if it is running.
+    pub(super) fn process(&self) -> Result<Option<NodeProcess>, CliError> {
+        NodeProcess::find(&self.pid)
+    }
+}
+
 /// Finds `quipu-node`: at `QUIPU_NODE_BIN`, next to this program, or on the `PATH`.
 pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
     if let Some(path) = std::env::var_os(PROGRAM_PATH_VARIABLE).map(PathBuf::from) {
@@ -103,7 +118,7 @@ impl SpawnedNode {
         )
     }
 
-    fn spawn(command: &mut Command, name: &str, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
+    pub(super) fn spawn(command: &mut Command, name: &str, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
         let open = || {
             let out = OpenOptions::new().create(true).append(true).open(log)?;
             Ok((out.try_clone()?, out))

@@ -18,6 +18,7 @@ use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
 use super::paths::{Devnet, DevnetNode};
+use super::peers::{self, DevnetPeer};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
@@ -36,6 +37,8 @@ const STOPPED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct NetworkOverview {
     network: String,
     nodes: Vec<NodeOverview>,
+    /// The archive peers of a development network, with the id of each one's process.
+    peers: Vec<(DevnetPeer, Option<u32>)>,
     /// The forced recoveries in the chain, as reported by a node.
     recoveries: Vec<RecoverySummary>,
 }
@@ -77,6 +80,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
             let overview = NetworkOverview {
                 network: session.genesis.network_id().to_string(),
                 nodes: Vec::new(),
+                peers: Vec::new(),
                 recoveries: Vec::new(),
             };
             overview.query_membership(&session, output)?.write_in_full(output)
@@ -122,9 +126,11 @@ impl NetworkOverview {
                 links: None,
             });
         }
+        let with_pid = |peer: &DevnetPeer| Ok((peer.clone(), peer.files().process()?.map(|process| process.pid())));
         Ok(Self {
             network: devnet.genesis.network_id().to_string(),
             nodes,
+            peers: devnet.peers.iter().map(with_pid).collect::<Result<_, CliError>>()?,
             recoveries: Vec::new(),
         })
     }
@@ -281,10 +287,15 @@ impl NetworkOverview {
             "nodes": nodes,
             "cut_links": connectivity.cut_links(),
             "recoveries": recoveries,
+            "archive_peers": Vec::from_iter(self.peers.iter().map(|(peer, pid)| peer.json(*pid))),
         });
         output.data(
             &json,
-            self.text(&connectivity) + details + &recoveries::lines(&self.recoveries) + &self.misbehaviour_lines(),
+            self.text(&connectivity)
+                + details
+                + &peers::status_line(&self.peers)
+                + &recoveries::lines(&self.recoveries)
+                + &self.misbehaviour_lines(),
         )
     }
 

@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_client::protocol::OrderingEngine;
+use quipu_crypto::id::Slot;
+use quipu_ring::MAX_PEERS_PER_MEMBER;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::engine::{self, EngineArg};
 use super::paths::{Devnet, lock};
 use super::process::{self, SpawnedNode};
 use super::status::NetworkOverview;
-use super::{DevnetArgs, START_WAIT, create, down};
+use super::{DevnetArgs, START_WAIT, create, down, peers};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -30,6 +32,9 @@ const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of nodes in a development network.
 const MAX_NODES: i64 = 16;
 
+/// A running node whose configuration has changed, and what is new in it.
+type Restart = (Slot, String);
+
 /// Create a network in a directory, or start the existing one, and wait until it has a leader.
 #[derive(Args, Debug)]
 pub(crate) struct Up {
@@ -42,6 +47,10 @@ pub(crate) struct Up {
     /// another engine are restarted one at a time.
     #[arg(long, value_enum)]
     engine: Option<EngineArg>,
+    /// Number of archive peers, up to 16, whose ring becomes the nodes' archive (default: none for a new network; an
+    /// existing one keeps its peers). Running nodes without an archive are restarted one at a time.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(MAX_PEERS_PER_MEMBER)))]
+    archive_peers: Option<u8>,
     /// Leave the nodes running in the background; otherwise they stop when you end this command with Ctrl-C.
     #[arg(long)]
     detach: bool,
@@ -54,13 +63,13 @@ impl Up {
         let program = process::find_node_program()?;
         let timeout = global.timeout.unwrap_or(START_WAIT);
         let mut attempts = 0_usize;
-        let (devnet, children) = loop {
+        let (devnet, mut children, mut outdated) = loop {
             attempts = attempts.saturating_add(1);
             let is_new = !dir.join(GENESIS_FILE).exists();
-            let (devnet, mut children) = self.start(&dir, &program)?;
+            let (devnet, mut children, outdated) = self.start(&dir, &program)?;
             let spinner = Progress::spinner(output, "starting");
             let failure = match wait_for(&devnet, timeout, (&program, &mut children), NetworkOverview::has_leader) {
-                Ok(()) => break (devnet, children),
+                Ok(()) => break (devnet, children, outdated),
                 Err(failure) => failure,
             };
             drop(spinner);
@@ -74,13 +83,18 @@ impl Up {
             drop(children);
             create::remove_unstarted(&devnet.dir, self.node_count())?;
         };
-        if let Some(engine) = self.engine {
-            let changed = change_engine(&devnet, engine.into(), (&program, timeout), global, output);
-            if changed.is_err() && !self.detach {
-                down(&devnet, output)?;
+        let mut complete = || {
+            children.extend(start_peers(&devnet, &program, (global, timeout), output)?);
+            if let Some(engine) = self.engine {
+                outdated.extend(with_other_engine(&devnet, engine.into())?);
             }
-            changed?;
+            restart(&devnet, &outdated, (&program, timeout), global, output)
+        };
+        let completed = complete();
+        if completed.is_err() && !self.detach {
+            down(&devnet, output)?;
         }
+        completed?;
         super::status::show(&devnet, output)?;
         if self.detach {
             return Ok(());
@@ -96,8 +110,9 @@ impl Up {
         self.nodes.unwrap_or(3)
     }
 
-    /// Creates the network if it does not exist, and starts the nodes that are not running.
-    fn start(&self, dir: &Path, program: &Path) -> Result<(Devnet, Vec<SpawnedNode>), CliError> {
+    /// Creates the network if it does not exist, and starts the nodes that are not running. Also returns the running
+    /// nodes that have just been given an archive.
+    fn start(&self, dir: &Path, program: &Path) -> Result<(Devnet, Vec<SpawnedNode>, Vec<Restart>), CliError> {
         let _lock = lock(dir)?;
         let genesis = dir.join(GENESIS_FILE);
         let ports = if genesis.exists() {
@@ -105,7 +120,7 @@ impl Up {
         } else {
             create::create(dir, self.node_count(), program)?
         };
-        let devnet = Devnet::open(dir)?;
+        let mut devnet = Devnet::open(dir)?;
         let existing = devnet.nodes.len();
         if let Some(requested) = self
             .nodes
@@ -117,35 +132,65 @@ impl Up {
         if let Some(engine) = self.engine {
             engine::configure(&devnet, engine.into())?;
         }
+        let configured = self.archive_peers.map(|count| peers::configure(&mut devnet, count));
+        let configured = configured.transpose()?.unwrap_or_default();
         drop(ports);
-        let mut children = Vec::new();
+        let (mut children, mut outdated) = (Vec::new(), Vec::new());
         for node in &devnet.nodes {
             if node.process()?.is_none() {
                 children.push(node.start(program)?);
+            } else if configured.iter().any(|other| other.slot == node.slot) {
+                outdated.push((node.slot, "an archive".to_owned()));
             }
         }
-        Ok((devnet, children))
+        Ok((devnet, children, outdated))
     }
 }
 
-/// Restarts the nodes that do not run `engine`, one at a time, and waits for a leader after each.
-fn change_engine(
+/// Starts the archive peers that are not running, and waits for their ring.
+fn start_peers(
     devnet: &Devnet,
-    engine: OrderingEngine,
+    program: &Path,
+    wait: (&GlobalArgs, Duration),
+    output: Output,
+) -> Result<Vec<SpawnedNode>, CliError> {
+    let (lock, mut children) = (devnet.lock()?, Vec::new());
+    for peer in &devnet.peers {
+        if peer.files().process()?.is_none() {
+            children.push(peer.start(devnet, program)?);
+        }
+    }
+    drop(lock);
+    peers::wait_for_ring(devnet, &mut children, wait, output)?;
+    Ok(children)
+}
+
+/// The nodes that do not run `engine`.
+fn with_other_engine(devnet: &Devnet, engine: OrderingEngine) -> Result<Vec<Restart>, CliError> {
+    let (session, mut overview) = (devnet.session()?, NetworkOverview::from_devnet(devnet)?);
+    session.run(overview.query_nodes(&session.client))?;
+    let running = overview.connectivity();
+    let slots = devnet.nodes.iter().map(|node| node.slot);
+    let others = slots.filter(|slot| running.engine(*slot) != Some(engine));
+    Ok(others.map(|slot| (slot, engine.to_string())).collect())
+}
+
+/// Restarts the `outdated` nodes one at a time, and waits for a leader after each.
+fn restart(
+    devnet: &Devnet,
+    outdated: &[Restart],
     (program, timeout): (&Path, Duration),
     global: &GlobalArgs,
     output: Output,
 ) -> Result<(), CliError> {
-    let (session, mut overview) = (devnet.session()?, NetworkOverview::from_devnet(devnet)?);
-    session.run(overview.query_nodes(&session.client))?;
-    let running = overview.connectivity();
-    for node in devnet
-        .nodes
-        .iter()
-        .filter(|node| running.engine(node.slot) != Some(engine))
-    {
-        output.note(format_args!("restarting {} with {engine}", node.name));
-        super::stop(devnet, node, false)?;
+    for node in &devnet.nodes {
+        let changes = outdated.iter().filter(|(slot, _)| *slot == node.slot);
+        let changes = Vec::from_iter(changes.map(|(_, change)| change.as_str()));
+        if changes.is_empty() {
+            continue;
+        }
+        output.note(format_args!("restarting {} with {}", node.name, changes.join(" and ")));
+        super::stop(devnet, &node.files(), false)?;
         super::start(devnet, node, global)?;
         wait_for(devnet, timeout, (program, &mut []), NetworkOverview::has_leader)?;
     }

@@ -20,7 +20,7 @@ pub(crate) struct Create {
     /// Where the blocks come from: a running node (its name in the genesis, KEY@HOST:PORT or its directory), a stopped
     /// node's directory, a backup, the directory of a development network, an export file, or another archive.
     source: String,
-    /// The archive: a directory, or s3://BUCKET/PREFIX.
+    /// The archive: a directory, s3://BUCKET/PREFIX, or ring://HOST:PORT.
     #[arg(long, value_name = "PLACE")]
     to: String,
     /// The number of blocks in a segment of a new archive: a power of two up to 1024 (default: 1024).
@@ -47,7 +47,7 @@ impl Create {
             let text = format!("{} holds a node's data, so it cannot hold an archive", self.to);
             return Err(CliError::usage(text).hint("give --to a directory of its own"));
         }
-        let backend = self.access.s3.connect(&self.to)?;
+        let backend = self.access.archives(global, output).connect(&self.to)?;
         let source = self.access.open(&self.source, global, output)?;
         match Archive::open(backend.clone()) {
             Err(ArchiveError::NoArchive(_)) => {

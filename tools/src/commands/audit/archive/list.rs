@@ -1,5 +1,7 @@
 //! `archive list`: prints the segments of an archive from their indexes, and what is wrong with the set of files.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use quipu_archive::{Archive, ArchiveError, SegmentName};
 use quipu_crypto::hash::Hash;
@@ -9,12 +11,14 @@ use rayon::prelude::*;
 use serde_json::{Value, json};
 
 use crate::args::archive::S3Args;
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::verify::finding_json;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::time_text;
 use crate::output::progress::Progress;
 use crate::output::table::table;
+use crate::session::archive::ArchiveAccess;
 
 /// The number of indexes that are read at a time, which hides the latency of S3.
 const CONCURRENT_READS: usize = 16;
@@ -22,8 +26,13 @@ const CONCURRENT_READS: usize = 16;
 /// List the segments of an archive.
 #[derive(Args, Debug)]
 pub(crate) struct List {
-    /// The archive: a directory, or s3://BUCKET/PREFIX.
+    /// The archive: a directory, s3://BUCKET/PREFIX, or ring://HOST:PORT.
     place: String,
+    /// For a ring, the network's genesis file (default: --network).
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
+    #[command(flatten)]
+    identity: IdentityArgs,
     #[command(flatten)]
     s3: S3Args,
 }
@@ -45,8 +54,9 @@ struct Contents {
 }
 
 impl List {
-    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
-        let contents = Contents::read(self.s3.open(&self.place)?, output)?;
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let access = ArchiveAccess::new(&self.s3, self.genesis.as_deref(), &self.identity, global, output);
+        let contents = Contents::read(access.open(&self.place)?, output)?;
         output.data(&contents.json(), contents.text())?;
         let first = contents.findings.into_iter().next();
         first.map_or(Ok(()), |finding| Err(ArchiveError::Damaged(finding).into()))

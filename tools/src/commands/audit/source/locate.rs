@@ -30,7 +30,7 @@ pub(super) fn open(
 ) -> Result<ChainSource, CliError> {
     let (path, locator) = (Path::new(text), Locator { args, global });
     if is_archive(text) {
-        ChainSource::of_archive(args.s3.open(text)?)
+        ChainSource::of_archive(args.archives(global, output).open(text)?)
     } else if path.is_dir() {
         locator.directory(path)
     } else if path.exists() {

@@ -15,10 +15,11 @@ use quipu_ledger::verify::{AuditFinding, BlockSource, Level, OpenedCopy};
 
 use super::open_export;
 use super::remote::RemoteChain;
-use crate::args::archive::{S3Args, is_archive};
+use crate::args::archive::is_archive;
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_contact;
 use crate::rpc::queried_node::RemoteAccess;
+use crate::session::archive::ArchiveAccess;
 
 /// Where a chain is read from.
 pub(super) enum ChainLocation {
@@ -34,11 +35,11 @@ pub(super) enum ChainLocation {
 
 impl ChainLocation {
     /// Resolves `text` to an archive, a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
-    pub(super) fn resolve(text: &str, genesis: &Genesis, s3: &S3Args) -> Result<Self, CliError> {
+    pub(super) fn resolve(text: &str, genesis: &Genesis, archives: ArchiveAccess<'_>) -> Result<Self, CliError> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
         Ok(match nodes.find(|node| node.name == text) {
-            _ if is_archive(text) => Self::Archive(s3.connect(text)?),
+            _ if is_archive(text) => Self::Archive(archives.connect(text)?),
             _ if path.is_dir() => Self::Copy(path),
             _ if path.exists() => Self::Export(path),
             Some(node) => Self::Node(node.into()),
