@@ -59,6 +59,7 @@ mod receipt;
 mod recovery;
 mod rejoin;
 mod requests;
+mod ring;
 mod rotation;
 mod rust_client;
 mod slow_links;

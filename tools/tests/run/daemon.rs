@@ -47,6 +47,23 @@ impl Daemon {
         Self(node.spawn().unwrap())
     }
 
+    /// Runs `quipu-node` with `words` in `dir`, and appends its log to the file `log` there.
+    pub(crate) fn spawn(dir: &Path, words: &[&str], log: &str) -> Self {
+        let log = File::options().create(true).append(true).open(dir.join(log));
+        let mut daemon = Command::new(node_program());
+        daemon
+            .args(words)
+            .current_dir(dir)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        Self(daemon.stderr(log.unwrap()).spawn().unwrap())
+    }
+
+    /// The exit code, if the process has exited by itself.
+    pub(crate) fn exit_code(&mut self) -> Option<i32> {
+        self.0.try_wait().unwrap()?.code()
+    }
+
     /// Kills the process through a shared reference, without reaping it.
     pub(crate) fn kill(&self) {
         self.signal(Signal::KILL);

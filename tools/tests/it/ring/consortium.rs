@@ -1,0 +1,159 @@
+//! Fixture: a network of several organisations, and archive peers that their clerks run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::organisations::Network;
+use crate::run::daemon::{Daemon, free_address};
+use crate::run::{CommandOutput, text};
+use crate::site::{http_get, wait_until};
+
+pub(super) const ROOMY: &str = "1GiB";
+
+pub(super) struct Consortium {
+    /// The running peers. A peer is named after its organisation and its index, like `acme-0`.
+    pub(super) running: BTreeMap<String, Daemon>,
+    addresses: BTreeMap<String, String>,
+    pub(super) network: Network,
+}
+
+impl Consortium {
+    /// Starts one node for each organisation. Blocks can be pruned after half a minute.
+    pub(super) fn found(organisations: &[&str]) -> Self {
+        let options = ["--max-lifetime", "10s", "--namespace", "default=role:writer"];
+        Self {
+            running: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            network: Network::found_with(organisations, &options),
+        }
+    }
+
+    pub(super) fn quipu(&self, line: &str) -> CommandOutput {
+        self.network.quipu(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// Writes a key, and returns the transaction's id.
+    pub(super) fn put(&self, key: &str) -> String {
+        text(&self.network.until(&["tx", "put", key, "value"])["id"])
+    }
+
+    pub(super) fn address(&self, peer: &str) -> &str {
+        &self.addresses[peer]
+    }
+
+    /// The ring, as seen through one peer.
+    pub(super) fn place(&self, peer: &str) -> String {
+        format!("ring://{}", self.address(peer))
+    }
+
+    /// The arguments of `quipu-node` for a peer. `options` come last, and must include what has no default.
+    pub(super) fn command_line(&mut self, peer: &str, options: &str) -> String {
+        let address = self.addresses.entry(peer.to_owned()).or_insert_with(free_address);
+        let (organisation, index) = peer.rsplit_once('-').unwrap();
+        format!(
+            "archive-peer --dir peers/{peer} --genesis genesis.toml --key clerk-{organisation}.key --index {index} \
+             --address {address} --listen {address} --operations {address} --interval-ms 200 {options}"
+        )
+    }
+
+    pub(super) fn start_with(&mut self, peer: &str, options: &str) {
+        let line = self.command_line(peer, options);
+        let daemon = Daemon::spawn(
+            self.network.dir.path(),
+            &Vec::from_iter(line.split(' ')),
+            &format!("{peer}.log"),
+        );
+        self.running.insert(peer.to_owned(), daemon);
+    }
+
+    /// Starts a peer that joins through `acme-0`, or that one itself with segments of four blocks.
+    pub(super) fn start(&mut self, peer: &str, max_size: &str) {
+        let entry = match peer {
+            "acme-0" => "--segment-blocks 4".to_owned(),
+            _ => format!("--join {}", self.address("acme-0")),
+        };
+        self.start_with(peer, &format!("--max-size {max_size} {entry}"));
+    }
+
+    pub(super) fn wait_for_exit(&mut self, peer: &str) -> i32 {
+        let mut daemon = self.running.remove(peer).unwrap();
+        wait_until("the peer exits", || daemon.exit_code().is_some());
+        daemon.exit_code().unwrap()
+    }
+
+    pub(super) fn log(&self, peer: &str) -> String {
+        fs::read_to_string(self.network.path(&format!("{peer}.log"))).unwrap()
+    }
+
+    pub(super) fn metric(&self, peer: &str, name: &str) -> u64 {
+        metric(self.address(peer), name)
+    }
+
+    pub(super) fn segments_dir(&self, peer: &str) -> PathBuf {
+        self.network.path(&format!("peers/{peer}/segments"))
+    }
+
+    /// The names of the segments on a peer's disk.
+    pub(super) fn files(&self, peer: &str) -> BTreeSet<String> {
+        segment_files(self.segments_dir(peer))
+    }
+
+    /// Polls `archive status` through `peer` until it shows exactly the running peers and `is_wanted` accepts it.
+    #[track_caller]
+    pub(super) fn wait_for_status(&self, peer: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+        let running = BTreeSet::from_iter(self.running.keys().map(|peer| self.address(peer).to_owned()));
+        wait_for_status(
+            || self.quipu(&format!("archive status {}", self.place(peer))),
+            |status| column(&status["peers"], "address") == running && is_wanted(status),
+        )
+    }
+
+    /// The organisations of the running peers that have each segment on disk.
+    pub(super) fn holders(&self) -> BTreeMap<String, Vec<&str>> {
+        let mut holders = BTreeMap::<_, Vec<_>>::new();
+        for peer in self.running.keys() {
+            for file in self.files(peer) {
+                holders.entry(file).or_default().push(peer.rsplit_once('-').unwrap().0);
+            }
+        }
+        holders
+    }
+}
+
+pub(super) fn segment_files(dir: PathBuf) -> BTreeSet<String> {
+    let names = fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().file_name());
+    let names = names.map(|name| name.into_string().unwrap());
+    names.filter(|name| name.ends_with(".qseg")).collect()
+}
+
+pub(super) fn column(rows: &Value, field: &str) -> BTreeSet<String> {
+    rows.as_array().unwrap().iter().map(|row| text(&row[field])).collect()
+}
+
+pub(super) fn metric(address: &str, name: &str) -> u64 {
+    let page = http_get(address, "/metrics");
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("no {name}: {page}")).parse().unwrap()
+}
+
+/// Polls a status until `is_wanted` accepts it. The last one is printed if that never happens.
+#[track_caller]
+pub(super) fn wait_for_status(read: impl Fn() -> CommandOutput, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    let (mut status, mut printed) = (Value::Null, String::new());
+    wait_until("the ring has the expected status", || {
+        let output = read();
+        if output.out.clone() + &output.err != printed {
+            printed = output.out.clone() + &output.err;
+            println!("{}", printed.split_whitespace().collect::<String>());
+        }
+        status = serde_json::from_str(&output.out).unwrap_or_default();
+        status.is_object() && is_wanted(&status)
+    });
+    status
+}

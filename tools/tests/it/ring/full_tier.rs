@@ -1,0 +1,123 @@
+//! Eight peers of four organisations, on which all nodes depend for their old blocks.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use super::consortium::{Consortium, ROOMY, column, metric};
+use super::forgery::damage_frame;
+use crate::run::daemon::free_address;
+use crate::site::wait_until;
+
+const ORGANISATIONS: [&str; 4] = ["acme", "bank", "cusco", "delta"];
+
+/// Restarts every node so that it archives to `place` and prunes all that it may. Returns their operations addresses.
+fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
+    ORGANISATIONS.map(|node| {
+        let (path, operations) = (consortium.network.path(&format!("{node}/node.toml")), free_address());
+        let config = fs::read_to_string(&path).unwrap();
+        let listen = config.lines().find(|line| line.starts_with("listen")).unwrap();
+        let archive = format!("archive = {{ place = '{place}', interval_seconds = 1 }}");
+        fs::write(
+            path,
+            format!("{listen}\noperations.listen = '{operations}'\nhistory.keep_blocks = 1\n{archive}\n"),
+        )
+        .unwrap();
+        consortium.network.stop(node);
+        consortium.network.start(node);
+        operations
+    })
+}
+
+/// Whether every segment is on the disks of exactly three running peers, of three organisations.
+fn is_spread(consortium: &Consortium) -> bool {
+    let holders = consortium.holders();
+    holders
+        .values()
+        .all(|holders| holders.len() == 3 && BTreeSet::from_iter(holders).len() == 3)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
+    let mut consortium = Consortium::found(&ORGANISATIONS);
+    let old = Vec::from_iter((0..12).map(|number| consortium.put(&format!("old{number}"))));
+
+    // Three organisations run peers, but one has no room, so three copies do not exist.
+    for (peer, size) in [
+        ("acme-0", ROOMY),
+        ("acme-1", ROOMY),
+        ("bank-0", ROOMY),
+        ("cusco-0", "100"),
+    ] {
+        consortium.start(peer, size);
+    }
+    let place = consortium.place("acme-0");
+    let nodes = archive_and_prune(&mut consortium, &place);
+    let node_log = |consortium: &Consortium, node: &str| {
+        fs::read_to_string(consortium.network.path(&format!("{node}/node.log"))).unwrap()
+    };
+    wait_until("every node declines to prune", || {
+        consortium.put("time");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        let reason = "from 3 peer(s) of 2 organisation(s), and pruning needs 3 of 3";
+        ORGANISATIONS
+            .iter()
+            .all(|node| node_log(&consortium, node).contains(reason))
+    });
+    assert!(nodes.iter().all(|node| metric(node, "quipu_pruned_height") <= 1));
+
+    consortium.running.remove("cusco-0").unwrap().stop();
+    for peer in ["bank-1", "cusco-0", "cusco-1", "delta-0", "delta-1"] {
+        consortium.start(peer, ROOMY);
+    }
+    wait_until("every node has pruned the old blocks", || {
+        consortium.put("time");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        nodes.iter().all(|node| metric(node, "quipu_pruned_height") > 32)
+    });
+    consortium.wait_for_status("bank-0", |status| status["ok"] == true);
+    wait_until("the segments are spread", || is_spread(&consortium));
+
+    // The nodes know only a peer that is killed now. The corrupt one is the fullest that remains.
+    let segments = consortium.holders().len();
+    consortium.running.retain(|peer, _| !peer.starts_with("acme"));
+    let corrupt = consortium
+        .running
+        .keys()
+        .max_by_key(|peer| consortium.files(peer).len())
+        .unwrap()
+        .clone();
+    for file in consortium.files(&corrupt) {
+        damage_frame(&consortium.segments_dir(&corrupt).join(file));
+    }
+    for (number, id) in old.iter().enumerate() {
+        let file = format!("{number}.receipt");
+        consortium.network.until(&["receipt", "get", id, "--out", &file]);
+        consortium
+            .quipu(&format!("receipt verify {file} --genesis genesis.toml"))
+            .expect(0);
+    }
+    let fetched = nodes
+        .iter()
+        .map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
+    assert!(fetched.sum::<u64>() >= old.len() as u64);
+    let place = consortium.place(&corrupt);
+    let audited = consortium
+        .quipu(&format!("audit {place} --genesis genesis.toml"))
+        .expect(0);
+    assert!(
+        crate::run::text(&audited.json()["transactions"])
+            .parse::<usize>()
+            .unwrap()
+            > old.len()
+    );
+
+    let status = consortium.wait_for_status("delta-0", |status| status["ok"] == true);
+    assert_eq!(
+        column(&status["suspects"], "address"),
+        [consortium.address(&corrupt).to_owned()].into()
+    );
+    wait_until("the copies are restored", || is_spread(&consortium));
+    assert!(consortium.holders().len() >= segments);
+    assert!(consortium.metric(&corrupt, "quipu_ring_failed_checks_total") > 0);
+}

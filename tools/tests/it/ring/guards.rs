@@ -1,0 +1,199 @@
+//! What a ring refuses: strangers, revoked members, forged segments, and uploads beyond a peer's limit.
+
+use std::fs;
+use std::sync::Arc;
+
+use quipu_archive::{Backend as _, SegmentName};
+use quipu_client::KnownNetwork;
+use quipu_crypto::id::Height;
+use quipu_crypto::key_file;
+use quipu_genesis::ceremony;
+use quipu_ring::{RemoteLedger, Ring, RingSettings};
+
+use super::consortium::{Consortium, ROOMY, column};
+use super::forgery;
+use crate::site::wait_until;
+
+const SECOND: SegmentName = SegmentName {
+    first: Height(4),
+    last: Height(7),
+};
+
+/// A client of the ring with this key file. Its membership is that of the genesis, so it asks no node.
+fn client(consortium: &Consortium, key: &str) -> Ring {
+    let genesis = ceremony::read_complete(&consortium.network.path("genesis.toml")).unwrap();
+    let key = key_file::read(&consortium.network.path(key), None).unwrap();
+    let ledger = RemoteLedger::new(KnownNetwork::new(genesis.block()), genesis.block(), &key);
+    let settings = RingSettings {
+        network: genesis.network_id(),
+        peers: vec![consortium.address("acme-0").to_owned()],
+        key,
+        ledger: Arc::new(ledger.unwrap()),
+        scratch: consortium.network.dir.path().to_owned(),
+        on_damage: Box::new(|_| {}),
+    };
+    Ring::new(settings).unwrap()
+}
+
+/// Two organisations with a dozen blocks, which are also in the directory `archive`.
+fn with_archived_chain() -> Consortium {
+    let consortium = Consortium::found(&["acme", "bank"]);
+    for number in 0..7 {
+        consortium.put(&format!("key{number}"));
+    }
+    consortium
+        .quipu("archive create acme --to archive --segment-blocks 4")
+        .expect(0);
+    consortium
+}
+
+#[test]
+fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
+    let mut consortium = with_archived_chain();
+    let archive = consortium.network.path("archive");
+    let sound = |name: &str| fs::read(archive.join(name)).unwrap();
+    let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
+    let limit = sound(first).len() + sound(&second).len();
+    consortium.start("acme-0", &limit.to_string());
+    consortium.wait_for_status("acme-0", |_| true);
+    let ring = client(&consortium, "clerk-bank.key");
+    let store = |name: &str, bytes: Vec<u8>| {
+        ring.write(name, &mut bytes.as_slice())
+            .map_err(|error| error.to_string())
+    };
+    store(first, sound(first)).unwrap();
+
+    let mut flipped = sound(&second);
+    flipped[40] ^= 1;
+    for (bytes, reason) in [
+        (flipped, "do not match their checksum"),
+        (
+            forgery::with_wrong_context(&archive, SECOND),
+            "does not continue the previous segment",
+        ),
+    ] {
+        let error = store(&second, bytes).unwrap_err();
+        assert!(
+            error.contains("does not verify against the chain") && error.contains(reason),
+            "{error}"
+        );
+    }
+    store(&second, sound(&second)).unwrap();
+    assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first, &second]);
+
+    let refused = consortium.quipu(&format!("archive create archive --to {}", consortium.place("acme-0")));
+    let (code, message) = refused.expect(1).error();
+    assert_eq!(code, "archive_unavailable");
+    assert!(
+        message.contains("it is full") && message.contains("--max-size"),
+        "{message}"
+    );
+    let status = consortium.wait_for_status("acme-0", |_| true);
+    assert_eq!(status["peers"][0]["state"], "full");
+    assert_eq!(
+        (&status["ok"], status["under_replicated"].as_array().unwrap().len()),
+        (&false.into(), 2)
+    );
+    assert_eq!(consortium.metric("acme-0", "quipu_ring_used_bytes"), limit as u64);
+    wait_until("the peer reports the missing copies", || {
+        consortium.metric("acme-0", "quipu_ring_under_replicated_segments") == 2
+    });
+
+    // A peer with room takes what the full one cannot, but no forged signature.
+    consortium.running.remove("acme-0").unwrap().stop();
+    fs::remove_file(consortium.segments_dir("acme-0").join(&second)).unwrap();
+    consortium.start("acme-0", ROOMY);
+    consortium.wait_for_status("acme-0", |_| true);
+    let ring = client(&consortium, "clerk-bank.key");
+    let forged = forgery::with_wrong_signature(&archive, SECOND);
+    let error = ring.write(&second, &mut forged.as_slice()).unwrap_err().to_string();
+    assert!(error.contains("block 7") && error.contains("signature"), "{error}");
+    assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first]);
+    assert_eq!(
+        fs::read_dir(consortium.network.path("peers/acme-0/incoming"))
+            .unwrap()
+            .count(),
+        0
+    );
+}
+
+#[test]
+fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
+    let mut consortium = with_archived_chain();
+    let archive = consortium.network.path("archive");
+    consortium.start("acme-0", ROOMY);
+    consortium.wait_for_status("acme-0", |_| true);
+    let place = consortium.place("acme-0");
+    consortium
+        .quipu(&format!("archive create archive --to {place}"))
+        .expect(0);
+
+    // Two peers of one organisation agree on a forgery, and outnumber the only sound copy.
+    let forged = forgery::with_wrong_signature(&archive, SECOND);
+    for peer in ["bank-0", "bank-1"] {
+        fs::create_dir_all(consortium.segments_dir(peer)).unwrap();
+        fs::write(consortium.segments_dir(peer).join(SECOND.to_string()), &forged).unwrap();
+        consortium.start(peer, ROOMY);
+    }
+    let forgers = ["bank-0", "bank-1"]
+        .map(|peer| consortium.address(peer).to_owned())
+        .into();
+    let status = consortium.wait_for_status("acme-0", |status| column(&status["suspects"], "address") == forgers);
+    assert!(column(&status["under_replicated"], "file").contains(&SECOND.to_string()));
+    consortium
+        .quipu(&format!("verify {place} --genesis genesis.toml"))
+        .expect(0);
+    assert_eq!(
+        fs::read(consortium.segments_dir("acme-0").join(SECOND.to_string())).unwrap(),
+        fs::read(archive.join(SECOND.to_string())).unwrap()
+    );
+
+    // The same key and index twice, another segment length, and a directory that is in use.
+    let join = format!("--max-size 1GiB --join {}", consortium.address("acme-0"));
+    for (line, message) in [
+        (
+            consortium
+                .command_line("bank-2", &join)
+                .replace("--index 2", "--index 1"),
+            "give another --index",
+        ),
+        (
+            consortium.command_line("bank-3", &format!("{join} --segment-blocks 8")),
+            "the ring has segments of 4 blocks",
+        ),
+        (consortium.command_line("bank-1", &join), "is in use by another process"),
+    ] {
+        let refused = consortium.network.daemon(&Vec::from_iter(line.split(' '))).expect(1);
+        assert!(refused.err.contains(message), "{}", refused.err);
+    }
+
+    let revoked = client(&consortium, "clerk-bank.key");
+    revoked.list("").unwrap();
+    consortium.network.change(&["member", "revoke", "clerk-bank"]);
+    wait_until("the ring refuses the key", || {
+        revoked
+            .list("")
+            .is_err_and(|error| error.to_string().contains("refuses this key"))
+    });
+    for peer in ["bank-0", "bank-1"] {
+        assert_eq!(consortium.wait_for_exit(peer), 1);
+        assert!(consortium.log(peer).contains("is not that of a current member"));
+    }
+    consortium.wait_for_status("acme-0", |_| true);
+
+    // Without a node, a revoked peer still believes in its stored membership, and the other one in the newer.
+    consortium.running.remove("acme-0").unwrap().stop();
+    ["acme", "bank"]
+        .into_iter()
+        .for_each(|node| consortium.network.stop(node));
+    consortium.start("acme-0", ROOMY);
+    consortium.start("bank-0", ROOMY);
+    wait_until("the revoked peer is refused", || {
+        consortium.log("bank-0").contains("refuses this key")
+    });
+    let verified = consortium
+        .quipu(&format!("verify {place} --genesis genesis.toml"))
+        .expect(0);
+    assert_eq!(verified.json()["transactions"], "7");
+    assert_eq!(consortium.metric("acme-0", "quipu_ring_successors"), 0);
+}
