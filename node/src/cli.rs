@@ -1,4 +1,5 @@
-//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `archive-peer`, `config check`, `completions` and `man`.
+//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `archive-peer`, `config check`, `completions` and
+//! `man`.
 //!
 //! Results go to stdout, and everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for a usage
 //! error.
@@ -105,7 +106,8 @@ enum Command {
     /// peers form a ring that keeps three copies of each segment of the chain, in different organisations, and repairs
     /// lost or damaged ones. A peer admits only current members and nodes, and stores only segments that verify.
     ///
-    /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer for good, run it once more with --leave.
+    /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer for good, run it once more with
+    /// --leave.
     ArchivePeer(ArchivePeerArgs),
     /// Inspect a node's configuration
     ///

@@ -108,9 +108,9 @@ pub(crate) enum Command {
     Tx(tx::TxCommand),
     /// Define assets, make payments, and read balances and statements.
     ///
-    /// Assets live in a namespace with the policy `assets`. There the ledger itself ensures that only an account's owner
-    /// spends from it, that no account but the issuer's is negative, and that an id pays once. An account is OWNER or
-    /// OWNER/LABEL, and an owner is NAME, member:NAME or organisation:NAME.
+    /// Assets live in a namespace with the policy `assets`. There the ledger itself ensures that only an account's
+    /// owner spends from it, that no account but the issuer's is negative, and that an id pays once. An account is
+    /// OWNER or OWNER/LABEL, and an owner is NAME, member:NAME or organisation:NAME.
     #[command(subcommand)]
     Asset(asset::AssetCommand),
     /// Show and transfer the ownership of keys.
@@ -133,8 +133,8 @@ pub(crate) enum Command {
     Evidence(evidence::EvidenceCommand),
     /// Verify state proofs, which prove a key's value or its absence to third parties.
     ///
-    /// `quipu get`, `scan` and `asset balance` write a proof with --proof and --out. Anyone who has the genesis can verify it
-    /// offline.
+    /// `quipu get`, `scan` and `asset balance` write a proof with --proof and --out. Anyone who has the genesis can
+    /// verify it offline.
     #[command(subcommand)]
     Proof(proof::ProofCommand),
     /// Read the value of a key.
@@ -185,9 +185,9 @@ pub(crate) enum Command {
     Verify(verify::Verify),
     /// Verify an archive in parallel, as map, shuffle and reduce.
     ///
-    /// Checks the chain rules, every signature and the outcome of every transaction, with the findings and exit codes of
-    /// `verify`. Unlike `verify` it builds no state, so it uses all cores in bounded memory, and `quipu-spark` can run it
-    /// on a cluster. The report lists the two things that only `verify` checks.
+    /// Checks the chain rules, every signature and the outcome of every transaction, with the findings and exit codes
+    /// of `verify`. Unlike `verify` it builds no state, so it uses all cores in bounded memory, and `quipu-spark` can
+    /// run it on a cluster. The report lists the two things that only `verify` checks.
     Audit(mapreduce::Audit),
     /// Export a whole chain to one file, or as Parquet tables for SQL.
     ///

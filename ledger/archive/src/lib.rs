@@ -10,9 +10,9 @@
 //! - [`ArchiveWriter`] appends blocks, and reads back what it has stored.
 //! - [`ArchiveSource`] feeds an archive to the ledger's verifier.
 //!
-//! Storage is not trusted: every byte is under a checksum, every length has a limit, and damage is reported as a finding
-//! of the verifier. All calls block, so they must not be made on a thread of an async runtime. Several writers of the
-//! same chain may share an archive, because they produce the same segments.
+//! Storage is not trusted: every byte is under a checksum, every length has a limit, and damage is reported as a
+//! finding of the verifier. All calls block, so they must not be made on a thread of an async runtime. Several writers
+//! of the same chain may share an archive, because they produce the same segments.
 #![forbid(unsafe_code)]
 
 mod archive;

@@ -13,7 +13,7 @@ use quipu_archive::{
 };
 use quipu_crypto::id::Height;
 
-use crate::choice::Choice;
+use crate::claims::Choice;
 use crate::copy::stored_object;
 use crate::protocol::{Held, Refusal};
 use crate::ring::Ring;

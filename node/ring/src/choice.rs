@@ -4,81 +4,22 @@
 //! copy verifies in full. A single peer can therefore neither forge a segment nor hide a sound copy behind its own.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use parking_lot::Mutex;
-use quipu_archive::{Archive, ArchiveError, Segment, SegmentName};
+use quipu_archive::{Archive, ArchiveError, Segment};
 use quipu_chord::{Candidate, CopyState};
 use quipu_crypto::id::Height;
 
-use crate::contact::PeerContact;
+use crate::claims::{Choice, HeldCopy};
 use crate::copy::RemoteCopy;
 use crate::protocol::{Damage, Held, Request};
-use crate::ring::{Neighbour, Ring};
+use crate::ring::Ring;
 use crate::verify::{VerifyError, verify_segment};
 
-/// The number of segments whose choice is kept for range reads.
-const MAX_CHOICES: usize = 64;
 /// The number of verified copies that are remembered.
 const MAX_VERIFIED: usize = 64 * 1024;
-
-/// A copy that a peer claims to have.
-#[derive(Clone, Debug)]
-pub struct HeldCopy {
-    /// The peer.
-    pub peer: PeerContact,
-    /// The organisation of the peer's member.
-    pub organisation: String,
-    pub(crate) held: Held,
-}
-
-impl HeldCopy {
-    /// The range of the copy. That of the last segment can differ between peers.
-    #[must_use]
-    pub const fn name(&self) -> SegmentName {
-        self.held.name
-    }
-
-    pub(crate) fn of(neighbour: &Neighbour) -> Option<Self> {
-        Some(Self {
-            held: neighbour.holding.as_ref().ok()?.held?,
-            peer: neighbour.peer.clone(),
-            organisation: neighbour.organisation.clone(),
-        })
-    }
-}
-
-/// The longest sound version of a segment, and the copies from which its frames can be read, the best first.
-pub(crate) struct Choice {
-    pub(crate) held: Held,
-    pub(crate) segment: Segment,
-    pub(crate) copies: Vec<HeldCopy>,
-}
-
-/// The latest choices, by the segment's first height.
-#[derive(Default)]
-pub(crate) struct Choices {
-    by_first: Mutex<BTreeMap<Height, Arc<Choice>>>,
-    /// Held while a copy is verified, so that concurrent readers do not download it several times.
-    verifying: Mutex<()>,
-}
-
-impl Choices {
-    pub(crate) fn get(&self, first: Height) -> Option<Arc<Choice>> {
-        self.by_first.lock().get(&first).cloned()
-    }
-
-    fn set(&self, first: Height, choice: Option<Arc<Choice>>) {
-        let mut choices = self.by_first.lock();
-        choices.remove(&first);
-        if choices.len() >= MAX_CHOICES {
-            choices.pop_first();
-        }
-        choices.extend(choice.map(|choice| (first, choice)));
-    }
-}
 
 /// Whether the peers in `copies` suffice to rely on their common index, if `organisations` have answered.
 #[expect(single_use_lifetimes, reason = "`impl Trait` cannot elide it")]
@@ -103,7 +44,7 @@ impl Ring {
         while !quipu_chord::is_enough(&candidates)
             && let Some(neighbour) = survey.next()?
         {
-            let copy = HeldCopy::of(&neighbour);
+            let copy = neighbour.copy();
             match neighbour.holding {
                 Ok(_) => drop(answered.insert(neighbour.organisation.clone())),
                 Err(error) => failure = Some(format!("{}: {error}", neighbour.peer)),

@@ -8,7 +8,8 @@ use quipu_archive::SegmentLength;
 use quipu_chord::Position;
 use quipu_crypto::id::Height;
 
-use crate::choice::{HeldCopy, is_vouched_for};
+use crate::choice::is_vouched_for;
+use crate::claims::HeldCopy;
 use crate::contact::PeerContact;
 use crate::protocol::{Held, INVENTORY_PAGE, Request, Response};
 use crate::ring::Ring;

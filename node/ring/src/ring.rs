@@ -16,7 +16,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 
-use crate::choice::Choices;
+use crate::claims::{Choices, HeldCopy};
 use crate::contact::{ContactRecord, PeerContact, check_addresses, segment_position};
 use crate::ledger::Ledger;
 use crate::protocol::{Damage, Description, Holding, Request, Response, Sender};
@@ -71,6 +71,17 @@ pub(crate) struct Neighbour {
     pub(crate) peer: PeerContact,
     pub(crate) organisation: String,
     pub(crate) holding: Result<Holding, CallError>,
+}
+
+impl Neighbour {
+    /// The copy that the peer claims to have.
+    pub(crate) fn copy(&self) -> Option<HeldCopy> {
+        Some(HeldCopy {
+            held: self.holding.as_ref().ok()?.held?,
+            peer: self.peer.clone(),
+            organisation: self.organisation.clone(),
+        })
+    }
 }
 
 impl Ring {

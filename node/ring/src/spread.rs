@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quipu_chord::{Candidate, CopyState, Repair};
 
-use crate::choice::HeldCopy;
+use crate::claims::HeldCopy;
 use crate::contact::PeerContact;
 use crate::protocol::{Held, Refusal};
 use crate::ring::{Neighbour, Ring};
@@ -69,7 +69,7 @@ impl Ring {
                     }
                     None => placement.state(&neighbour.peer, self.examine(&neighbour, local.held)),
                 };
-                let is_longer = HeldCopy::of(&neighbour).is_some_and(|copy| copy.held.name > local.held.name);
+                let is_longer = neighbour.copy().is_some_and(|copy| copy.held.name > local.held.name);
                 if is_longer && matches!(copy, CopyState::Intact) && local.owner.is_some() {
                     // The local copy is out of date, and the holder of the longer one will replace it.
                     may_send = false;
@@ -99,7 +99,7 @@ impl Ring {
         if holding.is_leaving {
             return Err(Refusal::Leaving.to_string());
         }
-        if let Some(copy) = HeldCopy::of(neighbour).filter(|copy| copy.held.name >= local.name) {
+        if let Some(copy) = neighbour.copy().filter(|copy| copy.held.name >= local.name) {
             return match self.spot_check(&copy, local) {
                 // Otherwise an outage of the ledger would look like a loss of copies.
                 Ok(()) | Err(VerifyError::Unconfirmed(_)) => Ok(CopyState::Intact),
@@ -176,9 +176,7 @@ impl Placement {
             running.map(|neighbour| neighbour.organisation.as_str()),
         );
         let others = holders.into_iter().filter(|index| Some(*index) != own);
-        self.copies = others
-            .filter_map(|index| HeldCopy::of(neighbours.get(index)?))
-            .collect();
+        self.copies = others.filter_map(|index| neighbours.get(index)?.copy()).collect();
     }
 }
 

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use quipu_archive::{SegmentLength, SegmentName};
 use quipu_crypto::id::Height;
 
-use crate::choice::HeldCopy;
+use crate::claims::HeldCopy;
 use crate::contact::PeerContact;
 use crate::inventory::{CONCURRENT_REQUESTS, Inventory};
 use crate::protocol::{Damage, Description, Held, Request, Response};

@@ -13,7 +13,8 @@ use quipu_archive::{ArchiveError, Segment, SegmentReader};
 use quipu_crypto::id::Height;
 
 use super::{PeerError, Shared};
-use crate::choice::{HeldCopy, random};
+use crate::choice::random;
+use crate::claims::HeldCopy;
 use crate::protocol::{Damage, Held};
 use crate::spread::{LocalCopy, Placement};
 use crate::verify::VerifyError;

@@ -1,7 +1,7 @@
 //! The segments on a peer's disk, and the room for more.
 //!
-//! The peer has at most one copy of each segment. A damaged one is neither served nor listed, but it stays on disk until
-//! a sound one replaces it or three other peers have one. Uploads in progress count towards the size limit.
+//! The peer has at most one copy of each segment. A damaged one is neither served nor listed, but it stays on disk
+//! until a sound one replaces it or three other peers have one. Uploads in progress count towards the size limit.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

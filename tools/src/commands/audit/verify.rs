@@ -40,7 +40,8 @@ use crate::session::{CLIENT_KEY_FILE, missing_key_error, read_genesis};
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// What to verify: a stopped node's directory, its data directory, a copy of either, an export file, or an
-    /// archive (a directory, s3://BUCKET/PREFIX or ring://HOST:PORT). For a running node, give its name in the genesis or KEY@HOST:PORT.
+    /// archive (a directory, s3://BUCKET/PREFIX or ring://HOST:PORT). For a running node, give its name in the genesis
+    /// or KEY@HOST:PORT.
     #[arg(value_name = "DIR|FILE|NODE")]
     copy: String,
     #[command(flatten)]

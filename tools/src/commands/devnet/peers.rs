@@ -104,7 +104,8 @@ pub(super) fn status_line(peers: &[(DevnetPeer, Option<u32>)]) -> String {
     format!("\narchive {place}; {running} of {} peers running", peers.len())
 }
 
-/// Adds peers until there are `count`, and makes their ring the archive of each node that has none. Returns those nodes.
+/// Adds peers until there are `count`, and makes their ring the archive of each node that has none. Returns those
+/// nodes.
 pub(super) fn configure(devnet: &mut Devnet, count: u8) -> Result<Vec<DevnetNode>, CliError> {
     let existing = u8::try_from(devnet.peers.len()).unwrap_or(u8::MAX);
     if count < existing {

@@ -34,7 +34,8 @@ pub(super) enum ChainLocation {
 }
 
 impl ChainLocation {
-    /// Resolves `text` to an archive, a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
+    /// Resolves `text` to an archive, a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that
+    /// order.
     pub(super) fn resolve(text: &str, genesis: &Genesis, archives: ArchiveAccess<'_>) -> Result<Self, CliError> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
