@@ -14,7 +14,6 @@ use quipu_archive::{
 use quipu_crypto::id::Height;
 
 use crate::claims::Choice;
-use crate::copy::stored_object;
 use crate::protocol::{Held, Refusal};
 use crate::ring::Ring;
 use crate::spread::LocalCopy;
@@ -39,7 +38,7 @@ impl Ring {
     fn read_any(&self, choice: &Choice, range: &Range<u64>) -> io::Result<Result<Vec<u8>, Vec<u8>>> {
         let mut result = Err(ErrorKind::NotFound.into());
         for copy in choice.copies.iter().filter(|copy| copy.held.name >= choice.held.name) {
-            match self.transport.read(&copy.peer, copy.held.name, range.clone()) {
+            match self.transport.read(&copy.peer, copy.held, range.clone()) {
                 Ok(bytes) => match choice.segment.check_bytes(range, &bytes) {
                     Ok(()) => return Ok(Ok(bytes)),
                     // A copy with another index may have been compressed differently.
@@ -92,13 +91,16 @@ impl Backend for Ring {
             Some(first) => Vec::from_iter(self.choose(Height(first))?.map(|choice| choice.held)),
             None => self.segments(&self.inventory()?)?,
         };
-        let objects = segments.into_iter().map(stored_object);
+        let objects = segments.into_iter().map(|held| StoredObject {
+            name: held.name.to_string(),
+            bytes: held.bytes,
+        });
         Ok(objects.filter(|object| object.name.starts_with(prefix)).collect())
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let name = self.parse(name)?;
-        let cached = self.choices.get(name.first).filter(|choice| choice.held.name == name);
+        let cached = self.cache.choice(name.first).filter(|choice| choice.held.name == name);
         if let Some(Ok(Ok(bytes))) = cached.map(|choice| self.read_any(&choice, &range)) {
             return Ok(bytes);
         }

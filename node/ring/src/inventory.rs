@@ -9,7 +9,7 @@ use quipu_chord::Position;
 use quipu_crypto::id::Height;
 
 use crate::choice::is_vouched_for;
-use crate::claims::HeldCopy;
+use crate::claims::{HeldCopy, organisations_with};
 use crate::contact::PeerContact;
 use crate::protocol::{Held, INVENTORY_PAGE, Request, Response};
 use crate::ring::Ring;
@@ -55,7 +55,8 @@ impl Ring {
             self.segment_length()?,
             Vec::from_iter(self.peers()?.into_iter().filter_map(with_organisation)),
         );
-        let answers = stream::iter(&peers).map(|(peer, _)| self.copies_of(peer, length));
+        let height = self.ledger.height().unwrap_or(Height::MAX);
+        let answers = stream::iter(&peers).map(|(peer, _)| self.copies_of(peer, length, height));
         let answers: Vec<_> = self
             .transport
             .runtime
@@ -86,7 +87,13 @@ impl Ring {
         }
     }
 
-    async fn copies_of(&self, peer: &PeerContact, length: SegmentLength) -> Result<Vec<Held>, CallError> {
+    /// Stops after the page that passes the chain's `height`, so that invented claims cannot fill the memory.
+    async fn copies_of(
+        &self,
+        peer: &PeerContact,
+        length: SegmentLength,
+        height: Height,
+    ) -> Result<Vec<Held>, CallError> {
         let mut all: Vec<Held> = Vec::new();
         loop {
             let from = all.last().map_or(Height::ZERO, |last| last.name.first.next());
@@ -101,7 +108,7 @@ impl Ring {
             if !is_valid || all.len() > MAX_SEGMENTS_PER_PEER {
                 return Err(CallError::Unexpected);
             }
-            if page.len() < INVENTORY_PAGE {
+            if page.len() < INVENTORY_PAGE || page.iter().any(|held| held.name.first > height) {
                 return Ok(all);
             }
         }
@@ -113,12 +120,11 @@ impl Ring {
         let mut false_claims: BTreeMap<Position, u32> = BTreeMap::new();
         for (first, copies) in &inventory.copies {
             let is_credible = |copy: &&HeldCopy| false_claims.get(&copy.peer.position()) < Some(&MAX_FALSE_CLAIMS);
-            let support = |held: Held| copies.iter().filter(move |copy| copy.held == held);
             let longest = copies.iter().filter(is_credible).map(|copy| copy.held);
-            let Some(longest) = longest.max_by_key(|held| (held.name, support(*held).count())) else {
+            let Some(longest) = longest.max_by_key(|held| (held.name, organisations_with(*held, copies))) else {
                 continue;
             };
-            if is_vouched_for(support(longest), organisations) {
+            if is_vouched_for(longest, copies, organisations) {
                 segments.push(longest);
                 continue;
             }

@@ -1,9 +1,10 @@
 //! What peers and their clients need to know about the chain, and a source of it that asks the ledger's nodes.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_client::protocol::{RequestBody, ResponseBody, SyncRequest, SyncResponse};
@@ -21,6 +22,8 @@ use crate::transport::runtime;
 
 /// How long the nodes may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long questions about blocks fail at once after no node answered, so that a reader does not wait for each.
+const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// The maximum number of block hashes that are cached.
 const MAX_CACHED_HASHES: usize = 16 * 1024;
 
@@ -34,11 +37,14 @@ pub trait Ledger: Send + Sync {
         false
     }
 
-    /// The hash of the committed block at `height`.
+    /// A height that is committed, and recent. `None` if the ledger cannot be asked.
+    fn height(&self) -> Option<Height>;
+
+    /// The hash of the committed block at `height`, or `None` if the chain is shorter.
     ///
     /// # Errors
-    /// Why it is not known now.
-    fn block_hash(&self, height: Height) -> Result<Hash, String>;
+    /// Why the ledger cannot be asked.
+    fn block_hash(&self, height: Height) -> Result<Option<Hash>, String>;
 }
 
 /// A [`Ledger`] that asks the network's nodes as a member. It trusts a node's answer, as any client's read does.
@@ -54,6 +60,8 @@ struct State {
     membership_block: Block,
     membership: Arc<Membership>,
     is_outdated: bool,
+    /// When no node answered last.
+    failure: Option<(Instant, ClientError)>,
     hashes: BTreeMap<Height, Hash>,
 }
 
@@ -78,7 +86,9 @@ impl RemoteLedger {
     /// # Errors
     /// If no node reports one, or the nodes refuse the key.
     pub fn refresh(&self) -> Result<Option<Block>, ClientError> {
-        let block = self.block(RequestBody::Membership)?;
+        self.state.lock().failure = None;
+        let missing = || unreachable("the node has no membership");
+        let block = self.block(RequestBody::Membership)?.ok_or_else(missing)?;
         let mut state = self.state.lock();
         let changed = (block.id() != state.membership_block.id()).then_some(block);
         if let Some(block) = &changed {
@@ -98,21 +108,35 @@ impl RemoteLedger {
     }
 
     fn call(&self, request: RequestBody) -> Result<ResponseBody, ClientError> {
-        let client = self.state.lock().client.clone();
-        self.runtime.block_on(client.call(request, TIMEOUT))
+        let client = {
+            let state = self.state.lock();
+            if let Some((_, error)) = state.failure.as_ref().filter(|(at, _)| at.elapsed() < FAILURE_MEMORY) {
+                return Err(error.clone());
+            }
+            state.client.clone()
+        };
+        let response = self.runtime.block_on(client.call(request, TIMEOUT));
+        if let Err(error @ ClientError::Unreachable { .. }) = &response {
+            self.state.lock().failure = Some((Instant::now(), error.clone()));
+        }
+        response
     }
 
-    fn block(&self, request: RequestBody) -> Result<Block, ClientError> {
-        let reason = match self.call(request)? {
-            ResponseBody::Block { block: Some(block), .. } => match Block::decode(&block) {
-                Ok(block) => return Ok(block),
-                Err(error) => error.to_string(),
-            },
-            ResponseBody::Unavailable(unavailable) => unavailable.to_string(),
-            _ => "the node does not have the block yet".to_owned(),
-        };
-        Err(ClientError::Unreachable { tried: vec![reason] })
+    fn block(&self, request: RequestBody) -> Result<Option<Block>, ClientError> {
+        match self.call(request)? {
+            ResponseBody::Block { block, .. } => block
+                .map(|block| Block::decode(&block))
+                .transpose()
+                .map_err(unreachable),
+            ResponseBody::Unavailable(unavailable) => Err(unreachable(unavailable)),
+            _ => Err(unreachable("the node sent an unexpected response")),
+        }
     }
+}
+
+fn unreachable(reason: impl Display) -> ClientError {
+    let tried = vec![reason.to_string()];
+    ClientError::Unreachable { tried }
 }
 
 impl Drop for RemoteLedger {
@@ -132,6 +156,7 @@ impl State {
             membership: Arc::new(membership.ok_or_else(|| ClientError::Setup("the block has no membership".into()))?),
             membership_block,
             is_outdated: false,
+            failure: None,
             hashes: BTreeMap::new(),
         })
     }
@@ -146,16 +171,25 @@ impl Ledger for RemoteLedger {
         self.state.lock().is_outdated
     }
 
-    fn block_hash(&self, height: Height) -> Result<Hash, String> {
+    fn height(&self) -> Option<Height> {
+        match self.call(RequestBody::Status) {
+            Ok(ResponseBody::Status(status)) => Some(status.commit),
+            _ => None,
+        }
+    }
+
+    fn block_hash(&self, height: Height) -> Result<Option<Hash>, String> {
         if let Some(hash) = self.state.lock().hashes.get(&height) {
-            return Ok(*hash);
+            return Ok(Some(*hash));
         }
         // Nodes never prune headers. They send them only up to a certificate, which some networks do not make.
         let response = self.call(RequestBody::Supply(SyncRequest::Headers { first: height }));
         let ResponseBody::Supply(SyncResponse::Headers(Some(batch))) = response.map_err(|error| error.to_string())?
         else {
             let block = self.block(RequestBody::Block { height: Some(height) });
-            return block.map(|block| block.hash()).map_err(|error| error.to_string());
+            return block
+                .map(|block| Some(block?.hash()))
+                .map_err(|error| error.to_string());
         };
         let mut state = self.state.lock();
         if state.hashes.len() >= MAX_CACHED_HASHES {
@@ -169,6 +203,7 @@ impl Ledger for RemoteLedger {
             .hashes
             .extend(headers.map(|header| (header.height, header.hash())));
         let hash = state.hashes.get(&height).copied();
-        hash.ok_or_else(|| "the node sent other headers than those requested".to_owned())
+        hash.map(Some)
+            .ok_or_else(|| "the node sent other headers than those requested".to_owned())
     }
 }

@@ -55,8 +55,8 @@ pub(crate) enum Request {
     Holding(Height),
     /// Lists the sound copies from this height on. Gets a [`Response::Inventory`].
     Inventory(Height),
-    /// Gets a [`Response::Data`] and the bytes, or [`Refusal::NotFound`].
-    Read { name: SegmentName, start: u64, length: u32 },
+    /// Gets a [`Response::Data`] and the bytes, or [`Refusal::NotFound`] unless the peer has exactly this copy.
+    Read { copy: Held, start: u64, length: u32 },
     /// Offers a segment. After a [`Response::Ready`], the caller sends its bytes and waits for [`Response::Done`].
     Store { name: SegmentName, bytes: u64 },
     /// Asks the peer to check its copy of the segment that starts at this height. Gets a [`Response::Done`] at once.
@@ -176,7 +176,7 @@ pub(crate) enum Refusal {
     OtherIndex,
     #[error("its ring has segments of {0} blocks")]
     OtherLength(u64),
-    #[error("it has no such segment")]
+    #[error("it no longer has the copy")]
     NotFound,
     #[error("it is full: the segment has {needed} bytes, and {free} are free; raise its --max-size, or add a peer")]
     Full { needed: u64, free: u64 },

@@ -12,17 +12,18 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_archive::{ArchiveError, Location, SegmentLength};
 use quipu_chord::{Position, Step, Walk};
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 
-use crate::claims::{Choices, HeldCopy};
+use crate::claims::{HeldCopy, ReadCache};
 use crate::contact::{ContactRecord, PeerContact, check_addresses, segment_position};
 use crate::ledger::Ledger;
 use crate::protocol::{Damage, Description, Holding, Request, Response, Sender};
 use crate::transport::{CallError, Transport};
 
-/// How long walks start from the same peer.
+/// How long a client waits for a further peer to start from, when it has one.
+const FURTHER_ENTRY_WAIT: Duration = Duration::from_millis(200);
+/// How long walks start from the same peers.
 const ENTRY_LIFETIME: Duration = Duration::from_secs(5);
 /// The number of peers from earlier walks that are tried besides the configured ones.
 const REMEMBERED_PEERS: usize = 8;
@@ -54,13 +55,11 @@ pub struct Ring {
     pub(crate) ledger: Arc<dyn Ledger>,
     pub(crate) on_damage: Box<dyn Fn(&Damage) + Send + Sync>,
     pub(crate) scratch: PathBuf,
-    /// The index checksums of copies that were verified in full.
-    pub(crate) verified: Mutex<BTreeSet<Hash>>,
-    pub(crate) choices: Choices,
-    length: OnceLock<SegmentLength>,
+    pub(crate) cache: ReadCache,
+    length: Mutex<Option<SegmentLength>>,
     addresses: Vec<String>,
     remembered: Mutex<Vec<PeerContact>>,
-    entry: Mutex<Option<(Instant, PeerContact)>>,
+    entries: Mutex<Option<(Instant, Vec<PeerContact>)>>,
     /// The peer whose client this is. Its walks start there.
     home: OnceLock<PeerContact>,
 }
@@ -98,28 +97,27 @@ impl Ring {
             ledger: settings.ledger,
             on_damage: settings.on_damage,
             scratch: settings.scratch,
-            verified: Mutex::default(),
-            choices: Choices::default(),
-            length: OnceLock::new(),
+            cache: ReadCache::default(),
+            length: Mutex::default(),
             addresses: settings.peers,
             remembered: Mutex::default(),
-            entry: Mutex::default(),
+            entries: Mutex::default(),
             home: OnceLock::new(),
         })
     }
 
     /// The number of blocks in a full segment, which is the same for all peers of a ring.
     pub(crate) fn segment_length(&self) -> io::Result<SegmentLength> {
-        if self.length.get().is_none() {
-            self.entry()?;
+        if self.length.lock().is_none() {
+            self.entries()?;
         }
-        let length = self.length.get().copied();
+        let length = *self.length.lock();
         length.ok_or_else(|| io::Error::other("its peer reports no valid segment length"))
     }
 
     /// Makes the client of a peer use that peer's segment length.
     pub(crate) fn set_segment_length(&self, length: SegmentLength) {
-        self.length.get_or_init(|| length);
+        *self.length.lock() = Some(length);
     }
 
     pub(crate) fn set_home(&self, peer: PeerContact) {
@@ -169,34 +167,54 @@ impl Ring {
         remembered.truncate(REMEMBERED_PEERS);
     }
 
-    /// A running peer. One that knows no others is the last choice, because it may just have started.
-    fn entry(&self) -> io::Result<PeerContact> {
+    /// The running peers that walks start from, so that no single one decides what the client sees. A peer that knows no
+    /// others is the last choice, because it may just have started.
+    fn entries(&self) -> io::Result<Vec<PeerContact>> {
         if let Some(home) = self.home.get() {
-            return Ok(home.clone());
+            return Ok(vec![home.clone()]);
         }
-        let recent = self.entry.lock().clone();
-        if let Some((_, peer)) = recent.filter(|(found_at, _)| found_at.elapsed() < ENTRY_LIFETIME) {
-            return Ok(peer);
+        let recent = self.entries.lock().clone();
+        if let Some((_, peers)) = recent.filter(|(found_at, _)| found_at.elapsed() < ENTRY_LIFETIME) {
+            return Ok(peers);
         }
+        let mut found = self.transport.runtime.block_on(self.describe_known_peers())?;
+        let is_linked = found.iter().any(|(_, description)| !description.is_alone);
+        found.retain(|(_, description)| description.is_alone != is_linked);
+        let organisations_with = |blocks: u64| {
+            let agreeing = found
+                .iter()
+                .filter(|(_, description)| description.segment_blocks == blocks);
+            BTreeSet::from_iter(agreeing.map(|(peer, _)| self.organisation(&peer.key()))).len()
+        };
+        let known = *self.length.lock();
+        let lengths = found.iter().filter_map(|(_, description)| description.segment_length());
+        let length = lengths.max_by_key(|length| (organisations_with(length.get()), Some(*length) == known));
+        *self.length.lock() = length.or(known);
+        found.retain(|(_, description)| description.segment_length() == length);
+        let peers = Vec::from_iter(found.into_iter().map(|(peer, _)| peer));
+        *self.entries.lock() = is_linked.then(|| (Instant::now(), peers.clone()));
+        Ok(peers)
+    }
+
+    /// Asks all configured and remembered peers, but waits only briefly for the others once a linked one has answered.
+    async fn describe_known_peers(&self) -> io::Result<Vec<(PeerContact, Description)>> {
         let mut addresses: BTreeSet<String> = self.addresses.iter().cloned().collect();
         addresses.extend(self.remembered.lock().iter().map(|peer| peer.address().to_owned()));
-        let (peer, description) = self.transport.runtime.block_on(async {
-            let mut answers: FuturesUnordered<_> = addresses.iter().map(|address| self.describe(address)).collect();
-            let (mut alone, mut errors) = (None, Vec::new());
-            while let Some(answer) = answers.next().await {
-                match answer {
-                    Ok((peer, description)) if description.is_alone => alone = Some((peer, description)),
-                    Ok(found) => return Ok(found),
-                    Err(error) => errors.push(error),
+        let mut answers: FuturesUnordered<_> = addresses.iter().map(|address| self.describe(address)).collect();
+        let (mut found, mut errors, mut wait) = (Vec::new(), Vec::new(), Duration::MAX);
+        while let Ok(Some(answer)) = tokio::time::timeout(wait, answers.next()).await {
+            match answer {
+                Ok((peer, description)) => {
+                    wait = if description.is_alone { wait } else { FURTHER_ENTRY_WAIT };
+                    found.push((peer, description));
                 }
+                Err(error) => errors.push(error),
             }
-            alone.ok_or_else(|| io::Error::other(format!("no peer can be used; {}", errors.join("; "))))
-        })?;
-        if let Some(length) = description.segment_length() {
-            self.set_segment_length(length);
         }
-        *self.entry.lock() = (!description.is_alone).then(|| (Instant::now(), peer.clone()));
-        Ok(peer)
+        if found.is_empty() {
+            return Err(io::Error::other(format!("no peer can be used; {}", errors.join("; "))));
+        }
+        Ok(found)
     }
 
     /// Sends one request of Chord. Returns `None` if the peer does not give a usable answer.
@@ -219,7 +237,7 @@ impl Ring {
         Ok(PeerWalk {
             ring: self,
             position,
-            walk: Walk::new(position, vec![self.entry()?]),
+            walk: Walk::new(position, self.entries()?),
             may_restart: true,
         })
     }
@@ -237,7 +255,7 @@ impl Ring {
     pub(crate) async fn holding(&self, peer: &PeerContact, first: Height) -> Result<Holding, CallError> {
         let is_plausible = |holding: &Holding| {
             let fits = |length: &SegmentLength| holding.held.is_none_or(|held| held.name.fits(*length));
-            holding.held.is_none_or(|held| held.name.first == first) && self.length.get().is_some_and(fits)
+            holding.held.is_none_or(|held| held.name.first == first) && self.length.lock().as_ref().is_some_and(fits)
         };
         match self.transport.call(peer, Request::Holding(first)).await? {
             Response::Holding(holding) if is_plausible(&holding) => Ok(holding),
@@ -280,10 +298,12 @@ impl PeerWalk<'_> {
                 }
                 Step::End => return Ok(None),
                 Step::Failed if std::mem::take(&mut self.may_restart) => {
-                    self.ring.entry.lock().take();
-                    let entry = self.ring.entry()?;
-                    self.ring.transport.forget_failure(&entry);
-                    self.walk = Walk::new(self.position, vec![entry]);
+                    self.ring.entries.lock().take();
+                    let entries = self.ring.entries()?;
+                    entries
+                        .iter()
+                        .for_each(|entry| self.ring.transport.forget_failure(entry));
+                    self.walk = Walk::new(self.position, entries);
                 }
                 Step::Failed => return Err(io::Error::other("a lookup failed, because the peers do not answer")),
             }

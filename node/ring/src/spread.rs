@@ -13,7 +13,6 @@ use crate::contact::PeerContact;
 use crate::protocol::{Held, Refusal};
 use crate::ring::{Neighbour, Ring};
 use crate::transport::CallError;
-use crate::verify::VerifyError;
 
 /// How long a peer that is receiving the segment from somebody else is waited for.
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(60);
@@ -100,11 +99,8 @@ impl Ring {
             return Err(Refusal::Leaving.to_string());
         }
         if let Some(copy) = neighbour.copy().filter(|copy| copy.held.name >= local.name) {
-            return match self.spot_check(&copy, local) {
-                // Otherwise an outage of the ledger would look like a loss of copies.
-                Ok(()) | Err(VerifyError::Unconfirmed(_)) => Ok(CopyState::Intact),
-                Err(error) => Err(error.to_string()),
-            };
+            let checked = self.spot_check(&copy, local);
+            return checked.map(|()| CopyState::Intact).map_err(|error| error.to_string());
         }
         let (needed, free) = (local.bytes, holding.free_bytes);
         if needed > free {

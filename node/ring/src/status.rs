@@ -14,7 +14,6 @@ use crate::protocol::{Damage, Description, Held, Request, Response};
 use crate::ring::Ring;
 use crate::spread::is_fully_replicated;
 use crate::transport::CallError;
-use crate::verify::VerifyError;
 
 /// The number of threads that check copies.
 const CHECK_THREADS: usize = 8;
@@ -134,10 +133,7 @@ impl Ring {
     }
 
     fn check(&self, held: Held, inventory: &Inventory, running: &BTreeSet<&str>) -> SegmentStatus {
-        let is_sound = |copy: &&HeldCopy| {
-            copy.held.name == held.name
-                && matches!(self.spot_check(copy, held), Ok(()) | Err(VerifyError::Unconfirmed(_)))
-        };
+        let is_sound = |copy: &&HeldCopy| copy.held.name == held.name && self.spot_check(copy, held).is_ok();
         let claimed = inventory.copies.get(&held.name.first).into_iter().flatten();
         let copies: Vec<HeldCopy> = claimed.filter(is_sound).cloned().collect();
         let organisations = copies.iter().map(|copy| copy.organisation.as_str());

@@ -24,7 +24,8 @@ use tokio::time::timeout;
 
 use crate::contact::PeerContact;
 use crate::protocol::{
-    ALPN, CHUNK_BYTES, CHUNK_TIMEOUT, Envelope, MAX_READ_BYTES, RESPONSE_TIMEOUT, Reason, Refusal, Request, Response,
+    ALPN, CHUNK_BYTES, CHUNK_TIMEOUT, Envelope, Held, MAX_READ_BYTES, RESPONSE_TIMEOUT, Reason, Refusal, Request,
+    Response,
 };
 
 /// A connection that is not used closes by itself, so no table of connections needs to be cleaned up.
@@ -34,10 +35,14 @@ pub(crate) const TIMEOUTS: ConnectionTimeouts = ConnectionTimeouts {
 };
 /// How long requests to a peer fail at once after it did not answer.
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
+/// The same after a transfer has stalled, which costs much more time.
+const STALL_MEMORY: Duration = Duration::from_secs(60);
 /// The maximum number of peers with an entry in the table of connections.
 const MAX_LINKS: usize = 256;
-/// How long a peer may take to verify an upload.
-const MAX_VERIFICATION_TIME: Duration = Duration::from_secs(30 * 60);
+/// How long a peer may take to confirm an upload: this, and a second for each [`MIN_BYTES_PER_SECOND`].
+const MIN_CONFIRMATION_SECONDS: u64 = 30;
+const MIN_BYTES_PER_SECOND: u64 = 16 * 1024;
+const MAX_CONFIRMATION_TIME: Duration = Duration::from_secs(30 * 60);
 
 /// The runtime of all connections of this crate. It is never dropped, because that would panic in async code.
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {
@@ -71,7 +76,8 @@ impl CallError {
 
 enum Link {
     Open(Connection),
-    Failed(Instant, CallError),
+    /// Requests fail at once, from that time on and for that long.
+    Failed(Instant, Duration, CallError),
 }
 
 pub(crate) struct Transport {
@@ -136,11 +142,11 @@ impl Transport {
     }
 
     /// Reads a range of a segment. The result is shorter if the peer ends it early.
-    pub(crate) fn read(&self, peer: &PeerContact, name: SegmentName, range: Range<u64>) -> Result<Vec<u8>, CallError> {
+    pub(crate) fn read(&self, peer: &PeerContact, copy: Held, range: Range<u64>) -> Result<Vec<u8>, CallError> {
         let (mut bytes, mut start) = (Vec::new(), range.start);
         while start < range.end {
             let length = range.end.saturating_sub(start).min(MAX_READ_BYTES);
-            let part = self.runtime.block_on(self.read_part(peer, name, start, length))?;
+            let part = self.runtime.block_on(self.read_part(peer, copy, start, length))?;
             bytes.extend_from_slice(&part);
             if u64::try_from(part.len()) != Ok(length) {
                 break;
@@ -150,22 +156,17 @@ impl Transport {
         Ok(bytes)
     }
 
-    async fn read_part(
-        &self,
-        peer: &PeerContact,
-        name: SegmentName,
-        start: u64,
-        length: u64,
-    ) -> Result<Vec<u8>, CallError> {
+    async fn read_part(&self, peer: &PeerContact, copy: Held, start: u64, length: u64) -> Result<Vec<u8>, CallError> {
         let (wanted, length) =
             Option::zip(length.try_into().ok(), length.try_into().ok()).ok_or(CallError::Unexpected)?;
-        let mut exchange = self.begin(peer, Request::Read { name, start, length }).await?;
+        let mut exchange = self.begin(peer, Request::Read { copy, start, length }).await?;
         if exchange.response != Response::Data {
             return Err(CallError::Unexpected);
         }
         let mut bytes = Vec::new();
         while bytes.len() < wanted {
-            let Some(chunk) = within(CHUNK_TIMEOUT, exchange.frames.next()).await? else {
+            let chunk = within(CHUNK_TIMEOUT, exchange.frames.next()).await;
+            let Some(chunk) = chunk.inspect_err(|error| self.note_stall(peer, error))? else {
                 break;
             };
             bytes.extend_from_slice(&chunk);
@@ -189,6 +190,11 @@ impl Transport {
         let mut exchange = self
             .runtime
             .block_on(self.begin(peer, Request::Store { name, bytes }))?;
+        let uploaded = self.upload(&mut exchange, bytes, contents);
+        uploaded.inspect_err(|error| self.note_stall(peer, error))
+    }
+
+    fn upload(&self, exchange: &mut Exchange, bytes: u64, contents: &mut dyn Read) -> Result<(), CallError> {
         if exchange.response == Response::Ready {
             loop {
                 let mut chunk = Vec::with_capacity(CHUNK_BYTES);
@@ -205,8 +211,12 @@ impl Transport {
             let _already_stopped = exchange.send.finish();
             exchange.response = Response::Working;
         }
-        let started = Instant::now();
-        while exchange.response == Response::Working && started.elapsed() < MAX_VERIFICATION_TIME {
+        let seconds = MIN_CONFIRMATION_SECONDS.saturating_add(bytes / MIN_BYTES_PER_SECOND);
+        let (started, limit) = (Instant::now(), Duration::from_secs(seconds).min(MAX_CONFIRMATION_TIME));
+        while exchange.response == Response::Working {
+            if started.elapsed() > limit {
+                return Err(CallError::Timeout);
+            }
             // The send buffer may still hold megabytes, but the peer reports progress while they arrive.
             exchange.response = self
                 .runtime
@@ -217,10 +227,17 @@ impl Transport {
             .ok_or(CallError::Unexpected)
     }
 
+    fn note_stall(&self, peer: &PeerContact, error: &CallError) {
+        if matches!(error, CallError::Timeout) {
+            let link = Link::Failed(Instant::now(), STALL_MEMORY, CallError::Timeout);
+            self.remember(peer.key(), peer.address(), link);
+        }
+    }
+
     async fn begin(&self, peer: &PeerContact, request: Request) -> Result<Exchange, CallError> {
         let (key, address, to) = (peer.key(), peer.address(), Some(peer.index()));
         let open = match self.links.lock().get(&(key, address.to_owned())) {
-            Some(Link::Failed(at, error)) if at.elapsed() < FAILURE_MEMORY => return Err(error.clone()),
+            Some(Link::Failed(at, memory, error)) if at.elapsed() < *memory => return Err(error.clone()),
             Some(Link::Open(connection)) if connection.close_reason().is_none() => Some(connection.clone()),
             _ => None,
         };
@@ -235,7 +252,11 @@ impl Transport {
             None => self.exchange_on_new_connection(peer, request).await,
         };
         if let Err(error @ (CallError::Timeout | CallError::Connection(_) | CallError::OtherKey(_))) = &result {
-            self.remember(key, address, Link::Failed(Instant::now(), error.clone()));
+            self.remember(
+                key,
+                address,
+                Link::Failed(Instant::now(), FAILURE_MEMORY, error.clone()),
+            );
         }
         result
     }

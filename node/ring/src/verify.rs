@@ -1,7 +1,7 @@
 //! Verification of a whole copy of a segment against the chain.
 
 use quipu_archive::{ArchiveError, Segment, SegmentReader};
-use quipu_crypto::id::BlockId;
+use quipu_crypto::id::{BlockId, Height};
 
 use crate::ledger::Ledger;
 
@@ -14,6 +14,12 @@ pub(crate) enum VerifyError {
     /// The copy could not be read, or this program is too old for it.
     #[error(transparent)]
     Unreadable(ArchiveError),
+    /// The peer has replaced the copy, or handed it over.
+    #[error("it no longer has the copy")]
+    Gone,
+    /// The copy is consistent in itself, but the node that was asked has not reached this block. It may just lag.
+    #[error("a node has not committed block {0} yet")]
+    NotCommitted(Height),
     /// The copy is consistent in itself, but the ledger could not be asked.
     #[error("cannot compare the segment with the chain: {0}")]
     Unconfirmed(String),
@@ -42,8 +48,9 @@ pub(crate) fn verify_segment(segment: Segment, ledger: &dyn Ledger) -> Result<()
         before = reader.context().cloned();
     }
     let last = reader.context().map(|end| end.tip().id());
-    for BlockId { height, hash, .. } in last.into_iter().chain(membership) {
-        if ledger.block_hash(height).map_err(VerifyError::Unconfirmed)? != hash {
+    for BlockId { height, hash, .. } in membership.into_iter().chain(last) {
+        let committed = ledger.block_hash(height).map_err(VerifyError::Unconfirmed)?;
+        if committed.ok_or(VerifyError::NotCommitted(height))? != hash {
             return Err(VerifyError::Invalid(format!("the chain has another block {height}")));
         }
     }

@@ -28,12 +28,14 @@ impl Ledger for OwnLedger {
         self.members.now()
     }
 
-    fn block_hash(&self, height: Height) -> Result<Hash, String> {
-        let executed = self.store.view().map_err(|error| error.to_string())?.height();
+    fn height(&self) -> Option<Height> {
+        Some(self.store.view().ok()?.height())
+    }
+
+    fn block_hash(&self, height: Height) -> Result<Option<Hash>, String> {
+        let is_executed = Some(height) <= self.height();
         let id = self.store.block_id(height).map_err(|error| error.to_string())?;
-        let id = id.filter(|_| height <= executed);
-        id.map(|id| id.hash)
-            .ok_or_else(|| format!("this node has not executed block {height}"))
+        Ok(id.filter(|_| is_executed).map(|id| id.hash))
     }
 }
 
@@ -103,7 +105,7 @@ impl NodeRing {
                     self.client
                         .report(&copy, &format_args!("its block {height} differs from this node's"));
                 }
-                Ok(None) | Err(ArchivingError::Archive(ArchiveError::Unavailable { .. })) => {}
+                Ok(None) | Err(ArchivingError::Archive(_)) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -20,6 +20,8 @@ const LOCK_FILE: &str = "peer.lock";
 const SEGMENTS_DIR: &str = "segments";
 /// Uploads that are not verified yet.
 const INCOMING_DIR: &str = "incoming";
+/// The start of the name of each upload's directory in there.
+pub(super) const UPLOAD_PREFIX: &str = "quipu-upload-";
 const MEMBERSHIP_FILE: &str = "membership.block";
 const NEIGHBOURS_FILE: &str = "neighbours";
 const MAX_NEIGHBOURS_BYTES: usize = 16 * 1024;
@@ -67,8 +69,8 @@ impl PeerDirectory {
         };
         fs::create_dir_all(directory.incoming()).map_err(failed())?;
         for entry in fs::read_dir(directory.incoming()).map_err(failed())?.flatten() {
-            if entry.path().extension().is_some_and(|extension| extension == "qseg") {
-                fs::remove_file(entry.path()).map_err(failed())?;
+            if entry.file_name().to_string_lossy().starts_with(UPLOAD_PREFIX) {
+                fs::remove_dir_all(entry.path()).map_err(failed())?;
             }
         }
         Ok(directory)

@@ -138,8 +138,10 @@ fn pass(shared: &Shared) -> Shortfall {
 
 /// Repairs one segment. Returns its placement if that is still incomplete.
 fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
-    if let Some(held) = shared.store.held(first) {
-        check_own(shared, held, |segment| segment.spot_check(random()));
+    match shared.store.get(first) {
+        Some(copy) if copy.is_damaged => shared.store.retry_damaged(copy.held, read_all),
+        Some(copy) => check_own(shared, copy.held, |segment| segment.spot_check(random())),
+        None => {}
     }
     let Some(copy) = shared.store.get(first) else {
         return Ok(None);
@@ -168,15 +170,10 @@ fn reads_back(shared: &Shared, copy: &HeldCopy) -> bool {
         .ring
         .open_copy(copy)
         .and_then(|segment| segment.map(read_all).transpose());
-    match read.map_err(VerifyError::from) {
-        Ok(read) => read.is_some(),
-        Err(error) => {
-            if let VerifyError::Invalid(reason) = error {
-                shared.ring.report(copy, &reason);
-            }
-            false
-        }
-    }
+    let read = read
+        .map_err(VerifyError::from)
+        .inspect_err(|error| shared.ring.report_if_invalid(copy, error));
+    matches!(read, Ok(Some(())))
 }
 
 fn read_all(segment: Segment) -> Result<(), ArchiveError> {

@@ -18,12 +18,13 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 
+use super::store::Uploader;
 use super::{PeerError, Shared, accept};
 use crate::contact::ContactRecord;
 use crate::ledger::Ledger as _;
 use crate::protocol::{
-    ALPN, CHUNK_BYTES, CHUNK_TIMEOUT, ChordResponse, Description, Envelope, Holding, MAX_READ_BYTES, MAX_REQUEST_BYTES,
-    Refusal, Request, Response, Sender,
+    ALPN, CHUNK_BYTES, CHUNK_TIMEOUT, ChordResponse, Description, Envelope, Held, Holding, MAX_READ_BYTES,
+    MAX_REQUEST_BYTES, Refusal, Request, Response, Sender,
 };
 use crate::transport::{CallError, TIMEOUTS, send_chunk, within};
 
@@ -164,7 +165,7 @@ async fn serve_request(
                 .for_each(|_| shared.repairs.request_check(first));
             Response::Done
         }
-        Request::Read { name, start, length } => return send_range(&shared, &mut send, name, start, length).await,
+        Request::Read { copy, start, length } => return send_range(&shared, &mut send, copy, start, length).await,
         Request::Store { name, bytes } => store(shared, (key, bytes), name, &mut send, frames).await?,
     };
     respond(&mut send, &response).await
@@ -205,13 +206,14 @@ fn answer_chord(shared: &Shared, key: PublicKey, from: Option<Sender>, request: 
 async fn send_range(
     shared: &Arc<Shared>,
     send: &mut SendStream,
-    name: SegmentName,
+    held: Held,
     mut start: u64,
     length: u32,
 ) -> Result<(), CallError> {
-    let Some(held) = shared.store.held(name.first).filter(|held| held.name == name) else {
+    let name = held.name;
+    if shared.store.held(name.first) != Some(held) {
         return respond(send, &Response::Refused(Refusal::NotFound)).await;
-    };
+    }
     let owner = Arc::clone(shared);
     let Ok(Ok(file)) = spawn_blocking(move || owner.store.file(name).map(Arc::new)).await else {
         shared.repairs.request_check(name.first);
@@ -250,11 +252,12 @@ async fn store(
         if shared.is_leaving {
             return Err(Refusal::Leaving);
         }
-        let Some(upload) = shared.store.begin(name, bytes, sender)? else {
+        let is_node = shared.ledger.membership().node_by_key(&sender).is_some();
+        let Some(upload) = shared.store.begin(name, bytes, Uploader { key: sender, is_node })? else {
             return Ok(());
         };
         let _unless_the_sender_is_gone = ready.send(());
-        accept::receive(&shared, upload, (sender, bytes), &mut frames)
+        accept::receive(&shared, upload, bytes, &mut frames)
             .inspect(|()| tracing::debug!(%name, bytes, "stored a segment"))
     });
     if is_ready.await.is_ok() {

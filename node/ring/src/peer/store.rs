@@ -4,34 +4,40 @@
 //! until a sound one replaces it or three other peers have one. Uploads in progress count towards the size limit.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_archive::{Archive, ArchiveError, Segment, SegmentLength, SegmentName, directory_backend};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_crypto::key::PublicKey;
+use tempfile::TempDir;
 
 use super::PeerError;
-use super::directory::PeerDirectory;
+use super::directory::{PeerDirectory, UPLOAD_PREFIX};
 use crate::inventory::MAX_SEGMENTS_PER_PEER;
 use crate::protocol::{Held, INVENTORY_PAGE, Refusal};
 
 /// The space that is left free on the file system, whatever the size limit is.
 const DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// The maximum number of concurrent uploads, and the number of those that one key may have.
+/// The maximum number of concurrent uploads from nodes, and again from members, who must not keep nodes from archiving.
 const MAX_UPLOADS: usize = 8;
-const MAX_UPLOADS_PER_KEY: usize = 4;
+const MAX_UPLOADS_PER_KEY: usize = 2;
+/// How long an upload keeps others of the same segment waiting. It must not do so for ever, since its sender paces it.
+const EXCLUSIVE_UPLOAD_TIME: Duration = Duration::from_secs(30);
 
 pub(super) struct Store {
     dir: PathBuf,
     archive: Archive,
     incoming_dir: PathBuf,
-    incoming: Archive,
     max_bytes: u64,
     state: Mutex<State>,
+    /// Held while files are renamed or deleted, so that `state` need not be held during an fsync.
+    changing: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -39,8 +45,23 @@ struct State {
     copies: BTreeMap<Height, StoredCopy>,
     /// The total size of `copies`.
     used_bytes: u64,
-    /// The sender and the size of each upload, by the segment's first height.
-    uploads: BTreeMap<Height, (PublicKey, u64)>,
+    /// By their directories.
+    uploads: BTreeMap<PathBuf, Progress>,
+}
+
+/// The sender of an upload.
+#[derive(Clone, Copy)]
+pub(super) struct Uploader {
+    pub(super) key: PublicKey,
+    pub(super) is_node: bool,
+}
+
+struct Progress {
+    first: Height,
+    sender: Uploader,
+    started_at: Instant,
+    /// The bytes that have arrived. The announced size is not reserved, because announcing costs nothing.
+    bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,10 +70,12 @@ pub(super) struct StoredCopy {
     pub(super) is_damaged: bool,
 }
 
-/// The room for one upload. Dropping it removes the file, unless that has been committed.
+/// An upload in progress. Dropping it removes the file, unless that has been committed.
 pub(super) struct Upload<'s> {
     store: &'s Store,
-    pub(super) name: SegmentName,
+    name: SegmentName,
+    pub(super) sender: Uploader,
+    dir: TempDir,
 }
 
 impl Store {
@@ -63,15 +86,14 @@ impl Store {
         length: SegmentLength,
         max_bytes: u64,
     ) -> Result<Self, PeerError> {
-        let archive_in = |dir: &PathBuf| Archive::without_manifest(directory_backend(dir), network, length);
         let (dir, incoming_dir) = (directory.segments(), directory.incoming());
         let store = Self {
-            archive: archive_in(&dir),
-            incoming: archive_in(&incoming_dir),
+            archive: Archive::without_manifest(directory_backend(&dir), network, length),
             dir,
             incoming_dir,
             max_bytes,
             state: Mutex::default(),
+            changing: Mutex::default(),
         };
         let failed = || PeerError::io(format!("cannot use {}", store.dir.display()));
         let mut files = directory_backend(&store.dir).list("").map_err(failed())?;
@@ -144,13 +166,14 @@ impl Store {
         let stats = rustix::fs::statvfs(&self.dir).ok();
         let on_disk = stats.filter(|_| state.copies.len() < MAX_SEGMENTS_PER_PEER);
         let on_disk = on_disk.map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
-        let room = on_disk
-            .saturating_sub(DISK_RESERVE_BYTES)
-            .min(self.max_bytes.saturating_sub(state.used_bytes));
-        state
+        let taken = state
             .uploads
             .values()
-            .fold(room, |room, (_, bytes)| room.saturating_sub(*bytes))
+            .map(|upload| upload.bytes)
+            .fold(state.used_bytes, u64::saturating_add);
+        on_disk
+            .saturating_sub(DISK_RESERVE_BYTES)
+            .min(self.max_bytes.saturating_sub(taken))
     }
 
     pub(super) fn file(&self, name: SegmentName) -> io::Result<File> {
@@ -169,11 +192,24 @@ impl Store {
         copy.map(|copy| copy.is_damaged = true).is_some()
     }
 
-    /// Deletes a copy, unless it has been replaced meanwhile or is being replaced.
+    /// Serves a copy again that was taken for damaged, if it passes `check` now. The failure may have been transient.
+    pub(super) fn retry_damaged(&self, held: Held, check: impl FnOnce(Segment) -> Result<(), ArchiveError>) {
+        let Ok(Some(segment)) = Segment::open(&self.archive, held.name) else {
+            return;
+        };
+        let sound = Held::of(&segment);
+        if sound.bytes == held.bytes && check(segment).is_ok() {
+            let mut state = self.state.lock();
+            if let Some(copy) = state.copies.get_mut(&held.name.first).filter(|copy| copy.held == held) {
+                (copy.held, copy.is_damaged) = (sound, false);
+            }
+        }
+    }
+
+    /// Deletes a copy, unless it has been replaced meanwhile.
     pub(super) fn remove(&self, held: Held) -> io::Result<()> {
-        let mut state = self.state.lock();
-        let is_current = state.copies.get(&held.name.first).is_some_and(|copy| copy.held == held);
-        if is_current && !state.uploads.contains_key(&held.name.first) {
+        let (_changing, mut state) = (self.changing.lock(), self.state.lock());
+        if state.copies.get(&held.name.first).is_some_and(|copy| copy.held == held) {
             self.replace(&mut state, held.name.first, None)?;
         }
         Ok(())
@@ -192,25 +228,34 @@ impl Store {
         }
     }
 
-    /// Reserves room for an upload. Returns `None` if the peer has that segment, or a longer version of it.
-    pub(super) fn begin(
-        &self,
-        name: SegmentName,
-        bytes: u64,
-        sender: PublicKey,
-    ) -> Result<Option<Upload<'_>>, Refusal> {
-        let mut state = self.state.lock();
-        if state
-            .copies
-            .get(&name.first)
-            .is_some_and(|copy| !copy.is_damaged && copy.held.name >= name)
-        {
+    /// Whether the peer lacks this version. A damaged copy is never replaced by a shorter one, since it may be the last.
+    fn wants(&self, name: SegmentName) -> Result<bool, Refusal> {
+        match self.get(name.first) {
+            Some(copy) if copy.held.name >= name && !copy.is_damaged => Ok(false),
+            Some(copy) if copy.held.name > name => Err(Refusal::Failed("it has a longer, damaged copy".to_owned())),
+            _ => Ok(true),
+        }
+    }
+
+    /// Admits an upload. Returns `None` if the peer has that segment, or a longer version of it.
+    pub(super) fn begin(&self, name: SegmentName, bytes: u64, sender: Uploader) -> Result<Option<Upload<'_>>, Refusal> {
+        if !self.wants(name)? {
             return Ok(None);
         }
-        let of_sender = state.uploads.values().filter(|(key, _)| *key == sender).count();
-        if state.uploads.contains_key(&name.first)
-            || state.uploads.len() >= MAX_UPLOADS
-            || of_sender >= MAX_UPLOADS_PER_KEY
+        let dir = tempfile::Builder::new()
+            .prefix(UPLOAD_PREFIX)
+            .tempdir_in(&self.incoming_dir);
+        let dir = dir.map_err(cannot_store)?;
+        let mut state = self.state.lock();
+        let rivals = || {
+            state
+                .uploads
+                .values()
+                .filter(|other| other.sender.is_node == sender.is_node)
+        };
+        if rivals().any(|other| other.first == name.first && other.started_at.elapsed() < EXCLUSIVE_UPLOAD_TIME)
+            || rivals().filter(|other| other.sender.key == sender.key).count() >= MAX_UPLOADS_PER_KEY
+            || rivals().count() >= MAX_UPLOADS
         {
             return Err(Refusal::Busy);
         }
@@ -218,42 +263,131 @@ impl Store {
         if bytes > free {
             return Err(Refusal::Full { needed: bytes, free });
         }
-        state.uploads.insert(name.first, (sender, bytes));
-        Ok(Some(Upload { store: self, name }))
+        let progress = Progress {
+            first: name.first,
+            sender,
+            started_at: Instant::now(),
+            bytes: 0,
+        };
+        state.uploads.insert(dir.path().to_owned(), progress);
+        Ok(Some(Upload {
+            store: self,
+            name,
+            sender,
+            dir,
+        }))
     }
 }
 
 impl Upload<'_> {
     fn path(&self) -> PathBuf {
-        self.store.incoming_dir.join(self.name.to_string())
+        self.dir.path().join(self.name.to_string())
     }
 
     pub(super) fn create(&self) -> io::Result<File> {
         File::create(self.path())
     }
 
-    /// Reads the index of the uploaded file.
-    pub(super) fn segment(&self) -> Result<Segment, ArchiveError> {
-        let missing = || ArchiveError::Scratch(io::ErrorKind::NotFound.into());
-        Segment::open(&self.store.incoming, self.name)?.ok_or_else(missing)
+    /// Takes room for further bytes. Other uploads may have used it up since this one began.
+    pub(super) fn reserve(&self, needed: u64) -> Result<(), Refusal> {
+        let mut state = self.store.state.lock();
+        let free = self.store.room(&state);
+        let progress = state.uploads.get_mut(self.dir.path()).filter(|_| needed <= free);
+        let progress = progress.ok_or(Refusal::Full { needed, free })?;
+        progress.bytes = progress.bytes.saturating_add(needed);
+        Ok(())
     }
 
-    /// Makes the verified and synced file the peer's copy, durably.
-    pub(super) fn commit(self, held: Held) -> io::Result<()> {
-        fs::rename(self.path(), self.store.dir.join(self.name.to_string()))?;
-        File::open(&self.store.dir)?.sync_all()?;
-        let copy = StoredCopy {
-            held,
-            is_damaged: false,
+    /// Reads the index of the uploaded file.
+    pub(super) fn segment(&self) -> Result<Segment, ArchiveError> {
+        let (network, length) = (self.store.archive.network(), self.store.archive.segment_length());
+        let archive = Archive::without_manifest(directory_backend(self.dir.path()), network, length);
+        let missing = || ArchiveError::Scratch(io::ErrorKind::NotFound.into());
+        Segment::open(&archive, self.name)?.ok_or_else(missing)
+    }
+
+    /// Makes the verified and synced file the peer's copy, durably, unless another upload has supplied one meanwhile.
+    pub(super) fn commit(self, held: Held) -> Result<(), Refusal> {
+        let _changing = self.store.changing.lock();
+        if !self.store.wants(self.name)? {
+            return Ok(());
+        }
+        let commit = || {
+            fs::rename(self.path(), self.store.dir.join(self.name.to_string()))?;
+            File::open(&self.store.dir)?.sync_all()?;
+            let copy = StoredCopy {
+                held,
+                is_damaged: false,
+            };
+            self.store
+                .replace(&mut self.store.state.lock(), self.name.first, Some(copy))
         };
-        self.store
-            .replace(&mut self.store.state.lock(), self.name.first, Some(copy))
+        commit().map_err(cannot_store)
     }
 }
 
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
-        let _absent_once_committed = fs::remove_file(self.path());
-        self.store.state.lock().uploads.remove(&self.name.first);
+        self.store.state.lock().uploads.remove(self.dir.path());
+    }
+}
+
+pub(super) fn cannot_store(error: impl Display) -> Refusal {
+    Refusal::Failed(format!("it cannot store the segment: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::key::SecretKey;
+
+    use super::*;
+
+    const NETWORK: NetworkId = NetworkId(Hash::from_bytes([7; 32]));
+
+    fn name(first: u64, last: u64) -> SegmentName {
+        let (first, last) = (Height(first), Height(last));
+        SegmentName { first, last }
+    }
+
+    fn uploader(seed: u8, is_node: bool) -> Uploader {
+        let key = SecretKey::from_seed([seed; 32]).public();
+        Uploader { key, is_node }
+    }
+
+    fn open(directory: &PeerDirectory) -> Store {
+        Store::open(directory, NETWORK, SegmentLength::DEFAULT, 1000).unwrap()
+    }
+
+    #[test]
+    fn members_that_trickle_uploads_do_not_keep_a_node_from_storing() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(&PeerDirectory::open(dir.path(), NETWORK).unwrap());
+        let begin = |first, sender| store.begin(name(first, first), 1000, sender);
+        let slow = (0..8).map(|seed| begin(1024 * u64::from(seed), uploader(seed, false)).unwrap().unwrap());
+        let slow = Vec::from_iter(slow);
+        assert_eq!(begin(1 << 20, uploader(9, false)).err(), Some(Refusal::Busy));
+        let node = begin(0, uploader(10, true)).unwrap().unwrap();
+        assert_eq!(begin(0, uploader(11, true)).err(), Some(Refusal::Busy));
+        node.reserve(1000).unwrap();
+        assert_eq!(slow[0].reserve(1), Err(Refusal::Full { needed: 1, free: 0 }));
+        drop(node);
+        assert_eq!(store.free_bytes(), 1000);
+    }
+
+    #[test]
+    fn a_damaged_copy_is_kept_until_one_as_long_arrives() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = PeerDirectory::open(dir.path(), NETWORK).unwrap();
+        fs::write(directory.segments().join(name(0, 9).to_string()), "damaged").unwrap();
+        let store = open(&directory);
+        assert_eq!(
+            (store.counts(), store.used_bytes(), store.inventory(Height::ZERO)),
+            ((0, 1), 7, Vec::new())
+        );
+        assert!(matches!(
+            store.begin(name(0, 8), 1, uploader(1, true)),
+            Err(Refusal::Failed(_))
+        ));
+        assert!(matches!(store.begin(name(0, 9), 1, uploader(1, true)), Ok(Some(_))));
     }
 }

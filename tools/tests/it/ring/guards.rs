@@ -1,6 +1,7 @@
 //! What a ring refuses: strangers, revoked members, forged segments, and uploads beyond a peer's limit.
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use quipu_archive::{Backend as _, SegmentName};
@@ -13,6 +14,8 @@ use quipu_ring::{RemoteLedger, Ring, RingSettings};
 use super::consortium::{Consortium, ROOMY, column};
 use super::forgery;
 use crate::site::wait_until;
+
+type Forge = fn(&Path, SegmentName) -> Vec<u8>;
 
 const SECOND: SegmentName = SegmentName {
     first: Height(4),
@@ -128,14 +131,18 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         .quipu(&format!("archive create archive --to {place}"))
         .expect(0);
 
-    // Two peers of one organisation agree on a forgery, and outnumber the only sound copy.
-    let forged = forgery::with_wrong_signature(&archive, SECOND);
-    for peer in ["bank-0", "bank-1"] {
+    // The peers of one organisation have forgeries, and two that agree outnumber the only sound copy.
+    for (peer, forge) in [
+        ("bank-0", forgery::with_wrong_signature as Forge),
+        ("bank-1", forgery::with_wrong_context),
+        ("bank-2", forgery::with_wrong_context),
+    ] {
+        let forged = forge(&archive, SECOND);
         fs::create_dir_all(consortium.segments_dir(peer)).unwrap();
-        fs::write(consortium.segments_dir(peer).join(SECOND.to_string()), &forged).unwrap();
+        fs::write(consortium.segments_dir(peer).join(SECOND.to_string()), forged).unwrap();
         consortium.start(peer, ROOMY);
     }
-    let forgers = ["bank-0", "bank-1"]
+    let forgers = ["bank-0", "bank-1", "bank-2"]
         .map(|peer| consortium.address(peer).to_owned())
         .into();
     let status = consortium.wait_for_status("acme-0", |status| column(&status["suspects"], "address") == forgers);
@@ -153,8 +160,8 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     for (line, message) in [
         (
             consortium
-                .command_line("bank-2", &join)
-                .replace("--index 2", "--index 1"),
+                .command_line("bank-4", &join)
+                .replace("--index 4", "--index 1"),
             "give another --index",
         ),
         (
@@ -175,7 +182,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
             .list("")
             .is_err_and(|error| error.to_string().contains("refuses this key"))
     });
-    for peer in ["bank-0", "bank-1"] {
+    for peer in ["bank-0", "bank-1", "bank-2"] {
         assert_eq!(consortium.wait_for_exit(peer), 1);
         assert!(consortium.log(peer).contains("is not that of a current member"));
     }

@@ -67,7 +67,7 @@ impl Status {
             collected
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .push(damage.clone())
+                .push(damage.clone());
         };
         let ring = access
             .connect(peers, collect)?
