@@ -28,6 +28,7 @@ use self::directory::PeerDirectory;
 use self::overlay::Overlay;
 use self::repair::RepairQueue;
 use self::reports::Reports;
+use self::server::WarningLimit;
 use self::store::Store;
 use crate::contact::{ContactRecord, MAX_PEERS_PER_MEMBER, PeerContact};
 use crate::ledger::{Ledger as _, RemoteLedger};
@@ -152,6 +153,8 @@ struct Shared {
     overlay: Overlay,
     repairs: RepairQueue,
     reports: Arc<Reports>,
+    stranger_warnings: WarningLimit,
+    length_warnings: WarningLimit,
     is_ledger_reachable: AtomicBool,
     under_replicated: AtomicU64,
     sent: AtomicU64,
@@ -167,6 +170,13 @@ impl ArchivePeer {
     pub fn start(settings: PeerSettings) -> Result<Self, PeerError> {
         let own = own_contact(&settings)?;
         let network = settings.genesis.header().network;
+        if settings.is_leaving && !PeerDirectory::exists(&settings.dir) {
+            let text = format!(
+                "no peer has run in {}, so there is nothing to hand over; check --dir",
+                settings.dir.display()
+            );
+            return Err(PeerError::Settings(text));
+        }
         let directory = PeerDirectory::open(&settings.dir, network)?;
         let ledger = Arc::new(open_ledger(&settings, &directory)?);
         let reports = Arc::new(Reports::default());
@@ -188,6 +198,9 @@ impl ArchivePeer {
         );
         ring.remember(neighbours.iter().cloned());
         let length = agree_on_length(&settings, &directory, &ring)?;
+        if settings.join.is_empty() && neighbours.is_empty() {
+            tracing::info!(segment_blocks = %length, "founding a ring; to join an existing one, give --join");
+        }
         overlay::check_position_is_free(&ring, &own)?;
         let shared = Arc::new(Shared {
             store: Store::open(&directory, network, length, settings.max_bytes)?,
@@ -201,6 +214,8 @@ impl ArchivePeer {
             ledger,
             repairs: RepairQueue::default(),
             reports,
+            stranger_warnings: WarningLimit::default(),
+            length_warnings: WarningLimit::default(),
             is_ledger_reachable: AtomicBool::new(true),
             under_replicated: AtomicU64::new(0),
             sent: AtomicU64::new(0),
@@ -211,6 +226,7 @@ impl ArchivePeer {
         let runtime = shared.ring.transport.runtime;
         runtime.spawn(overlay::drive(Arc::clone(&shared)));
         runtime.spawn(overlay::introduce(Arc::clone(&shared), settings.join, neighbours));
+        runtime.spawn(overlay::warn_if_unreachable(Arc::clone(&shared)));
         let (finish, outcome) = mpsc::unbounded_channel();
         let tasks: [(&str, Task); 2] = [("repair", repair::run), ("membership", follow_membership)];
         for (name, task) in tasks {
@@ -326,24 +342,27 @@ fn agree_on_length(
         directory.segment_length(),
         settings.join.iter().any(|peer| *peer != settings.address),
     );
+    let mut has_warned = false;
     let of_ring = loop {
         match others.then(|| ring.segment_length()).transpose() {
             Err(error) if stored.or(settings.segment_length).is_none() => {
-                tracing::warn!(%error, "waiting for a peer to join; to found a ring, give no --join");
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "waiting for a peer to join; to found a ring, give no --join");
+                }
                 thread::sleep(settings.interval);
             }
             length => break length.ok().flatten(),
         }
     };
     let sources = [
-        ("the directory", stored),
+        ("the directory", stored.filter(|_| directory.has_segments())),
         ("the ring", of_ring),
         ("--segment-blocks", settings.segment_length),
     ];
     let mut known = sources
         .into_iter()
         .filter_map(|(source, length)| Some((source, length?)));
-    let (source, length) = known.next().unwrap_or(("", SegmentLength::DEFAULT));
+    let (source, length) = known.next().unwrap_or(("", stored.unwrap_or(SegmentLength::DEFAULT)));
     if let Some((other, differs)) = known.find(|(_, other)| *other != length) {
         let text =
             format!("{source} has segments of {length} blocks, but {other} has {differs}; that cannot be changed");

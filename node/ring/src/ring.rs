@@ -167,8 +167,8 @@ impl Ring {
         remembered.truncate(REMEMBERED_PEERS);
     }
 
-    /// The running peers that walks start from, so that no single one decides what the client sees. A peer that knows no
-    /// others is the last choice, because it may just have started.
+    /// The running peers that walks start from, so that no single one decides what the client sees. A peer that knows
+    /// no others is the last choice, because it may just have started.
     fn entries(&self) -> io::Result<Vec<PeerContact>> {
         if let Some(home) = self.home.get() {
             return Ok(vec![home.clone()]);

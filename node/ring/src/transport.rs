@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportErrorCode};
 use quipu_archive::SegmentName;
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::connect::{OutgoingSockets, first_to_connect};
@@ -43,6 +43,9 @@ const MAX_LINKS: usize = 256;
 const MIN_CONFIRMATION_SECONDS: u64 = 30;
 const MIN_BYTES_PER_SECOND: u64 = 16 * 1024;
 const MAX_CONFIRMATION_TIME: Duration = Duration::from_secs(30 * 60);
+
+/// The TLS alert of a server that has none of the offered protocols (RFC 7301, section 3.2).
+const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// The runtime of all connections of this crate. It is never dropped, because that would panic in async code.
 pub(crate) fn runtime() -> io::Result<&'static Runtime> {
@@ -307,11 +310,22 @@ impl Transport {
             let connecting = socket
                 .connect_with(config, address, SERVER_NAME)
                 .map_err(CallError::of)?;
-            let connected = within(RESPONSE_TIMEOUT, connecting).await;
+            let connected = within(RESPONSE_TIMEOUT, async { connecting.await.map_err(explain) }).await;
             connected.map_err(|error| unexpected_key.get().map_or(error, |key| CallError::OtherKey(*key)))
         };
         let connected = first_to_connect(addresses.map_err(CallError::of)?, &connect).await;
         connected.map_err(|errors| errors.into_iter().next().unwrap_or(CallError::Timeout))
+    }
+}
+
+fn explain(error: ConnectionError) -> String {
+    match error {
+        ConnectionError::ConnectionClosed(close)
+            if close.error_code == TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL) =>
+        {
+            "it is not an archive peer, but perhaps a node".to_owned()
+        }
+        other => other.to_string(),
     }
 }
 

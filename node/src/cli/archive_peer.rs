@@ -17,6 +17,8 @@ use quipu_ring::{ArchivePeer, MAX_PEERS_PER_MEMBER, PeerSettings};
 
 use super::{raise_open_file_limit, signals};
 
+const MAX_INDEX: i64 = MAX_PEERS_PER_MEMBER as i64 - 1;
+
 #[derive(Debug, Args)]
 pub(super) struct ArchivePeerArgs {
     /// The peer's own directory, which is created if necessary
@@ -38,7 +40,7 @@ pub(super) struct ArchivePeerArgs {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     join: Vec<String>,
     /// Which of the member's peers this is, from 0 to 15. Peers with the same key need different indexes
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u8).range(..i64::from(MAX_PEERS_PER_MEMBER)))]
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = value_parser!(u8).range(..=MAX_INDEX))]
     index: u8,
     /// Hand over all segments to other peers, and then exit
     #[arg(long)]

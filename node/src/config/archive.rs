@@ -151,6 +151,10 @@ impl ArchiveConfig {
             let reason = "'~' and variables are not expanded; write the full path";
             return Err(invalid("place", reason));
         }
+        if quipu_ring::check_addresses(std::slice::from_ref(&self.place)).is_ok() {
+            let reason = "it looks like an address; write ring://HOST:PORT, or ./NAME for a directory";
+            return Err(invalid("place", reason));
+        }
         let absolute = |path: &Path| path::absolute(path).unwrap_or_else(|_| path.to_owned());
         for reserved in [DATA_DIR, SCRUB_DIR, STATE_SYNC_DIR] {
             if absolute(place).starts_with(absolute(&dir.join(reserved))) {

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use quipu_archive::{Archive, ArchiveError, SegmentLength, directory_backend};
+use quipu_archive::{Archive, ArchiveError, MANIFEST_FILE, SegmentLength, directory_backend};
 use quipu_chord::MAX_CONTACTS;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::atomic_file::{self, WriteOptions};
@@ -15,6 +15,8 @@ use quipu_ledger::limits::MAX_BLOCK_BYTES;
 use super::PeerError;
 use crate::contact::{ContactRecord, PeerContact};
 
+/// The files that mark the directory of a node and an ordinary archive.
+const FOREIGN_FILES: [&str; 2] = ["node.toml", MANIFEST_FILE];
 const LOCK_FILE: &str = "peer.lock";
 /// An archive with some of the segments.
 const SEGMENTS_DIR: &str = "segments";
@@ -35,8 +37,20 @@ pub(super) struct PeerDirectory {
 }
 
 impl PeerDirectory {
+    /// Whether a peer has run in `path`.
+    pub(super) fn exists(path: &Path) -> bool {
+        path.join(SEGMENTS_DIR).is_dir()
+    }
+
     pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, PeerError> {
         let failed = || PeerError::io(format!("cannot use the directory {}", path.display()));
+        if let Some(file) = FOREIGN_FILES.into_iter().find(|file| path.join(file).exists()) {
+            let text = format!(
+                "{} has a {file}, so it is not a peer's; give --dir a directory of its own",
+                path.display()
+            );
+            return Err(PeerError::Settings(text));
+        }
         fs::create_dir_all(path.join(SEGMENTS_DIR)).map_err(failed())?;
         let lock = File::create(path.join(LOCK_FILE)).map_err(failed())?;
         if lock.try_lock().is_err() {
@@ -89,11 +103,18 @@ impl PeerDirectory {
         self.length
     }
 
+    pub(super) fn has_segments(&self) -> bool {
+        let files = directory_backend(&self.segments()).list("");
+        files.map_or(true, |files| files.iter().any(|file| file.name != MANIFEST_FILE))
+    }
+
     pub(super) fn save_segment_length(&self, length: SegmentLength) -> Result<(), PeerError> {
         let manifest = quipu_archive::initial_manifest(self.network, length);
-        let path = self.segments().join(quipu_archive::MANIFEST_FILE);
-        self.length
-            .map_or_else(|| write(&path, manifest.as_bytes()), |_| Ok(()))
+        let path = self.segments().join(MANIFEST_FILE);
+        if self.length == Some(length) {
+            return Ok(());
+        }
+        write(&path, manifest.as_bytes())
     }
 
     /// The last membership block that a node reported. An unreadable file counts as none.

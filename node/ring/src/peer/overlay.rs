@@ -17,6 +17,9 @@ use crate::ring::Ring;
 /// has left.
 const INTRODUCTION_INTERVALS: u32 = 30;
 
+/// The number of intervals without a predecessor after which the peer is probably unreachable.
+const UNREACHABLE_INTERVALS: u32 = 15;
+
 pub(super) struct Overlay {
     chord: Mutex<Chord<PeerContact>>,
     started_at: Instant,
@@ -146,6 +149,27 @@ pub(super) async fn introduce(shared: Arc<Shared>, addresses: Vec<String>, forme
             tracing::warn!(errors = errors.join("; "), "cannot join the ring yet; retrying");
         }
         tokio::time::sleep(shared.interval).await;
+    }
+}
+
+/// Warns each time the peer has been on a ring for a while without any peer calling it.
+pub(super) async fn warn_if_unreachable(shared: Arc<Shared>) {
+    let mut silent_intervals = 0_u32;
+    loop {
+        tokio::time::sleep(shared.interval).await;
+        let is_silent = {
+            let chord = shared.overlay.chord.lock();
+            chord.predecessor().is_none() && !chord.successors().is_empty()
+        };
+        silent_intervals = if is_silent {
+            silent_intervals.saturating_add(1)
+        } else {
+            0
+        };
+        if silent_intervals == UNREACHABLE_INTERVALS {
+            tracing::warn!(address = %shared.own, "this peer reaches the ring, but no peer reaches it; check --address, \
+                and that its UDP port is open");
+        }
     }
 }
 

@@ -87,7 +87,7 @@ pub(super) fn run(shared: &Shared) -> Result<(), PeerError> {
         let was_short = shared.under_replicated.swap(shortfall.segments, Ordering::Relaxed);
         let reason = shortfall
             .reason
-            .unwrap_or_else(|| "there are too few other peers".to_owned());
+            .unwrap_or_else(|| "no further peer has answered".to_owned());
         if shortfall.segments > was_short && !shared.is_leaving {
             tracing::warn!(segments = shortfall.segments, reason, "segments have too few copies");
         }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt};
@@ -24,7 +24,7 @@ use crate::contact::ContactRecord;
 use crate::ledger::Ledger as _;
 use crate::protocol::{
     ALPN, CHUNK_BYTES, CHUNK_TIMEOUT, ChordResponse, Description, Envelope, Held, Holding, MAX_READ_BYTES,
-    MAX_REQUEST_BYTES, Refusal, Request, Response, Sender,
+    MAX_REQUEST_BYTES, Reason, Refusal, Request, Response, Sender,
 };
 use crate::transport::{CallError, TIMEOUTS, send_chunk, within};
 
@@ -37,6 +37,23 @@ const MAX_CONNECTIONS_PER_KEY: usize = 64;
 const MAX_STREAMS: u32 = 64;
 /// How often the sender of an upload is told that the peer is still working.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The minimum time between two warnings of one kind.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Limits the rate of a warning that others can cause.
+#[derive(Default)]
+pub(super) struct WarningLimit(Mutex<Option<Instant>>);
+
+impl WarningLimit {
+    fn is_due(&self) -> bool {
+        let mut last = self.0.lock();
+        last.take_if(|last| last.elapsed() >= WARNING_INTERVAL);
+        let is_due = last.is_none();
+        last.get_or_insert_with(Instant::now);
+        is_due
+    }
+}
 
 type Connections = Mutex<HashMap<PublicKey, VecDeque<Connection>>>;
 
@@ -101,7 +118,9 @@ async fn serve_connection(
             proven_key(&connection).map(|key| key.to_string()),
             connection.remote_address(),
         );
-        tracing::warn!(key, %from, "refused a connection from a key that is not in the membership");
+        if shared.stranger_warnings.is_due() {
+            tracing::warn!(key, %from, "refused a connection from a key that is not in the membership");
+        }
         return close(&connection, CloseCode::Stranger);
     };
     if let Some(oldest) = register(&all, key, &connection) {
@@ -191,10 +210,12 @@ fn describe(shared: &Shared) -> Description {
 }
 
 fn answer_chord(shared: &Shared, key: PublicKey, from: Option<Sender>, request: quipu_chord::Request) -> Response {
-    if from
-        .as_ref()
-        .is_some_and(|from| from.segment_blocks != shared.length.get())
-    {
+    if let Some(from) = from.as_ref().filter(|from| from.segment_blocks != shared.length.get()) {
+        if shared.length_warnings.is_due() {
+            let (peer, theirs, ours) = (Reason(&from.address), from.segment_blocks, shared.length);
+            tracing::warn!(%peer, theirs, %ours, "refused a peer of a ring with another segment length; if that is \
+                the right ring, restart this peer with --join");
+        }
         return Response::Refused(Refusal::OtherLength(shared.length.get()));
     }
     let from = from.and_then(|Sender { index, address, .. }| shared.ring.locate(ContactRecord { key, index, address }));

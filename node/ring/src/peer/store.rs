@@ -228,7 +228,8 @@ impl Store {
         }
     }
 
-    /// Whether the peer lacks this version. A damaged copy is never replaced by a shorter one, since it may be the last.
+    /// Whether the peer lacks this version. A damaged copy is never replaced by a shorter one, since it may be the
+    /// last.
     fn wants(&self, name: SegmentName) -> Result<bool, Refusal> {
         match self.get(name.first) {
             Some(copy) if copy.held.name >= name && !copy.is_damaged => Ok(false),

@@ -77,8 +77,15 @@ impl Devnet {
     pub(super) fn node(&self, name: &str) -> Result<&DevnetNode, CliError> {
         self.nodes.iter().find(|node| node.name == name).ok_or_else(|| {
             let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
-            CliError::usage(format!("there is no node '{name}' in {}", self.dir.display()))
-                .hint(format!("its nodes are {}", names.join(", ")))
+            let peers = self
+                .peers
+                .last()
+                .map(|last| format!(", and its last archive peer is {}", last.name));
+            CliError::usage(format!("there is no node '{name}' in {}", self.dir.display())).hint(format!(
+                "its nodes are {}{}",
+                names.join(", "),
+                peers.unwrap_or_default()
+            ))
         })
     }
 

@@ -13,6 +13,7 @@ use quipu_ring::{RemoteLedger, Ring, RingSettings};
 
 use super::consortium::{Consortium, ROOMY, column};
 use super::forgery;
+use crate::run::daemon::{Daemon, free_address};
 use crate::site::wait_until;
 
 type Forge = fn(&Path, SegmentName) -> Vec<u8>;
@@ -102,6 +103,44 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
         consortium.metric("acme-0", "quipu_ring_under_replicated_segments") == 2
     });
 
+    let node = ceremony::read_complete(&consortium.network.path("genesis.toml"))
+        .unwrap()
+        .membership()
+        .nodes[0]
+        .address
+        .clone();
+    let (_, message) = consortium
+        .quipu(&format!("archive status ring://{node}"))
+        .expect(1)
+        .error();
+    assert!(message.contains("perhaps a node"), "{message}");
+    let (_, message) = consortium
+        .quipu(&format!("archive create archive --to {node}"))
+        .expect(2)
+        .error();
+    assert!(message.contains("looks like an address"), "{message}");
+
+    // A peer that has founded a ring by mistake can still join, and one with a wrong address is warned.
+    consortium.start_with("bank-0", "--max-size 0");
+    wait_until("it has founded a ring", || {
+        consortium.log("bank-0").contains("archive peer started")
+    });
+    consortium.running.remove("bank-0").unwrap().stop();
+    let join = format!("--max-size 0 --join {}", consortium.address("acme-0"));
+    let own = format!("--address {}", consortium.address("bank-0"));
+    let line = consortium
+        .command_line("bank-0", &join)
+        .replace(&own, &format!("--address {}", free_address()));
+    let unreachable = Daemon::spawn(
+        consortium.network.dir.path(),
+        &Vec::from_iter(line.split(' ')),
+        "bank-0.log",
+    );
+    wait_until("it is warned", || {
+        consortium.log("bank-0").contains("no peer reaches it")
+    });
+    drop(unreachable);
+
     // A peer with room takes what the full one cannot, but no forged signature.
     consortium.running.remove("acme-0").unwrap().stop();
     fs::remove_file(consortium.segments_dir("acme-0").join(&second)).unwrap();
@@ -155,9 +194,23 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         fs::read(archive.join(SECOND.to_string())).unwrap()
     );
 
-    // The same key and index twice, another segment length, and a directory that is in use.
+    // Mistakes on the command line.
     let join = format!("--max-size 1GiB --join {}", consortium.address("acme-0"));
     for (line, message) in [
+        (
+            consortium.command_line("bank-5", &format!("{join} --leave")),
+            "nothing to hand over",
+        ),
+        (
+            consortium.command_line("bank-5", &join).replace("peers/bank-5", "acme"),
+            "has a node.toml",
+        ),
+        (
+            consortium
+                .command_line("bank-5", &join)
+                .replace("peers/bank-5", "archive"),
+            "has a quipu-archive.txt",
+        ),
         (
             consortium
                 .command_line("bank-4", &join)

@@ -47,6 +47,10 @@ impl Create {
             let text = format!("{} holds a node's data, so it cannot hold an archive", self.to);
             return Err(CliError::usage(text).hint("give --to a directory of its own"));
         }
+        if quipu_ring::check_addresses(std::slice::from_ref(&self.to)).is_ok() {
+            let hint = format!("write ring://{0} for archive peers, or ./{0} for a directory", self.to);
+            return Err(CliError::usage(format!("{} looks like an address", self.to)).hint(hint));
+        }
         let backend = self.access.archives(global, output).connect(&self.to)?;
         let source = self.access.open(&self.source, global, output)?;
         match Archive::open(backend.clone()) {

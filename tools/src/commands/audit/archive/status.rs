@@ -186,11 +186,12 @@ impl Report {
         let mut lines = vec![
             peers.trim_fmt(),
             format!("segments      {}{}", segments.len(), blocks.unwrap_or_default()),
-            match short {
-                0 => format!("copies        every segment has {COPIES}"),
-                _ => format!("copies        {short} segment(s) under-replicated"),
-            },
         ];
+        if short > 0 {
+            lines.push(format!("copies        {short} segment(s) under-replicated"));
+        } else if !segments.is_empty() && self.ring.missing().is_empty() {
+            lines.push(format!("copies        every segment has {COPIES}"));
+        }
         lines.extend(self.under_replicated().take(MAX_LISTED_SEGMENTS).map(|segment| {
             let copies = segment
                 .copies
@@ -228,17 +229,27 @@ impl Report {
 
 impl Suspect<'_> {
     fn line(&self) -> String {
-        let mut witnesses = Vec::from_iter(self.reporters.iter().map(ToString::to_string));
-        if self.failed_checks > 0 {
-            witnesses.insert(0, "this command".to_owned());
-        }
         let Damage {
             peer, segment, reason, ..
         } = self.example;
-        format!(
-            "damaged       {peer}, as found by {}: {segment}: {reason}",
-            witnesses.join(", ")
-        )
+        let name = |reporter: &&PeerContact| {
+            if *reporter == peer {
+                "itself".to_owned()
+            } else {
+                reporter.to_string()
+            }
+        };
+        let reporters = Vec::from_iter(self.reporters.iter().map(name)).join(", ");
+        let evidence = match self.failed_checks {
+            0 => format!("reported within the last hour by {reporters}"),
+            count => format!("{count} of its copies failed just now"),
+        };
+        let reason = if reason.contains(&segment.to_string()) {
+            reason.clone()
+        } else {
+            format!("{segment}: {reason}")
+        };
+        format!("damaged       {peer}, {evidence}: {reason}")
     }
 }
 
