@@ -53,9 +53,14 @@ impl Consortium {
     pub(super) fn command_line(&mut self, peer: &str, options: &str) -> String {
         let address = self.addresses.entry(peer.to_owned()).or_insert_with(free_address);
         let (organisation, index) = peer.rsplit_once('-').unwrap();
+        let interval = if options.contains("--interval-ms") {
+            ""
+        } else {
+            "--interval-ms 200 "
+        };
         format!(
             "archive-peer --dir peers/{peer} --genesis genesis.toml --key clerk-{organisation}.key --index {index} \
-             --address {address} --listen {address} --operations {address} --interval-ms 200 {options}"
+             --address {address} --listen {address} --operations {address} {interval}{options}"
         )
     }
 
@@ -76,6 +81,12 @@ impl Consortium {
             _ => format!("--join {}", self.address("acme-0")),
         };
         self.start_with(peer, &format!("--max-size {max_size} {entry}"));
+    }
+
+    /// Starts a peer that does not check its own files for two minutes, so it keeps serving whatever becomes of them.
+    pub(super) fn start_careless(&mut self, peer: &str, join: &str) {
+        let options = format!("--max-size {ROOMY} --join {} --interval-ms 60000", self.address(join));
+        self.start_with(peer, &options);
     }
 
     pub(super) fn wait_for_exit(&mut self, peer: &str) -> i32 {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use serde_json::json;
+
 use super::consortium::{Consortium, ROOMY, column, metric};
 use super::forgery::damage_frame;
 use crate::run::daemon::free_address;
@@ -78,15 +80,15 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     consortium.wait_for_status("bank-0", |status| status["ok"] == true);
     wait_until("the segments are spread", || is_spread(&consortium));
 
-    // The nodes know only a peer that is killed now. The corrupt one is the fullest that remains.
+    // The fullest peer of another organisation will serve corrupt data. The nodes know only a peer that is killed.
+    let others = consortium.running.keys().filter(|peer| !peer.starts_with("acme"));
+    let corrupt = others.max_by_key(|peer| consortium.files(peer).len()).unwrap().clone();
+    consortium.running.remove(&corrupt).unwrap().stop();
+    consortium.start_careless(&corrupt, "acme-0");
+    consortium.wait_for_status("acme-0", |status| status["ok"] == true);
+    wait_until("the segments are spread again", || is_spread(&consortium));
     let segments = consortium.holders().len();
     consortium.running.retain(|peer, _| !peer.starts_with("acme"));
-    let corrupt = consortium
-        .running
-        .keys()
-        .max_by_key(|peer| consortium.files(peer).len())
-        .unwrap()
-        .clone();
     for file in consortium.files(&corrupt) {
         damage_frame(&consortium.segments_dir(&corrupt).join(file));
     }
@@ -101,7 +103,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
         .iter()
         .map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
     assert!(fetched.sum::<u64>() >= old.len() as u64);
-    let place = consortium.place(&corrupt);
+    let place = consortium.place("delta-0");
     let audited = consortium
         .quipu(&format!("audit {place} --genesis genesis.toml"))
         .expect(0);
@@ -112,12 +114,17 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
             > old.len()
     );
 
-    let status = consortium.wait_for_status("delta-0", |status| status["ok"] == true);
-    assert_eq!(
-        column(&status["suspects"], "address"),
-        [consortium.address(&corrupt).to_owned()].into()
-    );
-    wait_until("the copies are restored", || is_spread(&consortium));
+    let status = consortium.wait_for_status("delta-0", |status| status["under_replicated"] == json!([]));
+    let named = column(&status["suspects"], "address");
+    assert_eq!(named, [consortium.address(&corrupt).to_owned()].into());
+    assert_eq!((&status["missing"], &status["ok"]), (&json!([]), &json!(false)));
+    assert!(!status["suspects"][0]["reported_by"].as_array().unwrap().is_empty());
+
+    // The copies exist without the corrupt peer.
+    consortium.running.remove(&corrupt);
+    let is_restored = |holders: &Vec<&str>| BTreeSet::from_iter(holders).len() == 3;
+    wait_until("the copies are restored", || {
+        consortium.holders().values().all(is_restored)
+    });
     assert!(consortium.holders().len() >= segments);
-    assert!(consortium.metric(&corrupt, "quipu_ring_failed_checks_total") > 0);
 }

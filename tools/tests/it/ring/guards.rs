@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use quipu_archive::{Backend as _, SegmentName};
 use quipu_client::KnownNetwork;
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
-use quipu_ring::{RemoteLedger, Ring, RingSettings};
+use quipu_ledger::membership::Membership;
+use quipu_ring::{Ledger, RemoteLedger, Ring, RingSettings};
 
 use super::consortium::{Consortium, ROOMY, column};
 use super::forgery;
@@ -23,20 +25,23 @@ const SECOND: SegmentName = SegmentName {
     last: Height(7),
 };
 
-/// A client of the ring with this key file. Its membership is that of the genesis, so it asks no node.
 fn client(consortium: &Consortium, key: &str) -> Ring {
+    Ring::new(client_settings(consortium, key)).unwrap()
+}
+
+/// For a client of the ring with this key file. It keeps the membership of the genesis.
+fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
     let genesis = ceremony::read_complete(&consortium.network.path("genesis.toml")).unwrap();
     let key = key_file::read(&consortium.network.path(key), None).unwrap();
     let ledger = RemoteLedger::new(KnownNetwork::new(genesis.block()), genesis.block(), &key);
-    let settings = RingSettings {
+    RingSettings {
         network: genesis.network_id(),
         peers: vec![consortium.address("acme-0").to_owned()],
         key,
         ledger: Arc::new(ledger.unwrap()),
         scratch: consortium.network.dir.path().to_owned(),
         on_damage: Box::new(|_| {}),
-    };
-    Ring::new(settings).unwrap()
+    }
 }
 
 /// Two organisations with a dozen blocks, which are also in the directory `archive`.
@@ -157,6 +162,48 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
             .count(),
         0
     );
+}
+
+/// A chain that ends before block 4.
+struct ShortChain(Arc<Membership>);
+
+impl Ledger for ShortChain {
+    fn membership(&self) -> Arc<Membership> {
+        Arc::clone(&self.0)
+    }
+
+    fn height(&self) -> Option<Height> {
+        Some(Height(3))
+    }
+
+    fn block_hash(&self, _: Height) -> Result<Option<Hash>, String> {
+        Ok(None)
+    }
+}
+
+#[test]
+fn what_one_organisation_claims_counts_only_if_it_can_be_read_and_is_committed() {
+    let mut consortium = with_archived_chain();
+    let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
+    for (peer, file) in [("acme-0", first), ("bank-0", first), ("bank-0", &second)] {
+        let (dir, archive) = (consortium.segments_dir(peer), consortium.network.path("archive"));
+        fs::create_dir_all(&dir).unwrap();
+        fs::copy(archive.join(file), dir.join(file)).unwrap();
+    }
+    consortium.start("acme-0", ROOMY);
+    consortium.start_careless("bank-0", "acme-0");
+    consortium.wait_for_status("acme-0", |status| status["segments"] == "2");
+    let list = |ring: Ring| Vec::from_iter(ring.list("").unwrap().into_iter().map(|object| object.name));
+    assert_eq!(list(client(&consortium, "clerk-acme.key")), [first, &second]);
+
+    let mut settings = client_settings(&consortium, "clerk-acme.key");
+    settings.ledger = Arc::new(ShortChain(settings.ledger.membership()));
+    assert_eq!(list(Ring::new(settings).unwrap()), [first]);
+
+    // The peer now claims a segment whose bytes it does not supply.
+    let file = consortium.segments_dir("bank-0").join(&second);
+    fs::remove_file(file).unwrap();
+    assert_eq!(list(client(&consortium, "clerk-acme.key")), [first]);
 }
 
 #[test]
