@@ -72,6 +72,9 @@ impl<C: Contact, R: Rules> Chord<C, R> {
     }
 
     /// Looks up the next finger, from the top level down. Below the last level that is needed, checks for a loop.
+    ///
+    /// Only the first successor bounds the levels. The rest of the list is hearsay: a liar can make it short, or make it
+    /// reach far round the ring, so that no finger seems to be needed.
     fn refresh(&mut self) {
         let (Some(first), Some(last)) = (self.successors.first(), self.successors.last()) else {
             return;
@@ -79,8 +82,7 @@ impl<C: Contact, R: Rules> Chord<C, R> {
         let own = self.position();
         let level = self.next_finger;
         let distance = 1_u64.wrapping_shl(level);
-        let is_ring_larger_than_list = self.successors.len() >= self.rules.list_length();
-        if is_ring_larger_than_list && distance > own.distance_to(last.position()) {
+        if distance > own.distance_to(first.position()) {
             self.next_finger = level.saturating_sub(1);
             let starts = self.fingers.values().chain([first, last]).cloned().collect();
             self.start_lookup(Goal::Finger(level), own.plus(distance), starts);

@@ -42,7 +42,7 @@ pub struct Chord<C, R = ChordRules> {
     predecessor: Option<C>,
     /// Strictly ascending by clockwise distance from `own`, which is never among them.
     successors: Vec<C>,
-    /// For each level, the successor of `own + 2^level`. Levels that the successor list covers have no entry.
+    /// For each level, the successor of `own + 2^level`. Levels that the first successor covers have no entry.
     fingers: BTreeMap<u32, C>,
     /// The level to look up next.
     next_finger: u32,

@@ -12,6 +12,7 @@
 mod simulator;
 
 mod hostile;
+mod lying_successor;
 mod model;
 mod placement;
 mod ring;

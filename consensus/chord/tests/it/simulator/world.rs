@@ -70,6 +70,8 @@ pub(crate) struct Host {
     /// Hosts on different sides of a partition cannot reach each other.
     pub(crate) side: usize,
     pub(crate) conduct: Conduct,
+    /// A list that the host reports in every response instead of its successors. It then reports no fingers.
+    pub(crate) false_successors: Option<Vec<Peer>>,
     pub(crate) is_leaving: bool,
     /// The neighbours at the last stop.
     pub(crate) remembered: Vec<Peer>,
@@ -140,6 +142,7 @@ impl World {
             process: 0,
             side: 0,
             conduct: Conduct::Honest,
+            false_successors: None,
             is_leaving: false,
             remembered: Vec::new(),
             segments: BTreeSet::new(),
@@ -206,7 +209,7 @@ impl World {
             .collect()
     }
 
-    /// Runs for a time, and checks the invariants after each step.
+    /// Runs for a time. Checks a peer's list after each response, and the ring after each step if `checks_ring` is set.
     pub(crate) fn run_for(&mut self, duration_ms: u64) -> Result<(), String> {
         let end = self.now_ms + duration_ms;
         while let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) {
@@ -254,6 +257,9 @@ impl World {
         let sender = from.map(|from| self.hosts[from].peer);
         let receiver = &mut self.hosts[to.host];
         let mut response = receiver.chord.as_mut()?.answer(sender.as_ref(), request);
+        if let Some(successors) = &receiver.false_successors {
+            (response.successors, response.closer) = (successors.clone(), Vec::new());
+        }
         let lie_about = match (receiver.conduct, request) {
             (Conduct::Misroutes | Conduct::Lies, Request::Route(key)) => Some(key),
             (Conduct::Lies, _) => Some(to.position),
