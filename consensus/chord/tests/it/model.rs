@@ -1,24 +1,26 @@
 //! Bounded model check of the real state machine. It explores every order of queries, joins, failures and timers.
 //!
-//! From every state in which no query is pending, a fair schedule must make the ring ideal.
+//! From every state in which no query is pending, one fair schedule must make the ring ideal. Before that, peers are
+//! introduced to a live one: all of them, or under Zave's assumptions only those without a successor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
-use quipu_chord::{Chord, Position, Query, Response, Rules};
+use quipu_chord::{Chord, MAX_BACKOFF_INTERVALS, Position, Query, Request, Response, Rules};
 use quipu_testkit::by_tier;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::simulator::invariants::{ideal, may_fail, one_ordered_ring, ordered_list};
+use crate::simulator::invariants::{describe, ideal, may_fail, one_ordered_ring, ordered_list};
 use crate::simulator::world::Peer;
 
 const LIST_LENGTH: usize = 2;
 const HEALING_INTERVALS: usize = 8;
+const MAX_ROUNDS: usize = 32;
 const ORDERED: &str = "successor lists are ordered";
 const ONE_RING: &str = "every member has a live successor, in one ordered ring";
 const HEALS: &str = "the ring becomes ideal";
 const EXHAUSTED: &str = "all joins and faults happen";
 
-/// The real protocol, or a mutant with one rule of the original paper's.
+/// The real protocol, or a mutant that adopts a successor without asking it. A mutant keeps all other rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Protocol {
     Corrected,
@@ -159,6 +161,30 @@ impl State {
             }
             self.messages.is_empty() && ideal(&self.ring(), LIST_LENGTH).is_ok()
         })
+    }
+
+    /// Runs stabilise and rectify alone, until an interval changes nothing.
+    ///
+    /// No request of a lookup is delivered. That disables hints, joining again and the loop check, which all need one.
+    fn stabilise_without_recovery(&mut self) {
+        let is_lookup = |message: &Message| matches!(message, Message::Request(query) if matches!(query.request, Request::Route(_)));
+        for _ in 0..2 * MAX_BACKOFF_INTERVALS {
+            let before = self.clone();
+            for host in self.live() {
+                self.input(host, Chord::tick);
+            }
+            // In rounds, so that a peer that keeps sending does not starve the others.
+            for _ in 0..MAX_ROUNDS {
+                self.messages.retain(|_, message| !is_lookup(message));
+                for (host, id) in Vec::from_iter(self.messages.keys().copied()) {
+                    self.deliver(host, id, true);
+                }
+            }
+            if self.messages.is_empty() && *self == before {
+                return;
+            }
+        }
+        panic!("stabilisation does not come to rest: {self:?}");
     }
 }
 
@@ -334,6 +360,7 @@ fn zaves_invariants_hold_to_the_last_state() {
     Ring::within_assumptions("mjjmm", by_tier(0, 1), 0).check();
     Ring::within_assumptions("mjmjm", 0, 0).check();
     Ring::within_assumptions("mmmmm", by_tier(1, 2), 1).check();
+    Ring::within_assumptions("mjmm", 0, 1).check();
 }
 
 #[test]
@@ -347,9 +374,46 @@ fn rings_below_the_stable_base_heal_to_the_last_state() {
     Ring::below_the_base("mmm", [0, 1, 0, 1]).check();
 }
 
+/// Searches one join and two failures for a state from which stabilise and rectify alone never reach an ideal ring.
+fn lasting_break(protocol: Protocol) -> Option<State> {
+    let model = Ring {
+        protocol,
+        ..Ring::within_assumptions("mjmmm", 2, 0)
+    };
+    let mut queue = VecDeque::from(model.init_states());
+    let mut seen = HashSet::new();
+    while let Some(mut state) = queue.pop_front() {
+        if seen.insert(state.clone()) {
+            queue.extend(model.next_states(&state));
+            // A peer that has not joined yet cannot do so without a lookup.
+            if state.ring().iter().any(|peer| peer.successors().is_empty()) {
+                continue;
+            }
+            state.stabilise_without_recovery();
+            if ideal(&state.ring(), LIST_LENGTH).is_err() {
+                return Some(state);
+            }
+        }
+    }
+    None
+}
+
+#[test]
+fn without_recovery_rules_a_mutant_leaves_a_peer_without_a_successor_for_ever() {
+    for protocol in [Protocol::OriginalJoin, Protocol::OriginalStabilise] {
+        let state = lasting_break(protocol).unwrap();
+        let ring = state.ring();
+        println!(
+            "{protocol:?}: {:#?}",
+            Vec::from_iter(ring.iter().map(|peer| describe(peer)))
+        );
+        assert!(ring.len() > 1 && ring.iter().any(|peer| peer.successors().is_empty()));
+    }
+}
+
 /// The corrected protocol passes in the same state space: see [`zaves_invariants_hold_to_the_last_state`].
 #[test]
-fn the_original_protocol_breaks_the_ring() {
+fn a_mutant_violates_one_live_successor() {
     for protocol in [Protocol::OriginalJoin, Protocol::OriginalStabilise] {
         let ring = Ring {
             protocol,
@@ -360,5 +424,22 @@ fn the_original_protocol_breaks_the_ring() {
         let path = checker.assert_any_discovery(ONE_RING);
         let violation = one_ordered_ring(&path.last_state().ring());
         println!("{protocol:?}: {violation:?} after {:?}", path.into_actions());
+        assert!(violation.unwrap_err().starts_with("OneLiveSuccessor"));
+    }
+}
+
+mod full_tier {
+    use super::{Protocol, Ring, lasting_break};
+
+    #[test]
+    #[ignore = "takes several seconds"]
+    fn without_recovery_rules_the_corrected_protocol_becomes_ideal() {
+        assert_eq!(lasting_break(Protocol::Corrected), None);
+    }
+
+    #[test]
+    #[ignore = "takes several seconds"]
+    fn a_join_with_a_timer_and_a_failure_keeps_zaves_invariants_to_the_last_state() {
+        Ring::within_assumptions("mjmm", 1, 1).check();
     }
 }

@@ -42,7 +42,7 @@ fn build(world: &mut World, profile: Profile) -> Result<(), String> {
     let mut size = world.rng.pick(&[1, 2, 3, 4, 5, 8, 8, 12, 20, 32]);
     world.list_length = world.rng.pick(&[2, 3, 4, MAX_CONTACTS, MAX_CONTACTS]);
     if profile == Profile::Zave {
-        world.list_length = 2 + world.rng.below(3);
+        world.list_length = world.rng.pick(&[2, 3, 4, MAX_CONTACTS]);
         size = world.list_length + 1 + world.rng.below(6);
     }
     let organisations = world.rng.pick(&[1, 2, 3, ORGANISATIONS, ORGANISATIONS]);
