@@ -128,6 +128,7 @@ fn seeds_that_a_check_once_misjudged_hold() {
         (PAXOS, 3_011_054),
         (EngineChoice::Mixed, 3_152_038),
         (EngineChoice::Mixed, 5_000_712),
+        (EngineChoice::Mixed, 51_200_342),
     ] {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }

@@ -57,6 +57,8 @@ pub(crate) struct Record {
     pub(crate) sole_voter: Option<Slot>,
     /// The node whose clock is ahead from the start, and by how much.
     pub(crate) fast_clock: Option<(Slot, u64)>,
+    /// Whether that node has been the only voter, and the chain's time has been ahead ever since.
+    was_fast_clock_alone: bool,
     /// The time of the last executed block.
     time: TimeMs,
 }
@@ -138,7 +140,13 @@ impl Record {
 
     /// Checks that the next block of the chain does not move its time far past the true time `now`.
     fn check_time(&mut self, block: &Block, now: u64) -> InvariantResult {
-        let excused = self.fast_clock.filter(|(slot, _)| self.sole_voter == Some(*slot));
+        // Once a sole voter has moved the chain's time, a second voter takes its own clock for the wrong one.
+        let is_chain_ahead = self.time.get() > now + MAX_TIME_AHEAD_MS - 1_000;
+        let was_moved = is_chain_ahead && self.was_fast_clock_alone;
+        let excused = self
+            .fast_clock
+            .filter(|(slot, _)| was_moved || self.sole_voter == Some(*slot));
+        self.was_fast_clock_alone = excused.is_some();
         let time = block.header().time;
         if time > self.time && time.get() > now + FURTHEST_AHEAD_MS + excused.map_or(0, |(_, ms)| ms) {
             return violation("time", format!("{} is of {time}, it is {now}", block.id()));
