@@ -20,6 +20,8 @@ use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 /// How long a call may wait in a network in which nothing goes wrong.
 const PATIENCE_MS: u64 = 4_000;
+/// How long a node waits before it accepts a jump of its clock that no peer confirms. An expiry waits with it.
+const JUMP_HOLD_MS: u64 = 10_000;
 /// Without faults, a header commits to a height's execution within this many blocks.
 const NAMED_WITHIN: u64 = 20;
 /// Without faults, a height is certified within this many blocks.
@@ -250,8 +252,9 @@ impl Clients {
     /// Checks at the end of a run that no request is overdue at a live node, and that no node lags behind.
     pub(crate) fn at_the_end(&self) -> InvariantResult {
         let lives = |slot: &Slot| self.seen.get(slot).is_some_and(|seen| seen + 500 > self.now);
+        let patience_ms = PATIENCE_MS + u64::from(self.record.has_slow_sole_voter()) * JUMP_HOLD_MS;
         for (number, call) in &self.calls {
-            if lives(&call.slot) && call.since + PATIENCE_MS < self.now {
+            if lives(&call.slot) && call.since + patience_ms < self.now {
                 let (slot, since, what) = (call.slot, call.since, call.request);
                 return violation(
                     "answer",

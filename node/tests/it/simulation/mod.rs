@@ -119,17 +119,19 @@ fn seeds_that_once_broke_an_invariant_hold() {
     }
 }
 
-/// Seeds at which a check was wrong: a leader proposed a block and stepped down in one step, a sole voter had a wrong
-/// clock, a leader became a learner after an executor had stalled, and both clocks of a sole voter jumped.
+/// Seeds at which a check was wrong. In the first, a leader proposed a block and stepped down in one step. In the
+/// third, a leader became a learner after an executor had stalled. In the others, a sole voter had a wrong clock.
 #[test]
 fn seeds_that_a_check_once_misjudged_hold() {
-    for (engines, seed) in [
+    let seeds = [
         (PAXOS, 3_181_029),
         (PAXOS, 3_011_054),
         (EngineChoice::Mixed, 3_152_038),
         (EngineChoice::Mixed, 5_000_712),
         (EngineChoice::Mixed, 51_200_342),
-    ] {
+        (EngineChoice::Mixed, 51_400_062),
+    ];
+    for (engines, seed) in seeds.into_iter().take(by_tier(1, 6) as usize) {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }
 }

@@ -109,7 +109,7 @@ pub(crate) fn simulate_for(
     };
     clients.borrow_mut().forgetful = setup.dose.remembered < CACHED_BLOCKS;
     let first = clients.borrow().slots[0];
-    clients.borrow_mut().record.fast_clock = setup.dose.wrong_ms.try_into().ok().map(|ms| (first, ms));
+    clients.borrow_mut().record.wrong_clock = Some((first, setup.dose.wrong_ms));
     let options = chosen(options(&settings, seed, ms));
     let topologies = has_topologies.then_some(TopologyOptions::new(settings.stall_ms));
     let run = || run_with_topologies::<Host>(setup, configuration, seed, options, topologies);

@@ -55,8 +55,8 @@ pub(crate) struct Record {
     pub(crate) compared: u64,
     /// The only voter of the latest membership, if it has only one. No other node checks its clock.
     pub(crate) sole_voter: Option<Slot>,
-    /// The node whose clock is ahead from the start, and by how much.
-    pub(crate) fast_clock: Option<(Slot, u64)>,
+    /// The node whose clock is wrong until the network is healed, and how far it is ahead. That may be negative.
+    pub(crate) wrong_clock: Option<(Slot, i64)>,
     /// Whether that node has been the only voter, and the chain's time has been ahead ever since.
     was_fast_clock_alone: bool,
     /// The time of the last executed block.
@@ -138,14 +138,22 @@ impl Record {
         Ok(())
     }
 
+    /// Whether the only voter's clock was behind. No voter confirms its correction, so the chain's time lags for a
+    /// while.
+    pub(crate) fn has_slow_sole_voter(&self) -> bool {
+        self.wrong_clock
+            .is_some_and(|(slot, ms)| ms < 0 && self.sole_voter == Some(slot))
+    }
+
     /// Checks that the next block of the chain does not move its time far past the true time `now`.
     fn check_time(&mut self, block: &Block, now: u64) -> InvariantResult {
         // Once a sole voter has moved the chain's time, a second voter takes its own clock for the wrong one.
         let is_chain_ahead = self.time.get() > now + MAX_TIME_AHEAD_MS - 1_000;
         let was_moved = is_chain_ahead && self.was_fast_clock_alone;
-        let excused = self
-            .fast_clock
-            .filter(|(slot, _)| was_moved || self.sole_voter == Some(*slot));
+        let fast_clock = self
+            .wrong_clock
+            .and_then(|(slot, ms)| Some((slot, u64::try_from(ms).ok()?)));
+        let excused = fast_clock.filter(|(slot, _)| was_moved || self.sole_voter == Some(*slot));
         self.was_fast_clock_alone = excused.is_some();
         let time = block.header().time;
         if time > self.time && time.get() > now + FURTHEST_AHEAD_MS + excused.map_or(0, |(_, ms)| ms) {
