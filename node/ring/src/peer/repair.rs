@@ -10,6 +10,7 @@ use std::{io, thread};
 
 use parking_lot::{Condvar, Mutex};
 use quipu_archive::{ArchiveError, Segment, SegmentReader};
+use quipu_chord::COPIES;
 use quipu_crypto::id::Height;
 
 use super::{PeerError, Shared};
@@ -156,7 +157,8 @@ fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
     if placement.was_refused {
         check_in_full(shared, first);
     }
-    if placement.is_surplus && placement.copies.iter().all(|other| reads_back(shared, other)) {
+    let is_replaceable = placement.is_surplus && placement.copies.len() >= COPIES;
+    if is_replaceable && placement.copies.iter().all(|other| reads_back(shared, other)) {
         shared.store.remove(copy.held)?;
         shared.handed_over.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(name = %copy.held.name, "handed over a segment");
