@@ -46,6 +46,9 @@ impl<B: Block, R: BallotRules> Paxos<B, R> {
             // A relayed request may be from an earlier process, so it must not overrule a direct one.
             if !self.core.sessions.contains_key(&origin) {
                 self.core.record_peer_process(origin, nonce);
+            } else if !self.core.has_seen_hello(origin, nonce) {
+                // The node will not ask again once it has this response, and it may have lost acknowledged blocks.
+                self.core.reset_progress(origin);
             }
             let (responder, welcome) = (self.core.slot, self.core.welcome(origin, nonce));
             self.send(

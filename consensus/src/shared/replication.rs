@@ -518,7 +518,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
     }
 
     /// Resets the progress of a peer that has restarted, since it may have lost blocks that it acknowledged.
-    pub(super) fn reset_progress(&mut self, slot: Slot) {
+    pub(crate) fn reset_progress(&mut self, slot: Slot) {
         let RoleState::Leader(leader) = &mut self.role_state else {
             return;
         };

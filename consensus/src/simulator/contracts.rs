@@ -278,11 +278,14 @@ impl EngineContracts {
         let Some((_, members)) = self.members.last() else {
             return;
         };
+        // Raft drops a Paxos message without a step, so the writes of its start may still be waiting.
+        let first = !self.has_stepped;
+        self.has_stepped |= !matches!(cause, StepInput::Other) || !outputs.is_empty();
         let step = EngineStep {
             now,
             settings: &self.settings,
             cause,
-            first: !std::mem::replace(&mut self.has_stepped, true),
+            first,
             before: &before,
             after: &self.status,
             outputs,

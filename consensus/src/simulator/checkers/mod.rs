@@ -179,6 +179,12 @@ impl Oracle {
         let Some(status) = node.status else { return Ok(()) };
         self.check_commit_position(node, status)?;
         self.check_current_membership(node, status)?;
+        let term = status.tip.term;
+        let was_candidate = self.votes.get(&(node.slot, term)) == Some(&node.slot);
+        if status.role != Role::Leader && was_candidate && !self.leaders.contains_key(&term) {
+            // A whole replica can win an election, propose a block and step down in one step.
+            self.check_election_safety(node, &EngineStatus { term, ..status.clone() })?;
+        }
         if status.role == Role::Leader {
             self.check_election_safety(node, status)?;
             self.check_leader_completeness(node, status)?;

@@ -120,7 +120,8 @@ fn seeds_that_once_broke_an_invariant_hold() {
 }
 
 /// Seeds at which a check was wrong. In the first, a leader proposed a block and stepped down in one step. In the
-/// third, a leader became a learner after an executor had stalled. In the others, a sole voter had a wrong clock.
+/// last, a candidate did so. In the third, a leader became a learner after an executor had stalled. In the others, a
+/// sole voter had a wrong clock.
 #[test]
 fn seeds_that_a_check_once_misjudged_hold() {
     let seeds = [
@@ -130,8 +131,11 @@ fn seeds_that_a_check_once_misjudged_hold() {
         (EngineChoice::Mixed, 5_000_712),
         (EngineChoice::Mixed, 51_200_342),
         (EngineChoice::Mixed, 51_400_062),
+        (EngineChoice::Mixed, 54_100_752),
+        (PAXOS, 12_400_512),
+        (PAXOS, 13_400_045),
     ];
-    for (engines, seed) in seeds.into_iter().take(by_tier(1, 6) as usize) {
+    for (engines, seed) in seeds.into_iter().take(by_tier(1, 9) as usize) {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }
 }

@@ -16,6 +16,10 @@ pub(crate) struct WallClock {
     reading: TimeMs,
     /// When the current jump began, by the node's monotonic clock.
     jumped_at: Option<Tick>,
+    /// The monotonic and the true time of the last reading.
+    last_read: Option<(Tick, u64)>,
+    /// The period in which the monotonic clock last jumped.
+    leapt_in: Option<u64>,
 }
 
 impl WallClock {
@@ -30,9 +34,14 @@ impl WallClock {
         let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
         let is_jumping = setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS;
         self.jumped_at = is_jumping.then(|| self.jumped_at.unwrap_or(tick));
-        // The monotonic clock can jump too. A sole voter could then not tell a short jump from a lasting correction.
+        // The monotonic clock can jump too. A sole voter would then have no right clock left, and nobody to ask.
         let is_alone = clients.slots.len() == 1 || clients.record.sole_voter.is_some();
-        if self.jumped_at.is_some_and(|at| !is_alone || tick.since(at) < JUMP_MS) {
+        let last_read = self.last_read.replace((tick, clients.now));
+        if last_read.is_some_and(|(then, ms)| tick.since(then) > 2 * (clients.now - ms) + 1_000) {
+            self.leapt_in = Some(turn);
+        }
+        let has_a_right_clock = |at| tick.since(at) < JUMP_MS && self.leapt_in != Some(turn);
+        if self.jumped_at.is_some_and(|at| !is_alone || has_a_right_clock(at)) {
             now += DAY_MS;
         }
         let off = u64::from(slot.get()) * 7_919 % (setup.dose.wall_ms + 1);
