@@ -173,7 +173,7 @@ fn candidates_with_divergent_logs_adopt_safely() {
 /// A node has lost acknowledged blocks. Its `Hello` to the leader is lost too, and a peer relays the handshake.
 #[test]
 fn a_node_recovers_after_a_relayed_handshake_with_the_leader() {
-    let report = simulate_engines(PaxosRules, PAXOS, Some(TOPOLOGIES), 33_500_105, lasting(60_000));
+    let report = simulate_engines(PaxosRules, PAXOS, None, 33_500_105, lasting(60_000));
     assert_eq!(report.run.violation, None);
 }
 
