@@ -135,7 +135,7 @@ fn seeds_that_a_check_once_misjudged_hold() {
         (PAXOS, 12_400_512),
         (PAXOS, 13_400_045),
     ];
-    for (engines, seed) in seeds.into_iter().take(by_tier(1, 9) as usize) {
+    for (engines, seed) in seeds.into_iter().take(by_tier(1, 9)) {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }
 }
