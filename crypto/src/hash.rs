@@ -97,6 +97,18 @@ pub enum Context {
     RingPeer,
     /// The position of a segment on the ring.
     RingSegment,
+    /// The id of an intent.
+    Intent,
+    /// What the signers of an intent sign: the hash of its id.
+    IntentSignature,
+    /// The part of a lock's key that stands for the locked key.
+    LockedKey,
+    /// The bucket of a key in a sharded namespace.
+    Bucket,
+    /// A ledger's point on the ring of a sharded namespace.
+    ShardPoint,
+    /// A batch of keys that moves between two shards.
+    ShardBatch,
 }
 
 impl Context {
@@ -182,6 +194,12 @@ impl Context {
             Self::ChainContext => "quipu v1 chain context",
             Self::RingPeer => "quipu v1 ring peer",
             Self::RingSegment => "quipu v1 ring segment",
+            Self::Intent => "quipu v1 intent",
+            Self::IntentSignature => "quipu v1 intent signature",
+            Self::LockedKey => "quipu v1 locked key",
+            Self::Bucket => "quipu v1 bucket",
+            Self::ShardPoint => "quipu v1 shard point",
+            Self::ShardBatch => "quipu v1 shard batch",
         }
     }
 }

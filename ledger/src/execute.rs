@@ -16,6 +16,8 @@ mod parallel;
 mod plan;
 mod rights;
 mod rule;
+mod system;
+mod trial;
 
 /// The atomics of the lock table. The loom test compiles that file with its own version of this module.
 mod sync {
@@ -35,12 +37,13 @@ use quipu_crypto::lthash::LtHash;
 pub use rights::{check_admissible, check_rights};
 
 use crate::block::{Block, ExecutionCommitment};
+pub use crate::change::{KeyChange, KeyWrite};
 #[doc(hidden)]
 pub use crate::compat::in_execute::*;
 use crate::limits::REPLAY_PURGE_STEP_MS;
 use crate::membership::Membership;
 use crate::result::{BlockResults, TransactionResult};
-use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
+use crate::state::{DigestMode, PriorValue, StateKey};
 use crate::transaction::SignedTransaction;
 
 /// Read access to the state and the replay-protection set as they are before the block.
@@ -98,30 +101,6 @@ pub struct Effects<'b> {
     /// The positions of expired transactions, once for each id. They enter the transaction index unless it already has
     /// the id.
     pub expired: Vec<u32>,
-}
-
-/// The net change that a block made to one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyChange<'b> {
-    /// The key that was written.
-    pub key: StateKey,
-    /// The key's value before the block, if it had one.
-    pub before: Option<PriorValue>,
-    /// The key's value after the block. Both `before` and `after` are `None` if the block deleted an absent key.
-    pub after: Option<StoredRef<'b>>,
-    /// One entry for each transaction that wrote the key, in block order. These form the key's history.
-    pub written: Vec<KeyWrite>,
-}
-
-/// An applied transaction's write to one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyWrite {
-    /// Position of the transaction in the block.
-    pub position: u32,
-    /// The index of the transaction's last operation that writes the key.
-    pub operation: u32,
-    /// Whether that operation is a delete.
-    pub deleted: bool,
 }
 
 /// The pruning boundary of the replay-protection set after a block with this time. Entries that expire at or before the
@@ -236,7 +215,7 @@ where
         };
         let mut cells = KeyCell::from_loaded(keys, values);
         if !rules.operations.is_empty() {
-            load(&mut cells, &operands.read_by_rules())?;
+            load(&mut cells, &operands.read_by_rules(rules))?;
         }
         let plan = ExecutionPlan::new(block, membership, rules, operands, &ids, &seen);
         let output = if is_parallel {

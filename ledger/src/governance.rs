@@ -8,32 +8,31 @@
 //! | `level/1` | An approved [`Upgrade`] | A put |
 //! | `request/` and 20 digits | An approved [`GovernanceRequest`] with that sequence number | A put |
 //! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
+//! | `link/NETWORK`, `contact/NETWORK` | A [`Link`](crate::link::Link) and its contact | Puts that follow a request |
+//! | `linked` | Nothing. It shows that writes must check for locks. | A put that follows a request |
 //!
 //! The rules and encodings of a level never change, because chains have been executed by them.
 
 mod request;
 mod upgrades;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::request::is_approved_request;
-pub use self::request::{Approved, GovernanceAction, GovernanceRequest, Upgrade};
+pub use self::request::{Approved, GovernanceAction, GovernanceRequest, REQUEST_PREFIX, Upgrade};
 pub(crate) use self::upgrades::is_unapproved_upgrade;
 pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
 use crate::membership::Membership;
-use crate::operation::Namespace;
+use crate::operation::{Namespace, Operation};
 use crate::policy::Policy;
-use crate::state::StateKey;
+pub(crate) use crate::system::POLICY_PREFIX;
+pub use crate::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 
-/// The name of the namespace that holds the level and the policies.
-pub const SYSTEM_NAMESPACE: &str = "quipu.system";
 /// The start of the key of every upgrade.
 pub(crate) const LEVEL_PREFIX: &str = "level/";
-/// The start of the key of every policy record.
-pub(crate) const POLICY_PREFIX: &str = "policy/";
 
 /// The version of the rules by which a chain is executed. It only rises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -44,8 +43,12 @@ impl Level {
     pub const INITIAL: Self = Self(0);
     /// Adds governance requests, namespace policies and assets.
     pub const POLICIES: Self = Self(1);
+    /// Adds links between ledgers, and intents.
+    pub const LINKS: Self = Self(2);
+    /// Adds sharded namespaces.
+    pub const SHARDS: Self = Self(3);
     /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
-    pub const HIGHEST: Self = Self::POLICIES;
+    pub const HIGHEST: Self = Self::SHARDS;
 }
 
 impl fmt::Display for Level {
@@ -62,6 +65,16 @@ pub struct Governance {
     /// bytes under its keys, which a later level would mistake for records.
     is_upgradable: bool,
     namespaces: BTreeMap<Namespace, NamespaceKind>,
+    pub(crate) links: LinkState,
+}
+
+/// What links add to the rules of ordinary transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LinkState {
+    /// Permanently true once the ledger has had a link.
+    pub(crate) is_linked: bool,
+    /// The namespaces that are spread over several ledgers.
+    pub(crate) sharded: BTreeSet<Namespace>,
 }
 
 /// What a namespace is, if it is not an ordinary one.
@@ -93,6 +106,7 @@ impl Governance {
             level: Level::INITIAL,
             is_upgradable: true,
             namespaces: BTreeMap::new(),
+            links: LinkState::default(),
         };
         governance.on_membership(membership);
         governance
@@ -105,6 +119,7 @@ impl Governance {
             level,
             is_upgradable: true,
             namespaces: BTreeMap::from([(system_namespace(), NamespaceKind::System)]),
+            links: LinkState::default(),
         }
     }
 
@@ -114,6 +129,7 @@ impl Governance {
             level: Level::INITIAL,
             is_upgradable,
             namespaces: BTreeMap::new(),
+            links: LinkState::default(),
         };
         if level > Level::INITIAL {
             governance.on_upgrade(level);
@@ -134,6 +150,18 @@ impl Governance {
     #[must_use]
     pub const fn is_upgradable(&self) -> bool {
         self.is_upgradable
+    }
+
+    /// Whether the ledger has ever had a link. Only then can a key be locked, and writes check for that.
+    #[must_use]
+    pub const fn is_linked(&self) -> bool {
+        self.links.is_linked
+    }
+
+    /// Whether `namespace` is spread over several ledgers.
+    #[must_use]
+    pub fn is_sharded(&self, namespace: &Namespace) -> bool {
+        self.links.sharded.contains(namespace)
     }
 
     /// The policy of `namespace`, if it has one.
@@ -169,6 +197,16 @@ impl Governance {
         self.namespaces.insert(system_namespace(), NamespaceKind::System);
     }
 
+    /// Takes account of a transaction that was applied at level 1 or above.
+    pub(crate) fn on_applied(&mut self, operations: &[Operation]) {
+        match GovernanceRequest::of(operations).map(|request| request.action) {
+            Some(GovernanceAction::SetPolicy(namespace, policy)) => self.on_policy(&namespace, policy),
+            Some(GovernanceAction::Link(..)) => self.links.is_linked = true,
+            Some(GovernanceAction::Shard(namespace, ..)) => self.links.sharded.extend([namespace]),
+            _ => {}
+        }
+    }
+
     pub(crate) fn on_policy(&mut self, namespace: &Namespace, policy: Policy) {
         let of = namespace.clone();
         let kind = match (policy, policy.companion(namespace)) {
@@ -187,19 +225,7 @@ impl Governance {
     }
 }
 
-/// The namespace that is named [`SYSTEM_NAMESPACE`].
-#[must_use]
-pub fn system_namespace() -> Namespace {
-    Namespace::new(SYSTEM_NAMESPACE).expect("the system namespace has a valid name")
-}
-
 /// The key in the system namespace of the upgrade to `level`.
 pub(crate) fn level_key(level: Level) -> Vec<u8> {
     format!("{LEVEL_PREFIX}{level}").into_bytes()
-}
-
-/// The key of the record that holds the policy of `namespace`.
-#[must_use]
-pub fn policy_key(namespace: &Namespace) -> StateKey {
-    StateKey::new(&system_namespace(), format!("{POLICY_PREFIX}{namespace}").as_bytes())
 }

@@ -61,6 +61,9 @@
 //! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
 //! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
 //! | [`governance`], [`policy`], [`asset`] | Protocol levels, namespace policies and assets |
+//! | [`link`], [`intent`], [`step`] | Light clients of other ledgers, atomic transactions across them, and their transactions |
+//! | [`shard`] | Namespaces that are spread over linked ledgers, and the moves of their buckets |
+//! | [`system`] | The namespace that holds the records of governance, links and intents |
 //! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
 //! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
@@ -129,6 +132,7 @@ pub mod atomic_file;
 pub mod backup;
 pub mod block;
 pub mod certificate;
+mod change;
 pub mod codec;
 mod compat;
 pub mod display;
@@ -136,8 +140,10 @@ pub mod evidence;
 pub mod execute;
 pub mod export;
 pub mod governance;
+pub mod intent;
 pub mod journal;
 pub mod limits;
+pub mod link;
 pub mod membership;
 pub mod operation;
 pub mod policy;
@@ -151,9 +157,11 @@ pub mod recorded;
 pub mod recovery;
 pub mod result;
 pub mod rules;
+pub mod shard;
 #[cfg(feature = "store")]
 pub mod snapshot;
 pub mod state;
+pub mod step;
 #[cfg(feature = "store")]
 #[expect(
     clippy::disallowed_methods,
@@ -162,6 +170,7 @@ pub mod state;
 )]
 pub mod store;
 pub mod sync;
+pub mod system;
 pub mod transaction;
 #[cfg(feature = "store")]
 pub mod transfer;

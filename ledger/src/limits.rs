@@ -91,6 +91,39 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of an encoded key or value in an assets namespace or its companion.
 pub const MAX_ASSET_RECORD_BYTES: usize = 512;
 
+/// The maximum number of legs in an intent.
+pub const MAX_LEGS: usize = 8;
+/// The maximum number of operations in all legs of an intent together.
+pub const MAX_INTENT_OPERATIONS: usize = 128;
+/// The maximum size of an encoded intent in bytes, without its signatures.
+pub const MAX_INTENT_BYTES: usize = 32 * 1024;
+/// How far an intent's deadline may be ahead when a ledger prepares it, in milliseconds.
+pub const MAX_INTENT_LIFETIME_MS: u64 = 86_400_000;
+/// The maximum size of another ledger's state proof within a transaction, in bytes.
+pub const MAX_LINK_PROOF_BYTES: usize = 24 * 1024;
+/// The maximum number of ledgers in the ring of a sharded namespace, and of its former ledgers.
+pub const MAX_SHARDS: usize = 64;
+/// The maximum number of ledgers from which one ledger can ever receive buckets of a namespace.
+pub const MAX_SHARD_SOURCES: usize = 256;
+/// The maximum number of buckets that one move freezes.
+pub const MAX_MOVE_BUCKETS: usize = 128;
+/// The maximum length of a key in a sharded namespace, without its bucket.
+pub const MAX_SHARDED_KEY_BYTES: usize = MAX_KEY_BYTES - 2;
+/// The maximum length of a value in a sharded namespace. A transaction must be able to move it, with a proof.
+pub const MAX_SHARDED_VALUE_BYTES: usize = 128 * 1024;
+/// The maximum size of the encoded operations that carry a batch of a move. It leaves the target room for any proof.
+pub const MAX_BATCH_BYTES: usize = 200 * 1024;
+
+// A move also has a proof and its shard record twice. The two records together are smaller than the largest proof.
+const _: () = assert!(MAX_BATCH_BYTES + 2 * MAX_LINK_PROOF_BYTES + 4096 < MAX_TRANSACTION_BYTES);
+const _: () = assert!(MAX_SHARDED_VALUE_BYTES + 4 * MAX_KEY_BYTES < MAX_BATCH_BYTES);
+// The decision on an intent has a proof from each ledger. Its commit has the intent twice, a proof, and up to four
+// locks of 170 bytes for each operation.
+const _: () = assert!(MAX_INTENT_BYTES + MAX_LEGS * (MAX_LINK_PROOF_BYTES + 64) + 2048 < MAX_TRANSACTION_BYTES);
+const _: () = assert!(
+    2 * MAX_INTENT_BYTES + MAX_LINK_PROOF_BYTES + 4 * 170 * MAX_INTENT_OPERATIONS + 2048 < MAX_TRANSACTION_BYTES
+);
+const _: () = assert!(5 * MAX_INTENT_OPERATIONS + 4 <= MAX_OPERATIONS);
 // A leader may add one more transaction and a certificate to a block that is almost full.
 const _: () = assert!(
     BLOCK_CUT_BYTES + MAX_TRANSACTION_BYTES + MAX_HEADER_BYTES + MAX_CERTIFICATE_BYTES + 1024 < MAX_BLOCK_BYTES

@@ -184,7 +184,15 @@ impl StateProof {
     /// # Errors
     /// The first check that fails, or the first requirement of `policy` that is not met.
     pub fn verify(&self, genesis: &Block, policy: &VerifyPolicy) -> Result<VerifiedState, StateProofError> {
-        let certified = self.certification.verify(genesis, policy.trust)?;
+        self.verify_state(self.certification.verify(genesis, policy.trust)?, policy)
+    }
+
+    /// Verifies the entries against `certified`, which is the result of verifying the proof's certification.
+    pub(crate) fn verify_state(
+        &self,
+        certified: VerifiedCertification,
+        policy: &VerifyPolicy,
+    ) -> Result<VerifiedState, StateProofError> {
         if certified.same_state_to < self.height {
             return Err(StateProofError::Later(self.height));
         }

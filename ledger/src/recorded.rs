@@ -14,7 +14,7 @@ use serde_bytes::ByteBuf;
 
 use crate::block::{Block, ExecutionCommitment, Header};
 use crate::codec::{self, DecodeError};
-use crate::governance::{Approved, Governance, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE};
+use crate::governance::{Governance, GovernanceRequest, Level, LinkState};
 use crate::limits::MAX_BLOCK_BYTES;
 use crate::operation::{Namespace, Operation};
 use crate::policy::Policy;
@@ -90,19 +90,11 @@ impl RecordedBlock {
         BlockResults::of(&self.transactions().map(leaf).collect::<Vec<_>>())
     }
 
-    /// The policies that the block's applied governance requests set.
-    fn new_policies(&self) -> impl Iterator<Item = (Namespace, Policy)> {
-        self.transactions().filter_map(|(_, transaction, outcome)| {
-            let [Operation::Put { namespace, key, value }] = transaction.body().operations.as_slice() else {
-                return None;
-            };
-            if outcome != Outcome::Applied || namespace.as_str() != SYSTEM_NAMESPACE {
-                return None;
-            }
-            let request = Approved::<GovernanceRequest>::decode(value).ok()?.request;
-            let GovernanceAction::SetPolicy(namespace, policy) = request.action;
-            (*key == GovernanceRequest::key(request.sequence)).then_some((namespace, policy))
-        })
+    /// The operations of the block's applied governance requests.
+    fn applied_requests(&self) -> impl Iterator<Item = &[Operation]> {
+        let applied = self.transactions().filter(|(.., outcome)| *outcome == Outcome::Applied);
+        let operations = applied.map(|(_, transaction, _)| transaction.body().operations.as_slice());
+        operations.filter(|operations| GovernanceRequest::of(operations).is_some())
     }
 }
 
@@ -164,8 +156,8 @@ impl ChainContext {
             return Err(ContextError::UpgradeNeeded(governance.level()));
         }
         if before.governance.level() >= Level::POLICIES {
-            for (namespace, policy) in recorded.new_policies() {
-                Arc::make_mut(&mut governance).on_policy(&namespace, policy);
+            for operations in recorded.applied_requests() {
+                Arc::make_mut(&mut governance).on_applied(operations);
             }
         }
         let is_membership = block.membership().is_some();
@@ -207,9 +199,10 @@ impl ChainContext {
         self.results_chain
     }
 
-    fn record<M>(&self, membership_block: M) -> ContextRecord<M> {
-        let policies = self.governance.policies();
-        ContextRecord {
+    /// A [`ContextRecord`], followed by the [`LinkState`] unless that is the default.
+    fn record(&self, membership_block: impl Serialize) -> Vec<u8> {
+        let (policies, links) = (self.governance.policies(), &self.governance.links);
+        let record = ContextRecord {
             header: self.tip.header().clone(),
             frontier: self.tip.frontier().clone(),
             membership_block,
@@ -217,6 +210,11 @@ impl ChainContext {
             is_upgradable: self.governance.is_upgradable(),
             policies: policies.map(|(name, policy)| (name.clone(), policy)).collect(),
             results_chain: self.results_chain,
+        };
+        if *links == LinkState::default() {
+            codec::encode(&record)
+        } else {
+            codec::encode(&(record, links))
         }
     }
 
@@ -224,13 +222,13 @@ impl ChainContext {
     #[must_use]
     pub fn digest(&self) -> Hash {
         let record = self.record(self.membership_block.hash());
-        Hash::of(Context::ChainContext, &[&codec::encode(&record)])
+        Hash::of(Context::ChainContext, &[&record])
     }
 
     /// The bytes with which a segment of an archive stores the context.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(&self.record(ByteBuf::from(self.membership_block.encode())))
+        self.record(ByteBuf::from(self.membership_block.encode()))
     }
 
     /// Decodes the output of [`Self::encode`]. The result is a claim until its digest has been compared with that of a
@@ -239,11 +237,18 @@ impl ChainContext {
     /// # Errors
     /// If the bytes are malformed or contradict each other.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let record: ContextRecord<ByteBuf> = codec::decode(bytes, MAX_CONTEXT_BYTES)?;
+        let (record, links): (ContextRecord<ByteBuf>, LinkState) = match codec::decode(bytes, MAX_CONTEXT_BYTES) {
+            Ok(record) => (record, LinkState::default()),
+            Err(error) => codec::decode(bytes, MAX_CONTEXT_BYTES)
+                .ok()
+                .filter(|(_, links)| *links != LinkState::default())
+                .ok_or(error)?,
+        };
         let membership_block = Block::decode(&record.membership_block).map_err(|_| DecodeError::Malformed)?;
         let hash = record.header.hash();
         let tip = ChainTip::restore(record.header, hash, record.frontier, &membership_block);
-        let governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
+        let mut governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
+        governance.links = links;
         let listed = record.policies.iter().map(|(namespace, policy)| (namespace, *policy));
         if !governance.policies().eq(listed) {
             return Err(DecodeError::NotCanonical);

@@ -57,6 +57,7 @@ use crate::block::{Block, ExecutionCommitment, Header};
 use crate::codec;
 #[doc(hidden)]
 pub use crate::compat::in_store::*;
+use crate::governance::Level;
 use crate::membership::Membership;
 use crate::rules::Ancestors;
 
@@ -77,6 +78,10 @@ struct StoreInner {
     /// The valid upgrades in the log, as in [`meta::LEVEL`]. Held while that record is written.
     upgrades: Mutex<Vec<RequiredLevel>>,
     initial_governance: Mutex<level::InitialGovernanceCache>,
+    /// Whether a namespace may be sharded. If not, reads are spared a lookup. Without an executor, the level decides.
+    may_have_shards: AtomicBool,
+    /// The same for locks, which only a linked ledger can have.
+    may_have_locks: AtomicBool,
     /// The heights of the snapshots being served, which limit pruning.
     snapshot_pins: Mutex<Vec<Height>>,
     /// Held while writing derived records, because backfill and execution may index the same transaction id.
@@ -183,6 +188,8 @@ impl Store {
             None => return Err(OpenError::NoStore { dir: dir() }),
         }
         let upgrades = level::read_upgrades(&database)?;
+        let may_have_locks = upgrades.iter().any(|upgrade| upgrade.level >= Level::LINKS);
+        let may_have_shards = upgrades.iter().any(|upgrade| upgrade.level >= Level::SHARDS);
         let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
         let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
@@ -208,6 +215,8 @@ impl Store {
             missing: Mutex::new(MissingRanges::read(&database)?),
             upgrades: Mutex::new(upgrades),
             initial_governance: Mutex::default(),
+            may_have_shards: may_have_shards.into(),
+            may_have_locks: may_have_locks.into(),
             snapshot_pins: Mutex::default(),
             derived_write_lock: Mutex::new(()),
             poison: OnceLock::new(),

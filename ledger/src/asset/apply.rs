@@ -98,6 +98,12 @@ impl Instruction {
         }
     }
 
+    /// Like [`Self::apply`] for an instruction that has succeeded on the same records, at whatever time that was.
+    pub(crate) fn settle(&self, id: &InstructionId, records: &mut [Record]) -> Result<(), Detail> {
+        let is_void = matches!(self.action, AssetAction::Void { .. });
+        self.apply(id, if is_void { TimeMs(u64::MAX) } else { TimeMs(0) }, records)
+    }
+
     /// Removes an open hold, which must be in this instruction's asset and between these accounts.
     fn take_hold(&self, record: &mut Record, from: &Account, to: &Account) -> Result<OpenHold, Detail> {
         let open: OpenHold = read(&record.take().ok_or(Detail::UnknownHold)?)?;

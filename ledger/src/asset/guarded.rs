@@ -12,9 +12,9 @@ use std::fmt;
 
 use super::{AssetAction, AssetDefinition, Instruction, InstructionId, Payment, RecordKey, decode};
 use crate::codec;
-use crate::governance::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 use crate::operation::{Condition, Namespace, Operation};
 use crate::policy::{Name, Policy};
+use crate::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 
 /// The two guards of the instructions on one asset. They go after the instructions, so that a refusal names its precise
 /// cause, and a transaction needs them only once. `None` if `namespace` is too long to have a policy.

@@ -9,7 +9,7 @@ use super::{ExecuteError, GovernedView, ReplayKey, StateView};
 use crate::asset::{BalanceChange, RecordChange};
 use crate::governance::{Governance, NamespaceKind};
 use crate::membership::Membership;
-use crate::operation::{Namespace, Operation, Version};
+use crate::operation::{Operation, Version};
 use crate::recorded::RecordedBlock;
 use crate::result::Outcome;
 use crate::state::{DigestMode, PriorValue, StateKey};
@@ -20,8 +20,8 @@ use crate::state::{DigestMode, PriorValue, StateKey};
 pub struct BlockAccesses<'b> {
     /// The keys on whose values before the block an outcome can depend, sorted and unique.
     pub reads: Vec<StateKey>,
-    /// The namespaces for which an outcome can depend on whether they are empty before the block, sorted and unique.
-    pub emptiness: Vec<Namespace>,
+    /// The prefixes for which an outcome can depend on whether a key has them before the block, sorted and unique.
+    pub emptiness: Vec<StateKey>,
     /// The writes of the applied transactions, in the order in which they happen.
     pub writes: Vec<RecordedWrite<'b>>,
 }
@@ -116,9 +116,9 @@ impl From<RecordChange> for Change<'_> {
     }
 }
 
-/// An empty state that notes the namespaces about which planning asks.
+/// An empty state that notes the prefixes about which planning asks.
 #[derive(Default)]
-struct EmptinessProbe(RefCell<Vec<Namespace>>);
+struct EmptinessProbe(RefCell<Vec<StateKey>>);
 
 impl StateView for EmptinessProbe {
     type Error = Infallible;
@@ -137,8 +137,8 @@ impl GovernedView for EmptinessProbe {
         Ok(vec![None; keys.len()])
     }
 
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
-        self.0.borrow_mut().push(namespace.clone());
-        Ok(true)
+    fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Infallible> {
+        self.0.borrow_mut().push(prefix.clone());
+        Ok(false)
     }
 }

@@ -102,7 +102,7 @@ impl CurrentValue<'_> {
     }
 }
 
-fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
+pub(super) fn is_satisfied(condition: &Condition, current: Option<CurrentValue<'_>>, digest_mode: DigestMode) -> bool {
     match (condition, current) {
         (Condition::Absent, current) => current.is_none(),
         (Condition::Present, current) => current.is_some(),

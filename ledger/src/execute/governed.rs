@@ -3,11 +3,12 @@
 use super::cell::KeyCell;
 use super::plan::{BlockRules, RuledOperation, UpgradeOutcome};
 use super::rule::{Rule, RuleContext};
+use super::system::SystemRule;
 use super::{Effects, KeyChange, KeyWrite, Parallelism, Sequential, StateView, collect_effects, run};
 use crate::block::Block;
 use crate::governance::{Governance, Level, UpgradeVerdict};
 use crate::membership::Membership;
-use crate::operation::{Namespace, Version};
+use crate::operation::Version;
 use crate::policy::Detail;
 use crate::result::Outcome;
 use crate::state::{DigestMode, PriorValue, StateKey, StoredRef};
@@ -21,11 +22,11 @@ pub trait GovernedView: StateView {
     /// If the state cannot be read.
     fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Self::Error>;
 
-    /// Whether `namespace` has no keys.
+    /// Whether any key of the namespace of `prefix` starts with its key, which may be empty.
     ///
     /// # Errors
     /// If the state cannot be read.
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Self::Error>;
+    fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Self::Error>;
 }
 
 /// Why a block was not executed. None of these means that the block is invalid.
@@ -120,13 +121,13 @@ where
     if level > governance.level() {
         next.get_or_insert_with(|| governance.clone()).on_upgrade(level);
     }
-    for ruled in &rules.operations {
-        if let Some((namespace, policy)) = ruled.rule.new_policy()
-            && let Some(transaction) = output.outputs.get(ruled.transaction)
-            && transaction.result.outcome == Outcome::Applied
+    for ruled in rules.operations.iter().filter(|ruled| ruled.rule.is_request()) {
+        if let Some(transaction) = block.transactions().get(ruled.transaction)
+            && let Some(output) = output.outputs.get(ruled.transaction)
+            && output.result.outcome == Outcome::Applied
         {
             next.get_or_insert_with(|| governance.clone())
-                .on_policy(namespace, policy);
+                .on_applied(&transaction.body().operations);
         }
     }
 
@@ -186,6 +187,7 @@ pub(super) fn plan_rules<'g, V: GovernedView>(
     let header = block.header();
     let context = RuleContext {
         header,
+        transactions: block.transactions(),
         membership,
         governance,
     };
@@ -221,6 +223,10 @@ pub(super) fn plan_rules<'g, V: GovernedView>(
                 add(0, Rule::refuse(detail));
             }
             _ => {
+                if let Some(system) = SystemRule::plan(&body.operations, context, view)? {
+                    system.into_iter().for_each(|(index, rule)| add(index, rule));
+                    continue;
+                }
                 let is_alone = body.operations.len() == 1;
                 for (index, operation) in (0..).zip(&body.operations) {
                     if let Some(rule) = Rule::of(operation, is_alone, context, view)? {

@@ -8,14 +8,15 @@
 use std::ops::Range;
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::TimeMs;
 use quipu_crypto::lthash::LtHash;
 
 use super::ReplayKey;
 use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer};
 use super::locks::{LockRequest, Mode};
 use super::rights::{Failure, permitted_sender};
-use super::rule::Rule;
+use super::rule::{Rule, RuleContext};
+use super::trial::Trial;
 use crate::block::Block;
 use crate::governance::Governance;
 use crate::membership::{Member, Membership};
@@ -102,8 +103,10 @@ impl BlockKeys {
     }
 
     /// The indexes of the cells whose values rules read, sorted.
-    pub(super) fn read_by_rules(&self) -> Vec<usize> {
-        let mut cells = self.rule_operands.concat();
+    pub(super) fn read_by_rules(&self, rules: &BlockRules<'_>) -> Vec<usize> {
+        let operands = self.rule_operands.iter().zip(&rules.operations);
+        let records = operands.flat_map(|(cells, ruled)| cells.iter().take(ruled.rule.record_count()));
+        let mut cells: Vec<usize> = records.copied().collect();
         cells.sort_unstable();
         cells
     }
@@ -145,7 +148,7 @@ pub(super) struct BlockOutput<'b> {
 
 /// Everything that is known about a block before its transactions run.
 pub(super) struct ExecutionPlan<'b, 'r> {
-    height: Height,
+    block: &'b Block,
     time: TimeMs,
     pub(super) digest_mode: DigestMode,
     membership: &'b Membership,
@@ -170,7 +173,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         seen: &[bool],
     ) -> Self {
         let mut plan = Self {
-            height: block.header().height,
+            block,
             time: block.header().time,
             digest_mode: block.header().digesting(),
             membership,
@@ -309,16 +312,24 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         if body.expires_at > furthest {
             return Err(Reason::ExpiryTooFar.into());
         }
+        let mut rules = self.rules_of(planned).peekable();
+        let system = rules.next_if(|(ruled, _)| ruled.rule.as_system().is_some());
         let sender = match planned.upgrade {
+            None if system.is_some() => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
             None => permitted_sender(body, self.membership, self.rules.governance)?,
             Some(UpgradeOutcome::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
             Some(UpgradeOutcome::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
         };
-        buffer.reset(Version {
-            height: self.height,
+        let version = Version {
+            height: self.block.header().height,
             position: planned.position,
-        });
-        let mut rules = self.rules_of(planned).peekable();
+        };
+        if let Some(rule) = system {
+            buffer.reset(version);
+            let checked = self.check_system_rule(rule, cells, buffer);
+            checked.map_err(|detail| Failure::by_policy(detail, 0))?;
+        }
+        buffer.reset(version);
         for ((operation, cell), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
             if let Some(rule) = rules.next_if(|(ruled, _)| ruled.operation == index) {
                 self.apply_rule(rule, sender, *cell, cells, buffer)?;
@@ -326,6 +337,8 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             match operation {
                 Operation::Put { value, .. } => buffer.write(*cell, index, NewValue::Given(Some(value))),
                 Operation::Delete { .. } => buffer.write(*cell, index, NewValue::Given(None)),
+                // The conditions of an intent were checked by a system rule.
+                Operation::Require { .. } if system.is_some() => {}
                 Operation::Require { condition, .. } => {
                     if !buffer.satisfies(cells, *cell, condition, self.digest_mode) {
                         return Err(Reason::RequirementFailed { operation: index }.into());
@@ -337,6 +350,34 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         Ok(())
     }
 
+    /// Checks the rule of a system transaction. It leaves the writes of its trial run in `buffer`.
+    fn check_system_rule(
+        &self,
+        (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Detail> {
+        let (rule, governance) = ruled
+            .rule
+            .as_system()
+            .zip(self.rules.governance)
+            .ok_or(Detail::Malformed)?;
+        let context = RuleContext {
+            header: self.block.header(),
+            transactions: self.block.transactions(),
+            membership: self.membership,
+            governance,
+        };
+        let mut state = Trial {
+            rule: &ruled.rule,
+            rule_cells,
+            cells,
+            buffer,
+            digest_mode: self.digest_mode,
+        };
+        rule.check(context, &mut state)
+    }
+
     /// Checks the rule of the operation whose own key is in `own_cell`, and buffers the records that the rule writes.
     fn apply_rule(
         &self,
@@ -346,7 +387,12 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> Result<(), Failure> {
-        let key_exists = buffer.read(cells, own_cell, |current| current.is_some());
+        let mut exists = |cell: &usize| buffer.read(cells, *cell, |current| current.is_some());
+        let (rule_cells, locks) = rule_cells.split_at(ruled.rule.record_count().min(rule_cells.len()));
+        if locks.iter().any(&mut exists) {
+            return Err(Failure::by_policy(Detail::Locked, ruled.operation));
+        }
+        let key_exists = exists(&own_cell);
         let read = |cell: &usize| buffer.read(cells, *cell, |current| current?.to_bytes());
         let mut records: Vec<Option<Vec<u8>>> = rule_cells.iter().map(read).collect();
         let applied = ruled

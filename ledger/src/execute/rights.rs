@@ -5,6 +5,7 @@ use crate::membership::{Member, Membership};
 use crate::operation::{Namespace, Operation};
 use crate::policy::{Detail, Policy};
 use crate::result::Reason;
+use crate::step::is_step;
 use crate::transaction::TransactionBody;
 
 /// Why a transaction failed: what the chain records, and the precise cause if a policy gave one.
@@ -51,6 +52,10 @@ pub fn check_admissible(body: &TransactionBody, membership: &Membership, is_upgr
     if is_upgraded && governance::is_unapproved_upgrade(body, membership) {
         return Err(Reason::NotPermitted { operation: 0 });
     }
+    // A step applies operations for other members.
+    if is_upgraded && is_step(&body.operations) {
+        return Ok(());
+    }
     let is_admissible = |operation: &Operation| {
         let is_granted = |namespace: &Namespace| is_granted(operation, namespace, member, membership);
         let namespace = operation.namespace();
@@ -85,24 +90,36 @@ pub(super) fn permitted_sender<'m>(
 ) -> Result<&'m Member, Failure> {
     let member = membership.member(&body.sender).ok_or(Reason::UnknownMember)?;
     for (operation, index) in body.operations.iter().zip(0_u32..) {
-        let kind = governance.and_then(|governance| governance.kind(operation.namespace()));
-        // The membership's own entry for the system namespace or for a companion is ignored.
-        let granting = match kind {
-            Some(NamespaceKind::System) => None,
-            Some(NamespaceKind::Owners { of } | NamespaceKind::Balances { of }) => Some(of),
-            _ => Some(operation.namespace()),
-        };
-        if granting.is_some_and(|namespace| !is_granted(operation, namespace, member, membership)) {
-            return Err(Reason::NotPermitted { operation: index }.into());
-        }
-        let is_read_only = match (kind, operation) {
-            (None | Some(NamespaceKind::Owned { .. }), _) | (_, Operation::Require { .. }) => false,
-            (Some(NamespaceKind::Balances { .. }), _) | (_, Operation::Delete { .. }) => true,
-            (_, Operation::Put { .. }) => false,
-        };
-        if is_read_only {
-            return Err(Failure::by_policy(Detail::ReadOnly, index));
-        }
+        check_operation(operation, index, member, membership, governance)?;
     }
     Ok(member)
+}
+
+/// Checks that `member` is permitted to perform the operation with this index.
+pub(super) fn check_operation(
+    operation: &Operation,
+    index: u32,
+    member: &Member,
+    membership: &Membership,
+    governance: Option<&Governance>,
+) -> Result<(), Failure> {
+    let kind = governance.and_then(|governance| governance.kind(operation.namespace()));
+    // The membership's own entry for the system namespace or for a companion is ignored.
+    let granting = match kind {
+        Some(NamespaceKind::System) => None,
+        Some(NamespaceKind::Owners { of } | NamespaceKind::Balances { of }) => Some(of),
+        _ => Some(operation.namespace()),
+    };
+    if granting.is_some_and(|namespace| !is_granted(operation, namespace, member, membership)) {
+        return Err(Reason::NotPermitted { operation: index }.into());
+    }
+    let is_read_only = match (kind, operation) {
+        (None | Some(NamespaceKind::Owned { .. }), _) | (_, Operation::Require { .. }) => false,
+        (Some(NamespaceKind::Balances { .. }), _) | (_, Operation::Delete { .. }) => true,
+        (_, Operation::Put { .. }) => false,
+    };
+    if is_read_only {
+        return Err(Failure::by_policy(Detail::ReadOnly, index));
+    }
+    Ok(())
 }

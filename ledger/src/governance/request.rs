@@ -6,15 +6,22 @@ use quipu_crypto::signature::Signature;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Governance, Level, level_key, system_namespace};
+use super::{Governance, Level, level_key};
 use crate::block::Header;
 use crate::codec::{self, DecodeError};
+use crate::intent::{Decision, IntentId};
 use crate::limits::{MAX_MEMBERS, MAX_TRANSACTION_BYTES};
+use crate::link::{Contact, LINKED_KEY, Link};
 use crate::membership::Membership;
 use crate::operation::{Namespace, Operation};
 use crate::policy::{Detail, Policy, ensure};
 use crate::rules::check_approvals;
+use crate::shard::{BucketSet, Ring, ShardRecord};
+use crate::system::{delete, leading_put, put};
 use crate::transaction::TransactionBody;
+
+/// The start of the key of every [`GovernanceRequest`].
+pub const REQUEST_PREFIX: &str = "request/";
 
 /// A request to raise the chain's level. Its encoding is the same at every level, so that a program recognises an
 /// upgrade that it does not implement. It needs no sequence number, because the level only rises.
@@ -47,6 +54,51 @@ pub struct GovernanceRequest {
 pub enum GovernanceAction {
     /// Gives a namespace its policy. Neither it nor its companion may have writers or keys.
     SetPolicy(Namespace, Policy),
+    /// Links another ledger, or replaces its link, for example after a forced recovery there.
+    Link(Link, Box<Contact>),
+    /// Removes a link. No intent that the other ledger decides may be in doubt.
+    Unlink(NetworkId),
+    /// Stands in for the decision of an intent's home ledger, if that is lost. This can break atomicity.
+    EndIntent(IntentId, Decision),
+    /// Makes an empty namespace sharded. The ledger starts with these buckets: those that the ring gives it if all its
+    /// ledgers start together, and none if it joins later.
+    Shard(Namespace, Ring, BucketSet),
+    /// Changes the ring of a sharded namespace. Buckets can move between two ledgers once both have the new ring.
+    SetRing(Namespace, Ring),
+}
+
+impl GovernanceAction {
+    /// The lowest level that has this action.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::SetPolicy(..) => Level::POLICIES,
+            Self::Link(..) | Self::Unlink(_) | Self::EndIntent(..) => Level::LINKS,
+            Self::Shard(..) | Self::SetRing(..) => Level::SHARDS,
+        }
+    }
+
+    /// The operations that follow the put of the request.
+    #[must_use]
+    pub fn effects(&self) -> Vec<Operation> {
+        match self {
+            Self::SetPolicy(..) | Self::EndIntent(..) => Vec::new(),
+            Self::Link(link, contact) => vec![
+                put(Link::key(link.network), codec::encode(link)),
+                put(Contact::key(link.network), codec::encode(contact)),
+                put(LINKED_KEY.into(), Vec::new()),
+            ],
+            Self::Unlink(network) => vec![delete(Link::key(*network)), delete(Contact::key(*network))],
+            Self::Shard(namespace, ring, serving) => vec![
+                put(Ring::key(namespace), codec::encode(ring)),
+                put(
+                    ShardRecord::key(namespace),
+                    codec::encode(&ShardRecord::new(serving.clone())),
+                ),
+            ],
+            Self::SetRing(namespace, ring) => vec![put(Ring::key(namespace), codec::encode(ring))],
+        }
+    }
 }
 
 /// A request with the organisations' approvals.
@@ -69,11 +121,7 @@ impl<T: Serialize + DeserializeOwned> Approved<T> {
     }
 
     fn put_under(&self, key: Vec<u8>) -> Operation {
-        Operation::Put {
-            namespace: system_namespace(),
-            key,
-            value: codec::encode(self),
-        }
+        put(key, codec::encode(self))
     }
 
     fn check(&self, scope: &RequestScope, header: &Header, membership: &Membership) -> Result<(), Detail> {
@@ -120,7 +168,15 @@ impl GovernanceRequest {
     /// The key of the request with this sequence number. The keys sort by number.
     #[must_use]
     pub fn key(sequence: u64) -> Vec<u8> {
-        format!("request/{sequence:020}").into_bytes()
+        format!("{REQUEST_PREFIX}{sequence:020}").into_bytes()
+    }
+
+    /// The request that a transaction with these operations carries under its key. Checks nothing else.
+    #[must_use]
+    pub fn of(operations: &[Operation]) -> Option<Self> {
+        let (key, value) = leading_put(operations).filter(|(key, _)| key.starts_with(REQUEST_PREFIX.as_bytes()))?;
+        let request = Approved::<Self>::decode(value).ok()?.request;
+        (key == Self::key(request.sequence)).then_some(request)
     }
 
     /// Reads the request in a put, and checks its key, network, expiry and approvals for the block with `header`.
@@ -139,8 +195,14 @@ impl GovernanceRequest {
 }
 
 impl Approved<GovernanceRequest> {
-    /// The operation that carries the request. It must be the only one of its transaction, which bounds the signatures
-    /// that one transaction makes every node verify.
+    /// The operations of the request's transaction. It can have no others, which bounds the signatures that one
+    /// transaction makes every node verify.
+    #[must_use]
+    pub fn operations(&self) -> Vec<Operation> {
+        [vec![self.to_put()], self.request.action.effects()].concat()
+    }
+
+    /// The first of [`Self::operations`], and for a policy the only one.
     #[must_use]
     pub fn to_put(&self) -> Operation {
         self.put_under(GovernanceRequest::key(self.request.sequence))

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use quipu_crypto::id::Height;
 
 use super::{ActiveEntry, JournalEntry, KeyLink};
-use crate::execute::KeyChange;
+use crate::change::KeyChange;
 use crate::operation::Version;
 use crate::state::{StateKey, value_hash};
 

@@ -75,6 +75,50 @@ pub enum Detail {
     PolicyExists,
     #[error("the namespace or its companion has writers or keys")]
     NamespaceInUse,
+    #[error("an intent that is in doubt has locked the key")]
+    Locked,
+    #[error("the intent lacks a valid signature of one of its signers")]
+    NotSigned,
+    #[error("the ledger has already prepared or refused the intent")]
+    IntentKnown,
+    #[error("the intent's deadline has passed")]
+    IntentExpired,
+    #[error("the intent's deadline is more than 24 hours ahead")]
+    DeadlineTooFar,
+    #[error("the ledger has no link to the other ledger")]
+    NotLinked,
+    #[error("the signer of a leg is not a member of its ledger")]
+    UnknownSigner,
+    #[error("the signer of a leg may not write in its namespace, or the namespace does not exist")]
+    NoGrant,
+    #[error("the intent would lock a key or an account that none of its signers could write")]
+    NoConsent,
+    #[error("a condition of a leg does not hold")]
+    ConditionFailed,
+    #[error("the intent is not refused for that reason, and its deadline has not passed")]
+    NotRefused,
+    #[error("the intent is not prepared")]
+    NotPrepared,
+    #[error("the intent is already decided")]
+    AlreadyDecided,
+    #[error("the proof does not verify against the link, or shows something else")]
+    NotProven,
+    #[error("a ledger needs certificates and state proofs to be linked")]
+    NoProofs,
+    #[error("intents that the linked ledger decides are in doubt")]
+    LinkInUse,
+    #[error("the namespace is sharded: a key must begin with its bucket, and a value has at most 128 KiB")]
+    NotRouted,
+    #[error("this shard does not serve the key's bucket, which is on another shard or is being moved")]
+    WrongShard,
+    #[error("the namespace is not sharded on this ledger")]
+    NotSharded,
+    #[error("the rings of the two ledgers do not both plan this move")]
+    NotPlanned,
+    #[error("this is not the next step of the move")]
+    OutOfTurn,
+    #[error("the buckets still have keys or locks")]
+    NotEmpty,
 }
 
 impl Detail {
@@ -111,6 +155,28 @@ impl Detail {
             Self::ReservedName => "reserved_name",
             Self::PolicyExists => "policy_exists",
             Self::NamespaceInUse => "namespace_in_use",
+            Self::Locked => "locked",
+            Self::NotSigned => "not_signed",
+            Self::IntentKnown => "intent_known",
+            Self::IntentExpired => "intent_expired",
+            Self::DeadlineTooFar => "deadline_too_far",
+            Self::NotLinked => "not_linked",
+            Self::UnknownSigner => "unknown_signer",
+            Self::NoGrant => "no_grant",
+            Self::NoConsent => "no_consent",
+            Self::ConditionFailed => "condition_failed",
+            Self::NotRefused => "not_refused",
+            Self::NotPrepared => "not_prepared",
+            Self::AlreadyDecided => "already_decided",
+            Self::NotProven => "not_proven",
+            Self::NoProofs => "no_proofs",
+            Self::LinkInUse => "link_in_use",
+            Self::NotRouted => "not_routed",
+            Self::WrongShard => "wrong_shard",
+            Self::NotSharded => "not_sharded",
+            Self::NotPlanned => "not_planned",
+            Self::OutOfTurn => "out_of_turn",
+            Self::NotEmpty => "not_empty",
         }
     }
 

@@ -183,10 +183,15 @@ impl Certification {
         genesis: &Block,
         trust: Option<(Height, Hash)>,
     ) -> Result<VerifiedCertification, ReceiptError> {
-        let mut voters = match &self.since {
+        let voters = match &self.since {
             Some(since) => TrustedVoters::from_checkpoint(since, genesis, trust)?,
             None => TrustedVoters::from_genesis(genesis.clone()),
         };
+        self.verify_from(voters)
+    }
+
+    /// Verifies the steps and the certified header, starting from `voters`.
+    pub(crate) fn verify_from(&self, mut voters: TrustedVoters) -> Result<VerifiedCertification, ReceiptError> {
         for step in &self.steps {
             voters = voters.apply_transition(step)?;
         }

@@ -58,6 +58,20 @@ impl TrustedVoters {
         }
     }
 
+    /// Starts with the voters of a committed membership block.
+    pub(crate) fn from_voter_set(network: NetworkId, in_force: BlockId, voter_set: VoterSet) -> Self {
+        Self {
+            network,
+            in_force,
+            term: in_force.term,
+            voter_set,
+            committed: true,
+            block: None,
+            proven_blocks: vec![in_force],
+            recoveries: Vec::new(),
+        }
+    }
+
     /// Starts with the voters in force at a checkpoint, which must be the block in `trust`.
     pub(super) fn from_checkpoint(
         checkpoint: &TrustedCheckpoint,
@@ -234,6 +248,11 @@ impl TrustedVoters {
     /// The genesis block, the trusted checkpoint if any, and every membership block verified so far.
     pub(super) fn proven_blocks(&self) -> &[BlockId] {
         &self.proven_blocks
+    }
+
+    /// The membership block in force, and its voters.
+    pub(crate) fn into_voter_set(self) -> (BlockId, VoterSet) {
+        (self.in_force, self.voter_set)
     }
 
     pub(super) fn into_recoveries(self) -> Vec<RecoverySummary> {

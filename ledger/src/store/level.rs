@@ -14,11 +14,17 @@ use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, UPGRADED_FORMAT
 use super::{BlockCorruption, LogChange, ReadView, RecordCorruption, Store, StoreError, corrupt_record, read_meta};
 use crate::block::{Block, Header};
 use crate::codec;
-use crate::governance::{Governance, LEVEL_PREFIX, Level, POLICY_PREFIX, may_be_upgrade, system_namespace};
+use crate::governance::{
+    Approved, Governance, GovernanceRequest, LEVEL_PREFIX, Level, POLICY_PREFIX, REQUEST_PREFIX, may_be_upgrade,
+    system_namespace,
+};
 use crate::limits::MAX_BLOCK_BYTES;
+use crate::link::LINKED_KEY;
 use crate::membership::Membership;
 use crate::operation::Namespace;
 use crate::policy::Policy;
+use crate::range::KeyRange;
+use crate::shard::SHARD_PREFIX;
 use crate::state::{StateEntry, StateKey};
 use crate::transaction::SignedTransaction;
 
@@ -291,8 +297,46 @@ impl ReadView<'_> {
         Ok((self.with_policies(governance)?, upgrades))
     }
 
-    /// Adds the policies in the state to `governance`.
+    /// The sequence number that the next governance request must have.
+    ///
+    /// # Errors
+    /// If the record of the last request is corrupt.
+    pub fn next_request_sequence(&self) -> Result<u64, StoreError> {
+        if self.store().level_at(self.height()) == Level::INITIAL {
+            return Ok(0);
+        }
+        let mut range = KeyRange::new(system_namespace(), REQUEST_PREFIX.as_bytes());
+        range.reverse = true;
+        let Some(last) = self.scan_range(&range, None, 1, MAX_BLOCK_BYTES)?.items.pop() else {
+            return Ok(0);
+        };
+        let approved = Approved::<GovernanceRequest>::decode(&last.value).map_err(|_| corrupt(&last))?;
+        Ok(approved.request.sequence.saturating_add(1))
+    }
+
+    /// Adds the policies in the state, and what it says about links, to `governance`.
     pub(super) fn with_policies(&self, mut governance: Governance) -> Result<Governance, StoreError> {
+        governance.links.is_linked = self.get(&system_namespace(), LINKED_KEY.as_bytes())?.is_some();
+        if governance.level() >= Level::SHARDS {
+            let shards = self.scan(
+                &system_namespace(),
+                SHARD_PREFIX.as_bytes(),
+                None,
+                usize::MAX,
+                usize::MAX,
+            )?;
+            for entry in &shards.items {
+                let name = entry
+                    .key
+                    .strip_prefix(SHARD_PREFIX.as_bytes())
+                    .map(String::from_utf8_lossy);
+                let namespace = name.and_then(|name| Namespace::new(name).ok());
+                governance
+                    .links
+                    .sharded
+                    .insert(namespace.ok_or_else(|| corrupt(entry))?);
+            }
+        }
         let policies = self.scan(
             &system_namespace(),
             POLICY_PREFIX.as_bytes(),

@@ -430,7 +430,10 @@ impl<'a> Audit<'a> {
         self.report.findings = self.chain_findings.into_list();
         // Without transactions, only a copy's own records lead to its upgrades.
         let is_known = self.copy.is_some() || self.options.level != Level::Headers;
+        let has_intents = self.upgrades.level() >= crate::governance::Level::LINKS;
+        let replay = self.replay.as_mut().filter(|_| has_intents);
         Ok(ChainAudit {
+            intents: replay.map(Replay::intent_records).transpose()?.unwrap_or_default(),
             report: self.report,
             protocol_level: is_known.then_some(self.upgrades.level()),
         })

@@ -17,10 +17,13 @@ use super::scratch::SavedProgress;
 use super::{digest, partial};
 use crate::block::{Block, ExecutionCommitment, Header};
 use crate::certificate::Certificate;
+use crate::intent::IntentRecords;
+use crate::store::schema::{self, Family};
 use crate::store::{
     DerivedReader, ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions,
     WriteOnlyPolicy,
 };
+use crate::system::system_key;
 
 /// A store and its executor.
 pub(super) struct Replay {
@@ -159,6 +162,21 @@ impl Replay {
     /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
     pub(super) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), VerifyError> {
         self.executor.derived_records().map_err(|error| store_error(&error))
+    }
+
+    /// The records of intents in the replayed state.
+    pub(super) fn intent_records(&mut self) -> Result<IntentRecords, VerifyError> {
+        let (mut found, system) = (IntentRecords::default(), system_key(&[]));
+        let state = self.derived_records()?.0.records(Family::State);
+        for record in state.map_err(|error| store_error(&error))? {
+            let (key, value) = record.map_err(|error| store_error(&error))?;
+            if let Some(key) = key.strip_prefix(system.as_bytes())
+                && let Ok(stored) = schema::decode_state_value(&value)
+            {
+                found.add(key, &stored.value);
+            }
+        }
+        Ok(found)
     }
 
     /// Appends and executes blocks, and stores their certificates if this is an import. Returns a finding for each

@@ -142,12 +142,17 @@ pub struct ChainAudit {
     pub report: VerifyReport,
     /// The level after the last valid block. `None` if the transactions that would show it were not read.
     pub protocol_level: Option<crate::governance::Level>,
+    /// The records of intents after the last replayed block. Empty if the chain was not replayed.
+    pub intents: crate::intent::IntentRecords,
 }
 
 impl From<VerifyReport> for ChainAudit {
     fn from(report: VerifyReport) -> Self {
-        let protocol_level = None;
-        Self { report, protocol_level }
+        Self {
+            report,
+            protocol_level: None,
+            intents: crate::intent::IntentRecords::default(),
+        }
     }
 }
 

@@ -36,6 +36,7 @@ mod forks;
 mod history_scan;
 mod interleavings;
 mod levels;
+mod linked;
 mod parallel;
 mod policies;
 mod power_cut;

@@ -2,34 +2,13 @@
 
 use model::{BlockPlan, TransactionPlan};
 use proptest::prelude::*;
-use quipu_ledger::execute::{Parallelism, execute, execute_with};
+use quipu_ledger::execute::{execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
 use crate::fixture::{delete, put, require};
 use crate::generated::maps::Maps;
+use crate::generated::threads::Threads;
 use crate::model;
-
-/// Threads that are made for each job.
-pub struct Threads(pub usize);
-
-impl Parallelism for Threads {
-    fn worth(&self, _: usize, _: usize) -> bool {
-        true
-    }
-
-    fn enter<R: Send>(&self, lead: impl FnOnce() -> R + Send) -> R {
-        lead()
-    }
-
-    fn share(&self, job: impl Fn() + Sync) {
-        std::thread::scope(|scope| {
-            for _ in 1..self.0 {
-                scope.spawn(&job);
-            }
-            job();
-        });
-    }
-}
 
 /// Accounts, the first ones more often.
 fn account() -> impl Strategy<Value = String> {

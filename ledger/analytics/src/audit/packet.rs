@@ -6,7 +6,6 @@ use std::num::NonZeroU16;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
-use quipu_ledger::operation::Namespace;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -39,8 +38,8 @@ pub(super) enum Packet {
     Rows(ByteBuf),
     /// From `plan` to all later stages.
     Plan(Box<Plan>),
-    /// From `map` to `plan`, and then a part of the plan: the namespaces that may have to be empty before a block.
-    Probes(Vec<(Height, Namespace)>),
+    /// From `map` to `plan`, and then a part of the plan: the prefixes of state keys that may have to be unused before a block.
+    Probes(Vec<(Height, ByteBuf)>),
     /// From `reduce` and `replay` to `report`.
     Partial(Partial),
 }

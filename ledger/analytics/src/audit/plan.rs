@@ -3,8 +3,8 @@
 use quipu_archive::{SegmentName, check_neighbours};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
-use quipu_ledger::operation::Namespace;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use super::finding::{Finding, Stop};
 use super::map::{Checkpoint, Recovery, SegmentSummary, ValidEnd};
@@ -32,7 +32,7 @@ pub(super) struct Plan {
     probe_packets: usize,
     /// Travels in packets of its own, because members can make it long by repeating an approved request.
     #[serde(skip)]
-    pub(super) probes: Vec<(Height, Namespace)>,
+    pub(super) probes: Vec<(Height, ByteBuf)>,
     pub(super) findings: Vec<Finding>,
     pub(super) stop: Option<Stop>,
     pub(super) strays: Vec<Finding>,

@@ -6,7 +6,7 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::lthash::LtHash;
 use quipu_ledger::asset::RunningBalance;
 use quipu_ledger::codec;
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::operation::Version;
 use quipu_ledger::state::{PriorValue, StateKey};
 
 use super::packet::{self, COORDINATOR, Input, Output, Packet, Partial};
@@ -73,18 +73,20 @@ struct Reducer<'r, 'o> {
     output: &'r mut Output<'o>,
     /// For each checkpoint, the change of the state hash since the previous one.
     state_changes: Vec<LtHash>,
-    /// By the namespace's name, the heights of the plan's probes at which no key has been found yet.
-    probes: BTreeMap<&'r str, (&'r Namespace, BTreeSet<Height>)>,
+    /// By their prefix, the heights of the plan's probes at which no key has been found yet.
+    probes: BTreeMap<&'r [u8], BTreeSet<Height>>,
+    /// The lengths of those prefixes.
+    probe_lengths: BTreeSet<usize>,
 }
 
 impl<'r, 'o> Reducer<'r, 'o> {
     fn new(job: &'r Job, plan: &'r Plan, output: &'r mut Output<'o>) -> Self {
-        let mut probes = BTreeMap::new();
-        for (height, namespace) in &plan.probes {
-            let (_, heights) = probes.entry(namespace.as_str()).or_insert((namespace, BTreeSet::new()));
-            heights.insert(*height);
+        let mut probes: BTreeMap<&[u8], BTreeSet<Height>> = BTreeMap::new();
+        for (height, prefix) in &plan.probes {
+            probes.entry(prefix).or_default().insert(*height);
         }
         Self {
+            probe_lengths: probes.keys().map(|prefix| prefix.len()).collect(),
             job,
             plan,
             output,
@@ -160,12 +162,22 @@ impl<'r, 'o> Reducer<'r, 'o> {
                 .into_iter()
                 .for_each(|sum| sum.remove_element(&element));
         }
-        if let Some((namespace, heights)) = self.probes.get_mut(key.namespace()) {
-            let in_use = BlockInput::InUse(namespace.clone());
-            let found: Vec<Height> = heights.extract_if(start.next()..=end, |_| true).collect();
-            found.into_iter().try_for_each(|height| self.send(height, &in_use))?;
+        let mut found = Vec::new();
+        for prefix in self
+            .probe_lengths
+            .iter()
+            .filter_map(|length| key.as_bytes().get(..*length))
+        {
+            if let Some(heights) = self.probes.get_mut(prefix) {
+                found.extend(
+                    heights
+                        .extract_if(start.next()..=end, |_| true)
+                        .map(|height| (height, prefix)),
+                );
+            }
         }
-        Ok(())
+        let send = |(height, prefix): (Height, &[u8])| self.send(height, &BlockInput::InUse(prefix.to_vec().into()));
+        found.into_iter().try_for_each(send)
     }
 
     fn send(&mut self, height: Height, input: &BlockInput) -> Result<(), AuditError> {

@@ -61,7 +61,7 @@ impl Inputs {
             BlockInput::Committed(header, results_chain) => self.committed.push((header, results_chain)),
             BlockInput::Value(key, value) => drop(self.state.values.insert(key, value)),
             BlockInput::Seen(id) => drop(self.state.seen.insert(id)),
-            BlockInput::InUse(namespace) => drop(self.state.in_use.insert(namespace)),
+            BlockInput::InUse(prefix) => drop(self.state.in_use.insert(prefix)),
         }
     }
 }

@@ -10,7 +10,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::asset::BalanceChange;
 use quipu_ledger::codec;
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::operation::Version;
 use quipu_ledger::state::StateKey;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -68,8 +68,8 @@ pub(super) enum BlockInput {
     Value(StateKey, Value),
     /// A transaction of the block is also in an earlier one.
     Seen(TransactionId),
-    /// The namespace has keys before the block.
-    InUse(Namespace),
+    /// A state key has this prefix before the block.
+    InUse(ByteBuf),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -15,6 +15,8 @@
 mod fixture;
 #[path = "../../../tests/it/generated/mod.rs"]
 mod generated;
+#[path = "../../../tests/it/linked/harness/mod.rs"]
+mod harness;
 
 // Tests.
 mod audit;

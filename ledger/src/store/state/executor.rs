@@ -139,6 +139,7 @@ impl Executor {
             None if store.has_upgraded_format()? => view.recorded_governance(&membership)?,
             None => Governance::genesis(&membership),
         };
+        store.note_links(&governance);
         Ok(Self {
             governance,
             details: Vec::new(),
@@ -269,6 +270,7 @@ impl Executor {
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
+        governed.governance.iter().for_each(|next| self.store.note_links(next));
         let write_guard = self.store.0.derived_write_lock.lock();
         put_state(&mut self.derived, changes)?;
         put_history(&mut self.derived, id.height, &effects.changes)?;
@@ -408,6 +410,16 @@ impl Drop for Executor {
 }
 
 impl Store {
+    /// Tells readers whether to look for locks and shard records. It must precede the write of the first one.
+    fn note_links(&self, governance: &Governance) {
+        let (has_shards, order) = (
+            !governance.links.sharded.is_empty(),
+            std::sync::atomic::Ordering::Release,
+        );
+        self.0.may_have_shards.store(has_shards, order);
+        self.0.may_have_locks.store(governance.is_linked(), order);
+    }
+
     /// Writes the derived records of the block at `executed`, and advances the executed height.
     pub(crate) fn write_derived(&self, batch: WriteBatch, executed: Height) -> Result<(), StoreError> {
         self.check_writable()?;

@@ -11,8 +11,7 @@ use parking_lot::Mutex;
 use super::batch::DerivedReader;
 use crate::execute::{GovernedView, ReplayKey, StateView};
 use crate::journal::ActiveEntry;
-use crate::operation::Namespace;
-use crate::state::{DigestMode, PriorValue, StateKey, namespace_prefix};
+use crate::state::{DigestMode, PriorValue, StateKey};
 use crate::store::error::StoreError;
 use crate::store::schema::Family;
 use crate::store::{decoded, required, schema};
@@ -74,8 +73,8 @@ impl GovernedView for PreState<'_> {
         })
     }
 
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, StoreError> {
-        Ok(!self.reader.has_prefix(Family::State, &namespace_prefix(namespace))?)
+    fn has_prefix(&self, prefix: &StateKey) -> Result<bool, StoreError> {
+        self.reader.has_prefix(Family::State, prefix.as_bytes())
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod computed;
 mod history_scan;
+mod shard_scan;
 mod state_scan;
 mod statement;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use quipu_crypto::hash::{Context, Hash};
-use quipu_crypto::id::{NetworkId, Term, TimeMs};
+use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_ledger::asset::{AssetAction, Instruction, InstructionId};
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
@@ -17,15 +17,19 @@ use quipu_ledger::membership::{ChangeRequest, Grant, Membership, NamespaceRights
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::recorded::RecordedBlock;
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::Outcome;
-use quipu_ledger::rules::ChainTip;
+use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
 
 use super::maps::Maps;
 use super::names::{ALICE, CAROL, approvals, name, namespace};
+use super::threads::Threads;
 use crate::fixture;
 
+/// The lowest level that this program does not implement.
+pub const UNKNOWN_LEVEL: u32 = Level::HIGHEST.0 + 1;
 const NETWORK_NAME: &str = "levels";
 
 pub struct ExportedChain {
@@ -41,11 +45,15 @@ pub struct ExportedChain {
     pub certificate_lag: Option<usize>,
     /// A false outcome to record for this position of the next block. The headers commit to it.
     pub false_outcome: Option<(usize, Outcome)>,
+    /// The leader's clock. Without one, each block is a second after its parent.
+    pub clock: Option<TimeMs>,
+    /// If set, each block is also executed on these threads, and must have the same effects.
+    pub threads: Option<Threads>,
     pub blocks: Vec<Block>,
     /// The execution commitment and the outcomes after each block, from block 1 on.
     pub results: Vec<(ExecutionCommitment, Vec<Outcome>)>,
-    tip: ChainTip,
-    governance: Governance,
+    pub tip: ChainTip,
+    pub governance: Governance,
     progress: ExecutionProgress,
     nonce: u64,
 }
@@ -76,6 +84,8 @@ impl ExportedChain {
             ignores_policies: false,
             certificate_lag: None,
             false_outcome: None,
+            clock: None,
+            threads: None,
             tip: ChainTip::genesis(&genesis).unwrap(),
             blocks: vec![genesis],
             results: Vec::new(),
@@ -83,7 +93,8 @@ impl ExportedChain {
             progress: ExecutionProgress::genesis(),
             nonce: 0,
         };
-        chain.execute(fixture::opening(&chain.tip, Term(1), 0, &[0]));
+        let voters = Vec::from_iter(membership.voters().map(|node| node.slot.get()));
+        chain.execute(fixture::opening(&chain.tip, Term(1), 0, &voters));
         chain
     }
 
@@ -129,9 +140,27 @@ impl ExportedChain {
         let approvals = approvals(&request.hash(), 2);
         let joint = self.tip.begin_change(SignedRequest { request, approvals });
         self.execute(self.next_block(fixture::membership_of(joint)));
-        let certificate = fixture::certificate(self.tip.header(), Term(1), &[(0, false, fixture::node_key(0))]);
-        let last = self.tip.end_change(&certificate).unwrap();
+        let last = self.tip.end_change(&self.certificate(self.height())).unwrap();
         self.execute(self.next_block(fixture::membership_of(last)));
+    }
+
+    /// Forces a recovery in which the leader is the only survivor.
+    pub fn recover(&mut self) {
+        let request = RecoveryRequest {
+            network: self.tip.network(),
+            expires_at: self.next_time().plus(60_000),
+            tip: self.tip.id(),
+            certified: Height::ZERO,
+            expected_height: self.tip.membership_height(),
+            expected_hash: self.tip.membership_hash(),
+            survivor: Slot::ZERO,
+            learners: Vec::new(),
+        };
+        let approvals = approvals(&request.hash(), 2);
+        let body = fixture::membership_of(self.tip.recover(SignedRecovery { request, approvals }).unwrap());
+        let term = self.tip.header().term.plus(RECOVERY_TERM_JUMP);
+        self.execute(self.sealed(term, self.tip.header().executed, body));
+        self.execute(fixture::opening(&self.tip, term.next(), 0, &[0]));
     }
 
     /// The height of the last block.
@@ -141,7 +170,8 @@ impl ExportedChain {
 
     /// The time of the next block.
     pub fn next_time(&self) -> TimeMs {
-        self.tip.header().time.plus(1_000)
+        let last = self.tip.header().time;
+        self.clock.map_or(last.plus(1_000), |clock| clock.max(last))
     }
 
     /// The sequence number that the next governance request must have.
@@ -188,10 +218,13 @@ impl ExportedChain {
         self.execute(self.next_block(body))
     }
 
-    /// The voter's certificate of a block.
+    /// The certificate of a block by all its voters.
     pub fn certificate(&self, height: usize) -> Certificate {
         let header = self.blocks[height].header();
-        fixture::certificate(header, header.term, &[(0, false, fixture::node_key(0))])
+        let voters = self.blocks[header.membership.get() as usize].electorate().voters;
+        let slots = voters.iter().map(|voter| voter.slot.get());
+        let signers = Vec::from_iter(slots.map(|slot| (slot, false, fixture::node_key(slot))));
+        fixture::certificate(header, header.term, &signers)
     }
 
     /// Appends an empty block that commits to all results, as the leader of a quiet network does, and certifies it.
@@ -218,11 +251,18 @@ impl ExportedChain {
     }
 
     fn next_block(&self, body: Body) -> Block {
-        if self.commits {
-            fixture::next_executed(&self.tip, self.progress.executed, body)
+        let parent = self.tip.header();
+        let executed = if self.commits {
+            self.progress.executed
         } else {
-            fixture::next(&self.tip, body)
-        }
+            parent.executed
+        };
+        self.sealed(parent.term, executed, body)
+    }
+
+    fn sealed(&self, term: Term, executed: ExecutionCommitment, body: Body) -> Block {
+        let header = self.tip.next(term, self.next_time(), Slot::ZERO, executed, &body);
+        rules::seal(header, body, &fixture::node_key(0)).unwrap()
     }
 
     fn execute(&mut self, block: Block) -> Vec<Outcome> {
@@ -238,6 +278,10 @@ impl ExportedChain {
             self.governance = Governance::genesis(membership);
         }
         let governed = execute_governed(&Sequential, &self.maps, &block, membership, &self.governance).unwrap();
+        if let Some(threads) = self.threads.as_ref().filter(|_| block.transactions().len() > 1) {
+            let parallel = execute_governed(threads, &self.maps, &block, membership, &self.governance);
+            assert_eq!(parallel.as_ref(), Ok(&governed));
+        }
         let mut effects = Effects {
             changes: governed.all_changes(),
             ..governed.effects.clone()

@@ -8,7 +8,6 @@ use quipu_crypto::hash::Hash;
 use quipu_ledger::block::Block;
 use quipu_ledger::execute::{Effects, GovernedView, ReplayKey, StateView, replay_boundary};
 use quipu_ledger::journal::{self, InMemoryEntries, Journal};
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey, StoredValue};
 
 /// A state in maps, changed by effects alone.
@@ -73,7 +72,10 @@ impl GovernedView for Maps {
         ))
     }
 
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
-        Ok(self.state.keys().all(|key| key.namespace() != namespace.as_str()))
+    fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Infallible> {
+        Ok(self
+            .state
+            .keys()
+            .any(|key| key.as_bytes().starts_with(prefix.as_bytes())))
     }
 }

@@ -5,4 +5,5 @@
 pub mod chain;
 pub mod maps;
 pub mod names;
+pub mod threads;
 pub mod traffic;

@@ -11,7 +11,7 @@ use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::chain::{ExportedChain, approve_request, approve_upgrade, instruct};
+use super::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, approve_upgrade, instruct};
 use super::names::{ALICE, BOB, CAROL, STRANGER, member, name, namespace, put_bytes};
 use crate::fixture;
 
@@ -142,9 +142,11 @@ impl Traffic {
         }
     }
 
-    /// An upgrade that does not count. Most are to level 2, which would stop a verifier that accepted one.
+    /// An upgrade that does not count. Most are to an unknown level, which would stop a verifier that accepted one.
     fn false_upgrade(&mut self, chain: &ExportedChain) -> Operation {
-        let mut upgrade = chain.upgrade(self.pick(&[1, 2, 2, u32::MAX])).request;
+        let mut upgrade = chain
+            .upgrade(self.pick(&[1, UNKNOWN_LEVEL, UNKNOWN_LEVEL, u32::MAX]))
+            .request;
         match self.below(8) {
             0 => upgrade.network = NetworkId(Hash::ZERO),
             1 => upgrade.expires_at = chain.next_time(),

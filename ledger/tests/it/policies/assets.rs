@@ -11,7 +11,7 @@ use quipu_ledger::asset::{
 use quipu_ledger::codec;
 use quipu_ledger::execute::{ExecuteError, GovernedView, ReplayKey, Sequential, StateView, execute_governed};
 use quipu_ledger::membership::Grant;
-use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Detail, Owner};
 use quipu_ledger::result::Reason;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
@@ -336,8 +336,8 @@ fn a_balance_that_does_not_match_its_hash_stops_execution() {
         fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
             Ok(vec![Some(codec::encode(&Balance::default())); keys.len()])
         }
-        fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
-            self.0.is_empty(namespace)
+        fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Infallible> {
+            self.0.has_prefix(prefix)
         }
     }
     let mut chain = bank();

@@ -18,7 +18,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use crate::fixture;
 use crate::generated::maps::Maps;
 pub use crate::generated::names::*;
-use crate::parallel::Threads;
+use crate::generated::threads::Threads;
 
 /// The outcome of a transaction, with the detail of a failure.
 pub type Verdict = Result<(), (Reason, Option<Detail>)>;

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member, payment};
 use crate::fixture;
-use crate::generated::chain::{ExportedChain, approve_request, grant, instruct};
+use crate::generated::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, grant, instruct};
 use crate::generated::traffic::Traffic;
 
 /// A Python script, by its path from this crate. `-P` keeps the slow BLAKE3 of `tests/independent` off the module path.
@@ -51,6 +51,17 @@ pub fn verify(chain: &ExportedChain, exit_code: i32) -> String {
     let printed = String::from_utf8([stdout, stderr].concat()).unwrap();
     assert_eq!(status.code(), Some(exit_code), "{printed}");
     printed
+}
+
+/// Asserts that the verifier replays each chain to the same state and the same details.
+#[track_caller]
+pub fn assert_same_replay(chains: &[&ExportedChain]) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let examples = json!({ "chains": Vec::from_iter(chains.iter().map(|chain| chain.to_json())) });
+    fs::write(file.path(), examples.to_string()).unwrap();
+    let mut script = python("tests/independent/verify_level_1.py");
+    let output = script.arg(file.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Alice issues EUR with a cap and USD without one, and Bob gets 10 EUR.
@@ -88,7 +99,7 @@ fn random_chain(format: u8, has_journal: bool, seed: u64) -> ExportedChain {
     traffic.fill(&mut chain, 3);
 
     // The request is sound, but none of these transactions is an upgrade attempt.
-    let sound = chain.upgrade(2).to_put();
+    let sound = chain.upgrade(UNKNOWN_LEVEL).to_put();
     let not_attempts = vec![
         chain.sign(STRANGER, 30_000, vec![sound.clone()]),
         chain.sign(CAROL, 0, vec![sound.clone()]),
@@ -168,12 +179,7 @@ fn the_verifier_replays_random_chains_to_the_same_state_and_details() {
         assert_eq!(variants.len(), 6, "every action is applied");
     }
 
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let examples = json!({ "chains": chains.each_ref().map(ExportedChain::to_json) });
-    fs::write(file.path(), examples.to_string()).unwrap();
-    let mut script = python("tests/independent/verify_level_1.py");
-    let output = script.arg(file.path()).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_same_replay(&chains.each_ref());
 
     let printed = verify(&chains[0], 0);
     assert!(printed.contains("level         1\n"), "{printed}");
@@ -181,16 +187,16 @@ fn the_verifier_replays_random_chains_to_the_same_state_and_details() {
 }
 
 #[test]
-fn a_valid_upgrade_above_level_1_needs_a_newer_verifier() {
+fn a_valid_upgrade_to_an_unknown_level_needs_a_newer_verifier() {
     if !has_python() {
         return;
     }
     for mut chain in [ExportedChain::new(1, |_| ()), ExportedChain::with_policies(2)] {
         let height = chain.height() + 1;
-        let upgrade = chain.sign(CAROL, 30_000, vec![chain.upgrade(2).to_put()]);
+        let upgrade = chain.sign(CAROL, 30_000, vec![chain.upgrade(UNKNOWN_LEVEL).to_put()]);
         chain.end_with(vec![upgrade]);
         let printed = verify(&chain, 7);
-        let expected = format!("upgrade needed: block {height} moves the chain to protocol level 2");
+        let expected = format!("upgrade needed: block {height} moves the chain to protocol level {UNKNOWN_LEVEL}");
         assert!(printed.contains(&expected) && !printed.contains("refused"), "{printed}");
     }
 }

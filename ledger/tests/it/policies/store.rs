@@ -18,6 +18,7 @@ use quipu_ledger::store::{LogChange, Store};
 use super::chain::{ALICE, BOB, CAROL, name, namespace, payment};
 use super::store_chain::*;
 use crate::fixture::{self, put};
+use crate::generated::chain::UNKNOWN_LEVEL;
 
 const NOT_PERMITTED: Outcome = Outcome::Failed(Reason::NotPermitted { operation: 0 });
 
@@ -124,7 +125,7 @@ fn a_chain_whose_membership_listed_the_system_namespace_stays_at_level_0() {
         chain.list(&["default"]);
         chain.reopen_executor();
         assert_eq!(chain.send(ALICE, chain.upgrade(1, 2)), NOT_PERMITTED);
-        assert_eq!(chain.send(ALICE, chain.upgrade(2, 2)), NOT_PERMITTED);
+        assert_eq!(chain.send(ALICE, chain.upgrade(UNKNOWN_LEVEL, 2)), NOT_PERMITTED);
         chain.settle();
 
         let governance = chain.store.view().unwrap().governance().unwrap();
@@ -175,10 +176,10 @@ fn the_required_level_follows_the_log() {
         assert_eq!(meta_record(&store, "level"), None);
 
         chain.write(block);
-        let beyond = chain.sign(CAROL, chain.upgrade(2, 2));
+        let beyond = chain.sign(CAROL, chain.upgrade(UNKNOWN_LEVEL, 2));
         let block = chain.next_block(vec![beyond]);
         chain.append(block.clone());
-        assert_eq!(store.required_level(), required(2, Height(4)));
+        assert_eq!(store.required_level(), required(UNKNOWN_LEVEL, Height(4)));
         assert!(chain.executor().execute(&block).unwrap_err().is_upgrade_needed());
         assert_eq!((store.view().unwrap().height(), store.poisoned()), (from, None));
         let (copy, scratch) = (copy_of(&store), tempfile::tempdir().unwrap());

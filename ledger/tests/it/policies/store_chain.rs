@@ -301,22 +301,7 @@ impl StoredChain {
 
     /// The first half of [`Self::restore`].
     pub fn download(&self, dir: &Path, snapshot: &StateSnapshot<'_>) -> (Store, SnapshotDownload) {
-        let own = create(&dir.join("data"), &self.blocks[0]);
-        let mut download = SnapshotDownload::open(&dir.join("staging"), &own, &small()).unwrap();
-        let key = fixture::node_key(1);
-        loop {
-            let added = match download.wanted().unwrap() {
-                NextFetch::Nothing => break,
-                NextFetch::Manifest => download.add_manifest(snapshot.manifest().clone().sign(&key), &key.public()),
-                NextFetch::Chunk(hash) => download.add_chunk(hash, &snapshot.chunk(hash).unwrap().unwrap()),
-                NextFetch::Headers(first) => download.add_headers(self.store.header_run(first).unwrap().unwrap()),
-                NextFetch::Blocks(first, last) => {
-                    download.add_blocks(self.store.backfill_blocks(first, last, 1).unwrap())
-                }
-            };
-            added.unwrap();
-        }
-        (own, download)
+        download_from(&self.store, &self.blocks[0], dir, snapshot)
     }
 
     /// Like [`Self::restore`], for an honest snapshot. Returns the new store.
@@ -327,4 +312,27 @@ impl StoredChain {
         download.install(own, &dir.join("data"), &[]).unwrap();
         Store::open_with(&dir.join("data"), &small()).unwrap()
     }
+}
+
+/// Downloads `snapshot` into a new store in `dir`, with the headers and blocks of `source`.
+pub fn download_from(
+    source: &Store,
+    genesis: &Block,
+    dir: &Path,
+    snapshot: &StateSnapshot<'_>,
+) -> (Store, SnapshotDownload) {
+    let own = create(&dir.join("data"), genesis);
+    let mut download = SnapshotDownload::open(&dir.join("staging"), &own, &small()).unwrap();
+    let key = fixture::node_key(1);
+    loop {
+        let added = match download.wanted().unwrap() {
+            NextFetch::Nothing => break,
+            NextFetch::Manifest => download.add_manifest(snapshot.manifest().clone().sign(&key), &key.public()),
+            NextFetch::Chunk(hash) => download.add_chunk(hash, &snapshot.chunk(hash).unwrap().unwrap()),
+            NextFetch::Headers(first) => download.add_headers(source.header_run(first).unwrap().unwrap()),
+            NextFetch::Blocks(first, last) => download.add_blocks(source.backfill_blocks(first, last, 1).unwrap()),
+        };
+        added.unwrap();
+    }
+    (own, download)
 }

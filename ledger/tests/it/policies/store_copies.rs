@@ -25,6 +25,7 @@ use super::store_chain::*;
 use crate::chain::by;
 use crate::fixture::raw::Raw;
 use crate::fixture::{self, delete, put};
+use crate::generated::chain::UNKNOWN_LEVEL;
 
 /// A copy of `store` with changed records.
 fn changed(store: &Store, change: impl FnOnce(&Raw) -> &Raw) -> TempDir {
@@ -156,12 +157,14 @@ fn a_wrong_detail_computed_value_or_level_is_found() {
 fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
     for_every_kind(|kind| {
         let mut chain = StoredChain::new(kind);
-        chain.send(CAROL, chain.upgrade(2, 1));
-        let claimed = changed(&chain.store, |raw| raw.put(Family::Meta, b"level", &[1, 2, 2]));
+        chain.send(CAROL, chain.upgrade(UNKNOWN_LEVEL, 1));
+        let claimed = changed(&chain.store, |raw| {
+            raw.put(Family::Meta, b"level", &[1, UNKNOWN_LEVEL as u8, 2])
+        });
         let findings = chain.verify(claimed.path(), Headers).unwrap().findings;
         assert_eq!(findings[0].key(), Some("meta/level"), "the copy's word does not count");
 
-        let transaction = chain.sign(CAROL, chain.upgrade(2, 2));
+        let transaction = chain.sign(CAROL, chain.upgrade(UNKNOWN_LEVEL, 2));
         chain.append(chain.next_block(vec![transaction]));
         let copy = copy_of(&chain.store);
         let (export, options) = (chain.export(), VerifyOptions::default());
@@ -300,13 +303,17 @@ fn blame(chain: &StoredChain, copy: &TempDir) -> Option<InvalidSyncData> {
     }
 }
 
-/// A copy whose records claim that `upgrade`, to level 2, was in the block at `height`, which it has pruned.
+/// A copy whose records claim that `upgrade`, to an unknown level, was in the block at `height`, which it has pruned.
 fn pruned_with_claim(chain: &StoredChain, upgrade: &Operation, height: Height) -> TempDir {
     changed(&chain.store, |raw| {
         put_upgrade(raw, upgrade, height)
             .delete(Family::Bodies, &height_key(height))
             .put(Family::Meta, b"pruned", &height_key(height.next()))
-            .put(Family::Meta, b"level", &[1, 2, height.get().try_into().unwrap()])
+            .put(
+                Family::Meta,
+                b"level",
+                &[1, UNKNOWN_LEVEL as u8, height.get().try_into().unwrap()],
+            )
             .put(Family::Meta, b"format", &4_u32.to_be_bytes())
     })
 }
@@ -327,12 +334,16 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
             (2, height, InvalidSyncData::State(height)),
             (2, old, InvalidSyncData::Block { height: old }),
         ] {
-            let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(2, approvers), at));
+            let copy = changed(&chain.store, |raw| {
+                put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, approvers), at)
+            });
             assert_eq!(blame(&chain, &copy), Some(expected));
         }
 
         // A genuine copy of the old block disproves the claim, and another block does not.
-        let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(2, 2), old));
+        let copy = changed(&chain.store, |raw| {
+            put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, 2), old)
+        });
         let peer = Store::open_with(copy.path(), &small()).unwrap();
         for (offered, expected) in [
             (vec![height], InvalidSyncData::Block { height: old }),
@@ -359,10 +370,11 @@ fn a_planted_upgrade_in_a_pruned_copy_is_a_finding() {
         let mut chain = StoredChain::new(kind);
         let height = chain.apply(ALICE, put("default", "key", "value"));
         chain.settle();
-        let pruned = pruned_with_claim(&chain, &chain.upgrade(2, 2), height);
+        let pruned = pruned_with_claim(&chain, &chain.upgrade(UNKNOWN_LEVEL, 2), height);
         assert_ne!(chain.findings(pruned.path()), []);
         let report = chain.verify(pruned.path(), Headers).unwrap();
-        assert!(report.unchecked.iter().any(|note| note.contains("protocol level 2")));
+        let claim = format!("protocol level {UNKNOWN_LEVEL}");
+        assert!(report.unchecked.iter().any(|note| note.contains(&claim)));
     });
 }
 
@@ -371,7 +383,7 @@ fn an_upgrade_in_a_certified_state_gives_upgrade_needed() {
     let mut chain = StoredChain::new((2, false));
     let height = chain.apply(ALICE, put("default", "key", "value"));
     chain.run(Vec::new());
-    let upgrade = chain.upgrade(2, 2);
+    let upgrade = chain.upgrade(UNKNOWN_LEVEL, 2);
     let Operation::Put { namespace, key, value } = &upgrade else {
         panic!("an upgrade is a put");
     };
@@ -397,7 +409,7 @@ fn an_upgrade_in_a_certified_state_gives_upgrade_needed() {
 #[test]
 fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
     let mut chain = StoredChain::new((2, false));
-    let upgrade = chain.upgrade(2, 2);
+    let upgrade = chain.upgrade(UNKNOWN_LEVEL, 2);
     let transaction = chain.sign(CAROL, upgrade.clone());
     let (id, outcome) = (transaction.id(), Outcome::Applied);
     let mut executed = chain.executor().executed();
@@ -530,7 +542,7 @@ fn a_false_commitment_is_found_although_an_unimplemented_upgrade_follows() {
         if !is_in_upgrade_block {
             chain.settle_on(executed);
         }
-        let body = fixture::transactions_of(vec![chain.sign(CAROL, chain.upgrade(2, 2))]);
+        let body = fixture::transactions_of(vec![chain.sign(CAROL, chain.upgrade(UNKNOWN_LEVEL, 2))]);
         chain.append(fixture::next_executed(&chain.tip, executed, body));
 
         let (export, options) = (chain.export(), VerifyOptions::default());

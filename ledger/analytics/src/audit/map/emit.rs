@@ -2,8 +2,8 @@
 
 use quipu_crypto::id::Height;
 use quipu_ledger::execute::{BlockAccesses, Change};
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
+use serde_bytes::ByteBuf;
 
 use crate::audit::AuditError;
 use crate::audit::packet::Output;
@@ -15,19 +15,20 @@ pub(super) fn input(output: &mut Output<'_>, height: Height, input: &BlockInput)
     send_event(output, &Subject::Block(height), (height, 0), input)
 }
 
-/// Emits a block's ids, reads, writes and facts. Returns the namespaces whose emptiness it depends on.
+/// Emits a block's ids, reads, writes and facts. Returns the key prefixes whose use it depends on.
 pub(super) fn block(
     output: &mut Output<'_>,
     before: Option<&ChainContext>,
     recorded: &RecordedBlock,
     after: &ChainContext,
-) -> Result<Vec<Namespace>, AuditError> {
+) -> Result<Vec<ByteBuf>, AuditError> {
     let (height, header) = (recorded.height(), recorded.block().header());
     let governance = before.unwrap_or(after).governance();
     let membership = after.tip().membership();
     let accesses = BlockAccesses::of(recorded, membership, governance);
     let accesses = accesses.expect("there is no context after an upgrade that this program does not implement");
     let is_settled = accesses.reads.is_empty()
+        && accesses.emptiness.is_empty()
         && KnownState::default()
             .first_false_outcome(recorded, membership, governance)
             .is_none();
@@ -57,5 +58,9 @@ pub(super) fn block(
         is_settled,
     };
     input(output, height, &BlockInput::Facts(facts))?;
-    Ok(accesses.emptiness)
+    Ok(accesses
+        .emptiness
+        .iter()
+        .map(|prefix| prefix.as_bytes().to_vec().into())
+        .collect())
 }

@@ -7,10 +7,10 @@ use quipu_crypto::id::TransactionId;
 use quipu_ledger::execute::{self, GovernedView, ReplayKey, StateView};
 use quipu_ledger::governance::Governance;
 use quipu_ledger::membership::Membership;
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
+use serde_bytes::ByteBuf;
 
 use crate::audit::row::Value;
 
@@ -19,7 +19,7 @@ use crate::audit::row::Value;
 pub(in crate::audit) struct KnownState {
     pub(super) values: BTreeMap<StateKey, Value>,
     pub(super) seen: BTreeSet<TransactionId>,
-    pub(super) in_use: BTreeSet<Namespace>,
+    pub(super) in_use: BTreeSet<ByteBuf>,
 }
 
 impl KnownState {
@@ -82,7 +82,7 @@ impl GovernedView for KnownState {
         Ok(keys.iter().map(whole).collect())
     }
 
-    fn is_empty(&self, namespace: &Namespace) -> Result<bool, Infallible> {
-        Ok(!self.in_use.contains(namespace))
+    fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Infallible> {
+        Ok(self.in_use.contains(serde_bytes::Bytes::new(prefix.as_bytes())))
     }
 }

@@ -1,5 +1,6 @@
 //! The audit, compared with the verifier's serial replay of the same archive.
 
+mod linked;
 mod stages;
 mod verdicts;
 
@@ -102,7 +103,11 @@ impl Stored {
         let report = audit.report.clone();
         if report.ok() {
             audit.report.unchecked.clear();
-            assert_eq!(audit, verified);
+            // Only the verifier collects the records of intents.
+            assert_eq!(
+                (audit.report, audit.protocol_level),
+                (verified.report, verified.protocol_level)
+            );
         }
         report
     }

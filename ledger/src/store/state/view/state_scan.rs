@@ -98,12 +98,17 @@ impl<'v> StateKeys<'v> {
             value: stored.value,
             version: stored.version,
         };
+        self.advance();
+        Ok(Some(entry))
+    }
+
+    /// Skips the next key, which must exist.
+    pub(super) fn advance(&mut self) {
         if self.reverse {
             self.records.prev();
         } else {
             self.records.next();
         }
-        Ok(Some(entry))
     }
 
     /// The stored size of the next entry, in bytes.

@@ -1,0 +1,95 @@
+//! Copies of a linked ledger: reopened stores, snapshots, exports and chain contexts.
+
+use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::recorded::ChainContext;
+use quipu_ledger::shard::MoveKind::{Freeze, Receive};
+use quipu_ledger::shard::{BucketSet, Ring};
+use quipu_ledger::snapshot::{RestoreOutcome, StateSnapshot};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
+use quipu_ledger::transfer;
+use quipu_ledger::verify::{self, VerifyOptions};
+
+use super::harness::{Ledger, SPREAD, pay, swap};
+use super::moves::Move;
+use crate::fixture::put;
+use crate::generated::names::*;
+use crate::policies::store_chain::{copy_of, download_from, small};
+
+#[test]
+fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
+    let mut moving = Move::new(SPREAD);
+    assert_eq!(moving.source.prepare(&swap(&moving.source, &moving.target)), Ok(()));
+    moving.turns(&[Freeze, Receive]);
+    let (frozen, mut ledger) = (moving.put("key", ""), moving.source);
+    let (source, genesis) = (ledger.store().clone(), ledger.chain.blocks[0].clone());
+    let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
+    ledger.chain.finish();
+    let (copy, dir) = (copy_of(ledger.store()), tempfile::tempdir().unwrap());
+    let audit = verify::audit_store(copy.path(), &genesis, VerifyOptions::default(), &mut |_| ()).unwrap();
+    assert_eq!(
+        (audit.report.findings, audit.intents),
+        (vec![], ledger.intent_records())
+    );
+    let export = ledger.chain.export();
+    let report = transfer::verify((export.as_slice(), 0), &genesis, VerifyOptions::default(), &mut |_| ());
+    assert_eq!(report.unwrap().findings, []);
+
+    let (own, download) = download_from(&source, &genesis, dir.path(), &snapshot);
+    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small(), ExecutionPool::none()) else {
+        panic!("the snapshot was refused");
+    };
+    download.install(own, &dir.path().join("data"), &[]).unwrap();
+
+    let writes = [
+        pay("late", "alice", "carol", 1),
+        frozen,
+        put(SPREAD, "plain", ""),
+        put("default", "key", ""),
+    ];
+    let verdicts = ledger.run(writes.map(|write| (ALICE, vec![write])));
+    assert_eq!(verdicts, [Err("locked"), Err("wrong_shard"), Err("not_routed"), Ok(())]);
+    for path in [copy.path(), &dir.path().join("data")] {
+        let store = Store::open_with(path, &small()).unwrap();
+        let record = store.view().unwrap().shard_record(&namespace(SPREAD), None).unwrap();
+        assert_eq!(record, Some(ledger.shard_record(SPREAD)));
+        let mut executor = Executor::open(&store).unwrap();
+        for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
+            if block.header().height > store.tip().height {
+                store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+            }
+            executor.execute(block).unwrap();
+        }
+        assert_eq!(executor.executed(), ledger.chain.results.last().unwrap().0);
+    }
+}
+
+#[test]
+fn the_chain_context_has_links_and_shards_and_survives_its_encoding() {
+    let mut ledger = Ledger::new(0);
+    let shard = |space| {
+        GovernanceAction::Shard(
+            namespace(space),
+            Ring::new(vec![ledger.network()]),
+            BucketSet::default(),
+        )
+    };
+    let actions = [
+        (shard("cash"), false),
+        (ledger.link_action(), false),
+        (shard(SPREAD), true),
+        (Ledger::founded(1).link_action(), true),
+        (shard("notary"), true),
+    ];
+    let next = |before: Option<ChainContext>, block: &_| Some(ChainContext::after(before.as_ref(), block).unwrap());
+    for (action, is_applied) in actions {
+        assert_eq!(ledger.approve(action).is_ok(), is_applied);
+        let context = ledger.chain.recorded().iter().fold(None, next).unwrap();
+        let decoded = ChainContext::decode(&context.encode()).unwrap();
+        assert_eq!(
+            (decoded.governance(), decoded.digest()),
+            (&ledger.chain.governance, context.digest())
+        );
+        // The default state of links has no encoding of its own.
+        assert!(ChainContext::decode(&[context.encode(), vec![0, 0]].concat()).is_err());
+    }
+}
