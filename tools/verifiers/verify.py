@@ -22,6 +22,7 @@ import bisect
 import contextlib
 import functools
 import hashlib
+import itertools
 import re
 import sys
 import time
@@ -29,6 +30,7 @@ import tomllib
 from collections import namedtuple
 from collections.abc import Iterator
 from datetime import datetime, timezone
+from types import SimpleNamespace
 from typing import Any
 
 from blake3 import blake3
@@ -873,7 +875,7 @@ class Journal:
 
 # --- Section 21: protocol levels, policies and assets ---------------------------------------------------------------
 
-HIGHEST_LEVEL = 1
+HIGHEST_LEVEL = 3
 SYSTEM_NAMESPACE = "quipu.system"
 MAX_AMOUNT = 10**38 - 1
 COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
@@ -1102,6 +1104,18 @@ def check_new_owner(put: Any, sender: Any, membership: Any, pending: PendingWrit
     ensure(any(entry.name == name for entry in listed), "unknown_owner")
 
 
+def check_not_reserved(name: str) -> None:
+    """Refuses a namespace whose name does not allow a policy."""
+    is_reserved = name == SYSTEM_NAMESPACE or name.endswith(tuple(COMPANION_SUFFIXES.values()))
+    ensure(len(name) <= 56 and not is_reserved, "reserved_name")
+
+
+def check_sequence(sequence: int, pending: PendingWrites) -> None:
+    """Refuses a governance request unless it has the next sequence number."""
+    ensure(pending.entry(SYSTEM_NAMESPACE, request_key(sequence)) is None, "wrong_sequence")
+    ensure(sequence == 0 or pending.entry(SYSTEM_NAMESPACE, request_key(sequence - 1)), "wrong_sequence")
+
+
 class GovernedState(State):
     """A state that follows the chain's protocol level. `State` executes the transactions that no level affects."""
 
@@ -1170,7 +1184,7 @@ class GovernedState(State):
         """Executes one transaction and returns its outcome."""
         body, position = transaction.body, version[1]
         attempt = self.attempts.get(position)
-        if attempt is None and not (self.kinds and any(each.namespace in self.kinds for _, each in body.operations)):
+        if attempt is None and not self.has_rules_for(body.operations):
             return super().run(transaction, now, version, in_force)
         if isinstance(attempt, int) and attempt > self.next_level:
             self.next_level = attempt
@@ -1181,7 +1195,15 @@ class GovernedState(State):
             return outcome
         if attempt is not None:
             return self.refuse(position, 0, attempt if isinstance(attempt, str) else "already_upgraded")
-        return self.check_rights(body, position, in_force) or self.apply_with_rules(body, version, in_force)
+        return self.run_with_rules(body, version, in_force)
+
+    def has_rules_for(self, operations: list[Any]) -> bool:
+        """Whether a rule beyond those of section 9 may apply to one of the operations."""
+        return bool(self.kinds) and any(each.namespace in self.kinds for _, each in operations)
+
+    def run_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
+        """Steps 2 and 3 of section 21. Returns the outcome."""
+        return self.check_rights(body, version[1], in_force) or self.apply_with_rules(body, version, in_force)
 
     def refuse(self, position: int, operation: int, detail: str) -> Any:
         """Records the detail of a transaction, and returns the outcome that it stands for."""
@@ -1192,29 +1214,46 @@ class GovernedState(State):
         """Returns the failed outcome if the sender may not perform one of the operations, and None otherwise."""
         sender = in_force.members[body.sender]
         for number, (name, operation) in enumerate(body.operations):
-            kind, granting = self.kinds.get(operation.namespace, (None, operation.namespace))
-            if kind != "system" and not is_permitted(sender, name, in_force.writers.get(granting)):
+            if not self.has_grant(sender, name, operation.namespace, in_force):
                 return failed("not_permitted", number)
-            if (name == "put" and kind == ".balance") or (name == "delete" and kind not in (None, "owned")):
+            if self.is_read_only(name, operation.namespace):
                 return self.refuse(position, number, "read_only")
         return None
+
+    def has_grant(self, sender: Any, operation: str, name: str, in_force: Block) -> bool:
+        """Whether the membership permits `sender` this kind of operation in the namespace `name`."""
+        kind, granting = self.kinds.get(name, (None, name))
+        return kind == "system" or is_permitted(sender, operation, in_force.writers.get(granting))
+
+    def is_read_only(self, operation: str, name: str) -> bool:
+        """Whether no member may perform this kind of operation in the namespace `name`."""
+        kind, _ = self.kinds.get(name, (None, None))
+        return (operation == "put" and kind == ".balance") or (operation == "delete" and kind not in (None, "owned"))
 
     def apply_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
         """Applies all operations together with their computed records, or none of them. Returns the outcome."""
         pending = PendingWrites(self.entries, version)
         for number, (name, operation) in enumerate(body.operations):
-            if name == "require":
-                if not is_met(operation.condition, pending.entry(operation.namespace, operation.key)):
-                    return failed("requirement_failed", number)
-                continue
             try:
-                self.apply_rule(operation, body, in_force, pending)
+                if not self.apply_operation(name, operation, body, in_force, pending):
+                    return failed("requirement_failed", number)
             except Refusal as refusal:
                 return self.refuse(version[1], number, str(refusal))
-            pending.write(operation.namespace, operation.key, operation.value if name == "put" else None)
+        return self.commit(pending)
+
+    def apply_operation(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> bool:
+        """Applies one operation of `body`. Returns False for a require whose condition does not hold."""
+        if name == "require":
+            return bool(is_met(operation.condition, pending.entry(operation.namespace, operation.key)))
+        self.apply_rule(operation, body, in_force, pending)
+        pending.write(operation.namespace, operation.key, operation.value if name == "put" else None)
+        return True
+
+    def commit(self, pending: PendingWrites) -> Any:
+        """Makes the writes of a transaction part of the state, and returns its outcome."""
         for place, entry in pending.changes.items():
             self.replace(place, entry)
-            self.written[state_key_of(*place)] = entry and entry[0], version
+            self.written[state_key_of(*place)] = entry and entry[0], pending.version
         return "applied", None
 
     def apply_rule(self, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
@@ -1240,17 +1279,19 @@ class GovernedState(State):
         ensure(put.key == request_key(sequence), "malformed")
         request_hash = H("governance request", encode(GovernanceRequest, approved.request))
         check_authorised(approved, request_hash, self.header, in_force.membership)
-        is_reserved = name == SYSTEM_NAMESPACE or name.endswith(tuple(COMPANION_SUFFIXES.values()))
-        ensure(len(name) <= 56 and not is_reserved, "reserved_name")
-        ensure(pending.entry(SYSTEM_NAMESPACE, put.key) is None, "wrong_sequence")
-        ensure(sequence == 0 or pending.entry(SYSTEM_NAMESPACE, request_key(sequence - 1)), "wrong_sequence")
+        check_not_reserved(name)
+        check_sequence(sequence, pending)
         record_key = b"policy/" + name.encode()
         ensure(pending.entry(SYSTEM_NAMESPACE, record_key) is None, "policy_exists")
         affected = {name, name + COMPANION_SUFFIXES.get(policy, "")}
         ensure(not any(in_force.writers.get(each) for each in affected), "namespace_in_use")
         # Nobody can write in these namespaces, so their keys are still those from before the block.
         ensure(not any(each in affected for each, _ in self.entries), "namespace_in_use")
-        pending.write(SYSTEM_NAMESPACE, record_key, encode(Policy, policy))
+        self.adopt_policy(name, policy, pending)
+
+    def adopt_policy(self, name: str, policy: str, pending: PendingWrites) -> None:
+        """Gives the namespace `name` its policy from the next block on."""
+        pending.write(SYSTEM_NAMESPACE, b"policy/" + name.encode(), encode(Policy, policy))
         self.new_policies[name] = policy
 
 
@@ -1482,7 +1523,7 @@ class Chain:
         self.headers = []  # encoded, for certificates to come
         self.memberships = {}  # the membership blocks by height
         self.frontier = NO_BLOCKS
-        self.state = GovernedState(zero.header.version)
+        self.state = LinkedState(zero.header.version)
         self.unconfirmed = []  # `BlockResults` that no header has committed to yet, from the upgrade on
         self.executed = {}  # quadruples by height, from the last one on that a header has named
         self.certificate = None  # the one of the highest block
@@ -1637,7 +1678,7 @@ class Voters:
     def stand(self, footing):
         """A header that stands on the membership block in force."""
         named, begin = read_header(footing.header), self.in_force.header
-        expect(named.header.network == begin.network, "a header in it is of another network")
+        expect(named.header.network == self.passed[0].header.network, "a header in it is of another network")
         expect(named.header.membership == begin.height, "a header in it is under another membership")
         if begin.height > 0 or footing.path:
             expect_below(begin.height, self.in_force.hash, footing.path, named)
@@ -1826,7 +1867,11 @@ def check_state_proof(data, zero, trust=None):
     """What a state proof proves to a reader who has block 0, and perhaps trusts a later one; and when that still held,
     if it is the newest state that it could be of."""
     proof = decode(StateProof, data, 3 * 2**20)
-    voters, certified, naming = check_certified(proof, zero, trust)
+    return check_journal(proof, *check_certified(proof, zero, trust))
+
+
+def check_journal(proof: Any, voters: Voters, certified: Any, naming: Any) -> Any:
+    """The rest of `check_state_proof`, once the result header `naming` is known to be certified."""
     executed, last = naming.header.executed, naming.header.height
     is_same = last == executed.height + 1 and (naming.header.kind != "transactions" or naming.header.item_count == 0)
     newest = last if is_same else executed.height
@@ -1876,6 +1921,692 @@ def check_balance_proof(data: bytes, zero: Block, trust: Any = None) -> tuple[An
     expect(recorded == encode(Policy, "assets"), "its namespace does not have the assets policy")
     record = state_key_of(name + COMPANION_SUFFIXES["assets"], encode(RecordKey, ("asset", asset)))
     return decode(Definition, value(definition, record, "the asset's definition")), balance
+
+
+# --- Sections 23 and 24: the records and transactions of links, intents and shards ----------------------------------
+
+BUCKETS = 4096
+
+
+def at_most(count: int, kind: Kind) -> Any:
+    """A list of at most `count` values of `kind`."""
+    return only(listing(kind), lambda values: len(values) <= count, "the length of a list")
+
+
+@functools.lru_cache(maxsize=64)
+def buckets_in(bits: bytes) -> frozenset[int]:
+    """The buckets of a bucket set. It is cached, because every operation in a sharded namespace reads one."""
+    return frozenset(bucket for bucket in range(BUCKETS) if bits[bucket // 8] >> bucket % 8 & 1)
+
+
+LedgerLink = structure(network=hash32, membership=BlockId, voters=Electorate)
+Contact = structure(
+    name=Name, genesis=text, nodes=at_most(64, structure(key=key32, address=text)), urls=at_most(64, text)
+)
+Decision = choice("commit", "abort")
+StatusRecord = structure(
+    status=enum(prepared=nothing, refused=Name, committed=nothing, rolled_back=nothing), home=hash32
+)
+DecisionRecord = structure(decision=Decision, ledgers=listing(hash32))
+Leg = structure(network=hash32, signer=key32, operations=at_most(128, Operation))
+Intent = structure(nonce=nonce16, deadline=u64, home=hash32, legs=at_most(8, Leg))
+SignedIntent = structure(intent=Intent, signatures=at_most(8, structure(key=key32, signature=signature64)))
+
+Bucket = only(u32, lambda bucket: bucket < BUCKETS, "a bucket")
+BucketBits = only(blob, lambda bits: len(bits) == BUCKETS // 8, "a bucket set")
+BucketSet = Kind(
+    lambda source: buckets_in(BucketBits.read(source)),
+    lambda buckets: BucketBits.write(sum(1 << bucket for bucket in buckets).to_bytes(BUCKETS // 8, "little")),
+)
+Ring = structure(epoch=u64, ledgers=at_most(64, hash32), former=at_most(64, hash32))
+Outgoing = structure(
+    target=hash32, buckets=at_most(128, Bucket), stage=enum(frozen=nothing, shipped=hash32, emptied=nothing)
+)
+ShardRecord = structure(
+    serving=BucketSet, sent=u64, outgoing=option(Outgoing), received=at_most(256, structure(network=hash32, number=u64))
+)
+Batch = at_most(1024, structure(key=blob, value=blob))
+
+SystemRequest = structure(
+    network=hash32,
+    sequence=u64,
+    expires_at=u64,
+    action=enum(
+        set_policy=structure(namespace=namespace, policy=Policy),
+        link=structure(link=LedgerLink, contact=Contact),
+        unlink=structure(network=hash32),
+        end_intent=structure(id=hash32, decision=Decision),
+        shard=structure(namespace=namespace, ring=Ring, serving=BucketSet),
+        set_ring=structure(namespace=namespace, ring=Ring),
+    ),
+)
+ApprovedSystemRequest = structure(request=SystemRequest, approvals=approvals)
+SYSTEM_ACTION_LEVELS = {"link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3}
+
+SystemStep = enum(
+    advance=structure(link=LedgerLink, header=Attested),
+    execute=structure(signed=SignedIntent),
+    prepare=structure(signed=SignedIntent),
+    refuse=structure(signed=SignedIntent, code=Name),
+    decide=structure(intent=Intent, decision=Decision, proofs=at_most(8, structure(network=hash32, proof=blob))),
+    finish=structure(intent=Intent, decision=Decision, authority=enum(home=nothing, proof=blob, request=u64)),
+    move=structure(
+        namespace=namespace,
+        kind=choice("freeze", "ship", "receive", "close"),
+        peer=hash32,
+        proof=blob,
+        record=ShardRecord,
+    ),
+)
+
+
+def system_key(*parts: str | bytes) -> bytes:
+    """Joins the parts of a key in the system namespace with slashes. Bytes are written in hex."""
+    return "/".join(part if isinstance(part, str) else part.hex() for part in parts).encode()
+
+
+def lock_key(name: str, key: bytes) -> bytes:
+    return system_key("lock", name, key[:2], H("locked key", key))
+
+
+def system_put(key: bytes, value: bytes) -> Any:
+    return "put", (SYSTEM_NAMESPACE, key, value)
+
+
+def system_delete(key: bytes) -> Any:
+    return "delete", (SYSTEM_NAMESPACE, key)
+
+
+def id_of_intent(intent: Any) -> bytes:
+    return bytes(H("intent", encode(Intent, intent)))
+
+
+def ledgers_of(intent: Any) -> list[bytes]:
+    return sorted({leg.network for leg in intent.legs})
+
+
+def other_ledgers(intent: Any) -> list[bytes]:
+    """The ledgers of an intent without its home. A local intent has none."""
+    return [network for network in ledgers_of(intent) if network != intent.home]
+
+
+def operations_on(intent: Any, network: bytes) -> list[Any]:
+    return [operation for leg in intent.legs if leg.network == network for operation in leg.operations]
+
+
+def is_within_limits(intent: Any) -> bool:
+    """Decoding has already checked the lengths of the keys."""
+    operations = [operation for leg in intent.legs for operation in leg.operations]
+    only_guards = all(
+        name == "require" and operation.condition[0] == "value" and operation.key.startswith(b"policy/")
+        for name, operation in operations
+        if operation.namespace == SYSTEM_NAMESPACE
+    )
+    return only_guards and 1 <= len(operations) <= 128 and len(encode(Intent, intent)) <= 32_768
+
+
+def is_complete(signed: Any) -> bool:
+    """Whether exactly the signers of the legs have signed the intent."""
+    message = H("intent signature", id_of_intent(signed.intent))
+    is_listed = [key for key, _ in signed.signatures] == sorted({leg.signer for leg in signed.intent.legs})
+    return is_listed and all(verify(key, message, signature) for key, signature in signed.signatures)
+
+
+def put_status(intent: Any, status: str, code: str | None = None) -> Any:
+    return system_put(system_key("intent", id_of_intent(intent)), encode(StatusRecord, ((status, code), intent.home)))
+
+
+def put_decision(intent: Any, decision: str) -> Any:
+    record = encode(DecisionRecord, (decision, ledgers_of(intent)))
+    return system_put(system_key("decision", id_of_intent(intent)), record)
+
+
+def execute_effects(intent: Any, network: bytes) -> list[Any]:
+    return [put_status(intent, "committed"), put_decision(intent, "commit"), *operations_on(intent, network)]
+
+
+def step_operations(key: bytes, step: bytes, effects: list[Any]) -> list[Any]:
+    """The operations of the transaction of an encoded step."""
+    return [system_put(key, step), system_delete(key), *effects]
+
+
+def decision_in(body: Any) -> tuple[Any, str] | None:
+    """The intent and the decision, if `body` is the transaction of an execute or a decide step on the intent's home."""
+    name, put = body.operations[0]
+    found = decode_or_none(SystemStep, put.value) if name == "put" else None
+    if found is None:
+        return None
+    kind, step = found
+    if kind == "execute":
+        intent, decision, effects = step.signed.intent, "commit", execute_effects(step.signed.intent, body.network)
+    elif kind == "decide":
+        intent, decision, effects = step.intent, step.decision, [put_decision(step.intent, step.decision)]
+    else:
+        return None
+    expected = step_operations(system_key("step", id_of_intent(intent)), put.value, effects)
+    return (intent, decision) if body.operations == expected and intent.home == body.network else None
+
+
+def computed_keys(put: Any, to_lock: bool) -> list[bytes]:
+    """The records of an instruction that an intent locks, or else those on which a lock stops it."""
+    instruction_id, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Instruction, put.value)
+    if not (instruction_id and instruction):
+        return []
+    asset, (action, content) = instruction
+    records: list[Any] = []
+    if action == "define":
+        accounts, records = [content.issuer], [("asset", asset)]
+    elif action == "open":
+        accounts = [content]
+    elif action == "transfer":
+        accounts = [content.payer, content.payee]
+    elif action == "hold":
+        accounts = [content.payment.payer, *[content.payment.payee] * to_lock]
+        records = [("hold", instruction_id)]
+    else:
+        accounts = [content.payment.payer, content.payment.payee] if action == "post" else [content.payer]
+        records = [("hold", (accounts[0].owner, content.hold))]
+        accounts = accounts if to_lock else accounts[1:]
+    records += [("account", (account, asset)) for account in accounts]
+    return [encode(RecordKey, record) for record in records]
+
+
+def tag_of(key: bytes) -> bytes:
+    """The tag of a key in a sharded namespace. It is empty if the key has none."""
+    tag, end, _ = key.partition(b"{")[2].partition(b"}")
+    return tag if end else b""
+
+
+def bucket_of_stored(stored: bytes) -> int | None:
+    """The bucket of a stored key, or None if `stored` is not a stored key."""
+    bucket, key = int.from_bytes(stored[:2], "big"), stored[2:]
+    return bucket if key and bucket == int.from_bytes(H("bucket", tag_of(key) or key)[:2], "big") >> 4 else None
+
+
+def is_batch_within(batch: list[Any], buckets: list[int]) -> bool:
+    return is_sorted([key for key, _ in batch]) and all(bucket_of_stored(key) in buckets for key, _ in batch)
+
+
+def planned_ledgers(ring: Any, buckets: list[int]) -> set[bytes]:
+    """The networks for which a valid ring plans the buckets."""
+    points = sorted(
+        (int.from_bytes(H("shard point", network, bytes([index]))[:8], "big"), network)
+        for network in ring.ledgers
+        for index in range(256)
+    )
+    return {points[bisect.bisect_left(points, (bucket << 52, b"")) % len(points)][1] for bucket in buckets}
+
+
+class LinkVoters(Voters):
+    """The trusted voters of another ledger, starting from those of a link."""
+
+    def __init__(self, link: Any) -> None:
+        self.passed, self.known, self.recoveries = [], [], []
+        height, term, block_hash = link.membership
+        # A link has no header of its membership block, but has all of it that signed steps need.
+        self.enter(Named(SimpleNamespace(network=link.network, height=height, term=term), block_hash), link.voters)
+
+
+def proven_value(link: Any, key: bytes, data: bytes) -> bytes:
+    """The value of a key in the system namespace of a linked ledger. Raises `Wrong` unless `data` proves one."""
+    proof, asked = decode(StateProof, data, 24_576), state_key_of(SYSTEM_NAMESPACE, key)
+    expect(proof.question == ("key", asked), "it is about another key")
+    expect(proof.since is None and all(kind == "signed" for kind, _ in proof.steps), "it does not start from the link")
+    voters = LinkVoters(link)
+    voters.follow(proof.steps)
+    _, answer, *_ = check_journal(proof, voters, *voters.check_naming(proof))
+    expect(asked in answer, "it shows no value")
+    return bytes(answer[asked][0])
+
+
+ShardProof = structure(
+    version=only(u8, lambda version: version == 131, "a version"), ownership=StateProof, keys=StateProof
+)
+
+
+def check_shard_proof(data: bytes, zero: Block, trust: Any = None) -> tuple[int, Any]:
+    """Section 24. Returns the bucket, and what `check_state_proof` returns for the stored keys."""
+    _, *parts = decode(ShardProof, data, 6 * 2**20)
+    (ownership, records, *_), keys = (check_state_proof(encode(StateProof, part), zero, trust) for part in parts)
+    expect(ownership.height == keys[0].height, "its two parts are of different heights")
+    kind, asked = keys[0].question
+    if kind == "key":
+        name, bucket = asked[1 : 1 + asked[0]].decode(), bucket_of_stored(asked[1 + asked[0] :])
+    else:
+        is_one_bucket = tag_of(asked.prefix[2:]) and (asked.after is None or asked.after[:2] == asked.prefix[:2])
+        name, bucket = asked.namespace, bucket_of_stored(asked.prefix) if is_one_bucket else None
+    if bucket is None:
+        raise Wrong("it is not about a stored key, or about stored keys with one tag")
+    key = state_key_of(SYSTEM_NAMESPACE, system_key("shard", name))
+    expect(ownership.question == ("key", key) and key in records, f"it does not show the shard record of {name}")
+    expect(bucket in decode(ShardRecord, records[key][0]).serving, f"this ledger did not serve bucket {bucket}")
+    return bucket, keys
+
+
+# --- Sections 23 and 24: execution ----------------------------------------------------------------------------------
+
+
+class LinkedState(GovernedState):
+    """A state with the rules of levels 2 and 3: system transactions, locks and sharded namespaces."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(version)
+        # All of these describe the current block. `replaced` has what the keys that it has changed held before it.
+        self.is_linked = False
+        self.sharded: set[str] = set()
+        self.transactions: list[Transaction] = []
+        self.replaced: dict[tuple[str, bytes], Any] = {}
+
+    def execute(self, header: Any, transactions: list[Transaction], in_force: Block) -> list[Any]:
+        self.transactions, self.replaced = transactions, {}
+        outcomes = super().execute(header, transactions, in_force)
+        changed = [key for name, key in self.replaced if name == SYSTEM_NAMESPACE]
+        self.is_linked |= b"linked" in changed
+        self.sharded |= {key.removeprefix(b"shard/").decode() for key in changed if key.startswith(b"shard/")}
+        return outcomes
+
+    def commit(self, pending: PendingWrites) -> Any:
+        for place in pending.changes:
+            self.replaced.setdefault(place, self.entries.get(place))
+        return super().commit(pending)
+
+    def record(self, kind: Kind, *key: str | bytes) -> Any:
+        """The decoded record under a key of the system namespace, or None if it is absent."""
+        entry = self.entries.get((SYSTEM_NAMESPACE, system_key(*key)))
+        return None if entry is None else decode(kind, entry[0])
+
+    def had_prefix(self, name: str, *prefixes: bytes) -> bool:
+        """Whether a key of the namespace `name` had one of the prefixes before the block."""
+        places = itertools.chain(self.entries, self.replaced)
+        matching = (place for place in places if place[0] == name and place[1].startswith(prefixes))
+        return any(self.replaced.get(place, True) for place in matching)
+
+    def block_puts(self, name: str, prefix: bytes) -> bool:
+        """Whether a transaction of the block, whatever its outcome, puts a key with the prefix."""
+        puts = (each for _, body in self.transactions for kind, each in body.operations if kind == "put")
+        return any(put.namespace == name and put.key.startswith(prefix) for put in puts)
+
+    def is_in_use(self, name: str, prefix: bytes) -> bool:
+        return self.block_puts(name, prefix) or self.had_prefix(name, prefix)
+
+    def check_unlocked(self, name: str, key: bytes) -> None:
+        ensure((SYSTEM_NAMESPACE, lock_key(name, key)) not in self.entries, "locked")
+
+    def has_rules_for(self, operations: list[Any]) -> bool:
+        # From level 2 on, ordinary writes go through `commit` too, which notes them in `replaced`.
+        return self.level >= 2 or super().has_rules_for(operations)
+
+    def run_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
+        name, put = body.operations[0]
+        if self.level < 2 or name != "put" or put.namespace != SYSTEM_NAMESPACE:
+            return super().run_with_rules(body, version, in_force)
+        rules, approved = SystemRules(self, body, version, in_force), decode_or_none(ApprovedSystemRequest, put.value)
+        try:
+            if put.key.startswith(b"step/"):
+                rules.check_step(put.value)
+            elif approved and 2 <= SYSTEM_ACTION_LEVELS.get(approved.request.action[0], 1) <= self.level:
+                rules.check_request(approved)
+            else:
+                return super().run_with_rules(body, version, in_force)
+            return self.commit(rules.writes())
+        except Refusal as refusal:
+            return self.refuse(version[1], 0, str(refusal))
+
+    def apply_operation(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> bool:
+        if self.is_linked and name != "require" and operation.namespace != SYSTEM_NAMESPACE:
+            self.check_unlocked(operation.namespace, operation.key)
+            if name == "put" and self.policies.get(operation.namespace) == "assets":
+                for key in computed_keys(operation, to_lock=False):
+                    self.check_unlocked(operation.namespace + COMPANION_SUFFIXES["assets"], key)
+        return self.apply_unlocked(name, operation, body, in_force, pending)
+
+    def apply_unlocked(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> bool:
+        """Like `apply_operation`, without the check of locks."""
+        if operation.namespace in self.sharded:
+            bucket = bucket_of_stored(operation.key)
+            ensure(bucket is not None and (name != "put" or len(operation.value) <= 131_072), "not_routed")
+            ensure(bucket in self.record(ShardRecord, "shard", operation.namespace).serving, "wrong_shard")
+        return super().apply_operation(name, operation, body, in_force, pending)
+
+    def adopt_policy(self, name: str, policy: str, pending: PendingWrites) -> None:
+        suffix = COMPANION_SUFFIXES.get(policy, "")
+        locks = system_key("lock", name, ""), system_key("lock", name + suffix, "")
+        ensure(not (self.is_linked and self.had_prefix(SYSTEM_NAMESPACE, *locks)), "namespace_in_use")
+        if suffix and self.level >= 3:
+            may_be_sharded = name in self.sharded or self.block_puts(SYSTEM_NAMESPACE, system_key("shard", name))
+            ensure(not may_be_sharded, "namespace_in_use")
+        super().adopt_policy(name, policy, pending)
+
+
+class SystemRules:
+    """The rules for one system transaction. Each check raises `Refusal`, and none changes the state."""
+
+    def __init__(self, state: LinkedState, body: Any, version: tuple[int, int], in_force: Block) -> None:
+        self.state, self.body, self.version, self.in_force = state, body, version, in_force
+        self.here, self.now = state.header.network, state.header.time
+
+    def writes(self) -> PendingWrites:
+        """The writes of the transaction, once its rule holds."""
+        pending = PendingWrites(self.state.entries, self.version)
+        for name, operation in self.body.operations:
+            if name == "put" and self.state.policies.get(operation.namespace) == "assets":
+                asset, (action, content) = decode_or_refuse(Instruction, operation.value)
+                companion = operation.namespace + COMPANION_SUFFIXES["assets"]
+                books = AssetBooks(pending, companion, asset, 2**64 - 1 if action == "void" else 0)
+                books.apply(decode_or_refuse(InstructionId, operation.key), action, content)
+            if name != "require":
+                pending.write(operation.namespace, operation.key, operation.value if name == "put" else None)
+        return pending
+
+    def link_to(self, network: bytes) -> Any:
+        link = self.state.record(LedgerLink, "link", network)
+        ensure(link, "not_linked")
+        return link
+
+    def prove(self, network: bytes, proof: bytes, kind: Kind, *key: str | bytes) -> Any:
+        """The decoded record that `proof` shows under a key of the system namespace of another ledger."""
+        try:
+            return decode(kind, proven_value(self.link_to(network), system_key(*key), proof))
+        except Wrong:
+            raise Refusal("not_proven") from None
+
+    # Requests
+
+    def check_request(self, approved: Any) -> None:
+        request, (action, content) = approved.request, approved.request.action
+        put = system_put(request_key(request.sequence), encode(ApprovedSystemRequest, approved))
+        ensure(self.body.operations == [put, *self.request_effects(action, content)], "malformed")
+        request_hash = H("governance request", encode(SystemRequest, request))
+        check_authorised(approved, request_hash, self.state.header, self.in_force.membership)
+        check_sequence(request.sequence, PendingWrites(self.state.entries, self.version))
+        if action == "link":
+            parameters = self.in_force.membership.parameters
+            ensure(content.link.network != self.here, "malformed")
+            ensure(parameters.certificates and parameters.state_proofs, "no_proofs")
+        elif action == "unlink":
+            self.link_to(content.network)
+            ensure(not self.state.is_in_use(SYSTEM_NAMESPACE, system_key("open", content.network, "")), "link_in_use")
+        elif action == "shard":
+            self.check_shard_request(content.namespace, content.ring)
+        elif action == "set_ring":
+            ensure(self.state.record(ShardRecord, "shard", content.namespace), "not_sharded")
+            self.check_ring(content.ring)
+
+    @staticmethod
+    def request_effects(action: str, content: Any) -> list[Any]:
+        if action == "link":
+            return [
+                system_put(system_key("link", content.link.network), encode(LedgerLink, content.link)),
+                system_put(system_key("contact", content.link.network), encode(Contact, content.contact)),
+                system_put(b"linked", b""),
+            ]
+        if action == "unlink":
+            return [system_delete(system_key(record, content.network)) for record in ("link", "contact")]
+        if action == "end_intent":
+            return []
+        effects = [system_put(system_key("ring", content.namespace), encode(Ring, content.ring))]
+        if action == "shard":
+            record = encode(ShardRecord, (content.serving, 0, None, []))
+            effects.append(system_put(system_key("shard", content.namespace), record))
+        return effects
+
+    def check_ring(self, ring: Any) -> None:
+        ensure(ring.ledgers and is_sorted(ring.ledgers) and self.here in ring.ledgers + ring.former, "malformed")
+
+    def check_shard_request(self, name: str, ring: Any) -> None:
+        state = self.state
+        ensure(not state.record(ShardRecord, "shard", name), "namespace_in_use")
+        ensure(not state.record(Policy, "policy", name) or state.policies.get(name) == "write-once", "policy_exists")
+        self.check_ring(ring)
+        check_not_reserved(name)
+        ensure(not state.is_in_use(name, b""), "namespace_in_use")
+        ensure(not state.is_in_use(SYSTEM_NAMESPACE, system_key("lock", name, "")), "namespace_in_use")
+
+    # Steps
+
+    def check_step(self, value: bytes) -> None:
+        kind, step = decode_or_refuse(SystemStep, value)
+        if kind == "advance":
+            put = system_put(system_key("link", step.link.network), encode(LedgerLink, step.link))
+            self.check_form(system_key("step", step.link.network), [put])
+            self.check_advance(step.link, step.header)
+        elif kind == "move":
+            ensure(self.state.level >= 3, "malformed")
+            self.check_move(step)
+        else:
+            intent = step.intent if kind in ("decide", "finish") else step.signed.intent
+            ensure(is_within_limits(intent), "malformed")
+            self.check_form(system_key("step", id_of_intent(intent)), self.intent_effects(kind, step, intent))
+            if kind == "decide":
+                self.check_decide(*step)
+            elif kind == "finish":
+                self.check_finish(*step)
+            else:
+                self.check_vote(kind, step)
+
+    def check_form(self, key: bytes, effects: list[Any]) -> None:
+        operations = self.body.operations
+        ensure(operations == step_operations(key, operations[0][1].value, effects), "malformed")
+
+    def check_advance(self, link: Any, header: Any) -> None:
+        known = self.link_to(link.network)
+        voters = LinkVoters(known)
+        try:
+            voters.hear(header)
+        except Wrong:
+            raise Refusal("not_proven") from None
+        ensure(voters.in_force.hash != known.membership.hash, "not_proven")
+        ensure((link.membership, link.voters) == (block_id(voters.in_force), voters.electorate), "not_proven")
+
+    # Intents
+
+    def intent_effects(self, kind: str, step: Any, intent: Any) -> list[Any]:
+        if kind == "execute":
+            return execute_effects(intent, self.here)
+        if kind == "refuse":
+            return [put_status(intent, "refused", step.code)]
+        if kind == "decide":
+            return [put_decision(intent, step.decision)]
+        intent_id = id_of_intent(intent)
+        open_key, locks = system_key("open", intent.home, intent_id), [lock_key(*at) for at in self.locked_keys(intent)]
+        if kind == "prepare":
+            opened = system_put(open_key, encode(SignedIntent, step.signed))
+            return [put_status(intent, "prepared"), opened, *(system_put(lock, intent_id) for lock in locks)]
+        released = [system_delete(key) for key in [open_key, *locks]]
+        if step.decision == "commit":
+            return [put_status(intent, "committed"), *released, *operations_on(intent, self.here)]
+        return [put_status(intent, "rolled_back"), *released]
+
+    def locked_keys(self, intent: Any) -> list[tuple[str, bytes]]:
+        """The namespace and the key of everything that the intent locks here, in order."""
+        places = set()
+        for name, operation in operations_on(intent, self.here):
+            kind, _ = self.state.kinds.get(operation.namespace, (None, None))
+            if kind == ".balance" and name == "require" and operation.condition[0] != "absent":
+                record = decode_or_none(RecordKey, operation.key)
+                if record and record[0] == "asset":
+                    continue
+            if kind != "system":
+                places.add((operation.namespace, operation.key))
+            if kind == "owned":
+                places.add((operation.namespace + COMPANION_SUFFIXES[kind], operation.key))
+            elif kind == "assets" and name == "put":
+                companion = operation.namespace + COMPANION_SUFFIXES[kind]
+                places |= {(companion, key) for key in computed_keys(operation, to_lock=True)}
+        return sorted(places, key=lambda place: state_key_of(*place))
+
+    def status_here(self, intent: Any) -> str | None:
+        record = self.state.record(StatusRecord, "intent", id_of_intent(intent))
+        return None if record is None else str(record.status[0])
+
+    def check_vote(self, kind: str, step: Any) -> None:
+        """The rule of an execute, a prepare or a refuse."""
+        intent = step.signed.intent
+        ensure(kind == "refuse" or (kind == "prepare") == bool(other_ledgers(intent)), "malformed")
+        ensure(self.here in ledgers_of(intent), "wrong_network")
+        ensure(is_complete(step.signed), "not_signed")
+        ensure(self.status_here(intent) is None, "intent_known")
+        try:
+            self.check_acceptable(intent)
+        except Refusal as refusal:
+            if kind != "refuse":
+                raise
+            ensure(step.code == str(refusal), "not_refused")
+        else:
+            ensure(kind != "refuse", "not_refused")
+
+    def check_acceptable(self, intent: Any) -> None:
+        state, members, others = self.state, self.in_force.members, other_ledgers(intent)
+        ensure(self.now < intent.deadline, "intent_expired")
+        ensure(intent.deadline - self.now <= 86_400_000, "deadline_too_far")
+        if others:
+            ensure(state.is_linked, "not_linked")
+            for network in others if self.here == intent.home else [intent.home]:
+                self.link_to(network)
+        legs = [leg for leg in intent.legs if leg.network == self.here]
+        for leg in legs:
+            ensure(leg.signer in members, "unknown_signer")
+            for name, operation in leg.operations:
+                ensure(state.has_grant(members[leg.signer], name, operation.namespace, self.in_force), "no_grant")
+                ensure(not state.is_read_only(name, operation.namespace), "read_only")
+        if state.is_linked:
+            parties = [members[leg.signer] for leg in intent.legs if leg.signer in members]
+            for place in self.locked_keys(intent):
+                ensure(not others or any(self.may_lock(party, *place) for party in parties), "no_consent")
+                state.check_unlocked(*place)
+        discarded = PendingWrites(state.entries, self.version)
+        for leg in legs:
+            body = self.body._replace(sender=leg.signer, operations=leg.operations)
+            for name, operation in leg.operations:
+                ensure(state.apply_unlocked(name, operation, body, self.in_force, discarded), "condition_failed")
+
+    def may_lock(self, signer: Any, name: str, key: bytes) -> bool:
+        owner = self.owner_of(name, key)
+        return self.state.has_grant(signer, "put", name, self.in_force) and (not owner or acts_for(signer, owner))
+
+    def owner_of(self, name: str, key: bytes) -> Any:
+        """The owner whose consent a lock on the key needs, or None."""
+        kind, base = self.state.kinds.get(name, (None, name))
+        if kind in ("owned", ".owner"):
+            entry = self.state.entries.get((base + COMPANION_SUFFIXES["owned"], key))
+            return entry and decode(Owner, entry[0])
+        if kind == "assets" and (instruction_id := decode_or_none(InstructionId, key)):
+            return instruction_id.owner
+        if kind == ".balance" and (record := decode_or_none(RecordKey, key)) and record[0] != "asset":
+            if record[0] == "account":
+                return record[1].account.owner
+            hold = (entry := self.state.entries.get((name, key))) and decode(OpenHold, entry[0])
+            return hold.payment.payee.owner if hold and self.now < hold.deadline else record[1].owner
+        return None
+
+    def check_decide(self, intent: Any, decision: str, proofs: list[Any]) -> None:
+        intent_id, others, proving = id_of_intent(intent), other_ledgers(intent), [network for network, _ in proofs]
+        ensure(self.here == intent.home, "wrong_network")
+        ensure(not self.state.record(DecisionRecord, "decision", intent_id), "already_decided")
+        if decision == "commit":
+            ensure(proving == others, "malformed")
+            ensure(self.now < intent.deadline, "intent_expired")
+            ensure(self.here not in ledgers_of(intent) or self.status_here(intent) == "prepared", "not_prepared")
+        elif proofs:
+            ensure(len(proving) == 1 and proving[0] in others, "malformed")
+        else:
+            ensure(self.now >= intent.deadline or self.status_here(intent) == "refused", "not_refused")
+        wanted = "prepared" if decision == "commit" else "refused"
+        for network, proof in proofs:
+            ensure(self.prove(network, proof, StatusRecord, "intent", intent_id).status[0] == wanted, "not_" + wanted)
+
+    def check_finish(self, intent: Any, decision: str, authority: tuple[str, Any]) -> None:
+        intent_id, (kind, content) = id_of_intent(intent), authority
+        ensure(self.status_here(intent) == "prepared", "not_prepared")
+        ensure((kind == "home") == (self.here == intent.home), "malformed")
+        if kind == "request":
+            approved = self.state.record(ApprovedSystemRequest, request_key(content).decode())
+            ensure(approved and approved.request.action == ("end_intent", (intent_id, decision)), "not_proven")
+            return
+        if kind == "home":
+            record = self.state.record(DecisionRecord, "decision", intent_id)
+        else:
+            record = self.prove(intent.home, content, DecisionRecord, "decision", intent_id)
+        ensure(record and record.decision == decision, "not_proven")
+
+    # Moves
+
+    def check_move(self, move: Any) -> None:
+        name, batch = move.namespace, self.batch_of(move)
+        self.check_form(system_key("step", "move", name), self.move_effects(move, batch))
+        ensure(len(encode(listing(Operation), self.body.operations[3:])) <= 204_800, "malformed")
+        own = self.state.record(ShardRecord, "shard", name)
+        ensure(own, "not_sharded")
+        ring = self.state.record(Ring, "ring", name)
+        if move.kind == "freeze":
+            ensure(move.record == self.after_freeze(move, own, ring), "out_of_turn")
+            return
+        theirs = self.prove(move.peer, move.proof, ShardRecord, "shard", name)
+        if move.kind == "receive":
+            ensure(move.peer in ring.ledgers + ring.former, "not_planned")
+            ensure(move.record == self.after_receive(move.peer, own, theirs, batch), "out_of_turn")
+            return
+        ensure(own.outgoing and own.outgoing.target == move.peer, "out_of_turn")
+        ensure(dict(theirs.received).get(self.here, 0) == own.sent, "out_of_turn")
+        ensure((own.outgoing.stage[0] == "emptied") == (move.kind == "close"), "out_of_turn")
+        if move.kind == "close":
+            ensure(move.record == own._replace(outgoing=None), "out_of_turn")
+        else:
+            self.check_ship(move, own, batch)
+
+    def batch_of(self, move: Any) -> Any:
+        """The batch that the effects of a move carry. `check_form` then checks that they carry nothing else."""
+        puts = [operation for name, operation in self.body.operations[3:] if name == "put"]
+        if move.kind == "ship" and puts:
+            return decode_or_refuse(Batch, puts[0].value)
+        return [(put.key, put.value) for put in puts] if move.kind == "receive" else []
+
+    @staticmethod
+    def move_effects(move: Any, batch: list[Any]) -> list[Any]:
+        name, transit = move.namespace, system_key("transit", move.namespace)
+        effects = [system_put(system_key("shard", name), encode(ShardRecord, move.record))]
+        if move.kind == "ship":
+            effects.append(system_put(transit, encode(Batch, batch)) if batch else system_delete(transit))
+            return effects + [("delete", (name, key)) for key, _ in batch]
+        return effects + [("put", (name, key, value)) for key, value in batch]
+
+    def after_freeze(self, move: Any, own: Any, ring: Any) -> Any:
+        """Checks a freeze, and returns the shard record that it must put."""
+        ensure(self.prove(move.peer, move.proof, Ring, "ring", move.namespace) == ring, "not_planned")
+        ensure(move.record.outgoing, "out_of_turn")
+        buckets = move.record.outgoing.buckets
+        ensure(planned_ledgers(ring, buckets) <= {move.peer}, "not_planned")
+        ensure(not own.outgoing and buckets and is_sorted(buckets) and own.serving.issuperset(buckets), "out_of_turn")
+        outgoing = move.peer, buckets, ("frozen", None)
+        return own._replace(serving=own.serving.difference(buckets), sent=own.sent + 1, outgoing=outgoing)
+
+    def after_receive(self, peer: bytes, own: Any, theirs: Any, batch: list[Any]) -> Any:
+        """Checks a receive, and returns the shard record that it must put."""
+        ensure(theirs.outgoing, "out_of_turn")
+        (target, buckets, (stage, batch_hash)), received = theirs.outgoing, dict(own.received)
+        ensure(target == self.here and own.serving.isdisjoint(buckets), "out_of_turn")
+        ensure(theirs.sent > received.get(peer, 0), "out_of_turn")
+        if stage == "shipped":
+            is_shipped = H("shard batch", encode(Batch, batch)) == batch_hash
+            ensure(is_shipped and is_batch_within(batch, buckets), "out_of_turn")
+        else:
+            ensure(not batch, "out_of_turn")
+        serving = own.serving.union(buckets) if stage == "emptied" else own.serving
+        return own._replace(serving=serving, received=sorted({**received, peer: theirs.sent}.items()))
+
+    def check_ship(self, move: Any, own: Any, batch: list[Any]) -> None:
+        """The rest of the rule of a ship whose move is confirmed."""
+        state, name, buckets = self.state, move.namespace, own.outgoing.buckets
+        stage = ("shipped", H("shard batch", encode(Batch, batch))) if batch else ("emptied", None)
+        expected = own._replace(sent=own.sent + 1, outgoing=own.outgoing._replace(stage=stage))
+        ensure(is_batch_within(batch, buckets) and move.record == expected, "out_of_turn")
+        for key, value in batch:
+            state.check_unlocked(name, key)
+            ensure(is_met(("value", value), state.entries.get((name, key))), "condition_failed")
+        if not batch:
+            starts = [bucket.to_bytes(2, "big") for bucket in buckets]
+            locks = [system_key("lock", name, start, "") for start in starts]
+            ensure(not (state.had_prefix(name, *starts) or state.had_prefix(SYSTEM_NAMESPACE, *locks)), "not_empty")
 
 
 # --- Section 16: evidence -------------------------------------------------------------------------------------------
@@ -2176,6 +2907,42 @@ def balance_text(state_key: bytes, answer: dict[bytes, Any], definition: Any) ->
     return f"{account_text(account)} had {had} (namespace {name}, issuer {account_text(definition.issuer)})"
 
 
+def say_links(state: LinkedState) -> None:
+    """Prints the links, the sharded namespaces and the open intents after the last block."""
+    keys = sorted(key.decode() for name, key in state.entries if name == SYSTEM_NAMESPACE)
+    for link in (state.record(LedgerLink, key) for key in keys if key.startswith("link/")):
+        name = name_text(state.record(Contact, "contact", link.network).name)
+        say("link", f"{name} {link.network.hex()}, with the voters of its block {link.membership.height}")
+    for name in sorted(state.sharded):
+        serving = state.record(ShardRecord, "shard", name).serving
+        say("sharded", f"{name}: this ledger serves {len(serving)} of {BUCKETS} buckets")
+    for _, home, intent_id in (key.split("/") for key in keys if key.startswith("open/")):
+        say("open intent", f"{intent_id}, to be decided by {home}")
+
+
+def say_decision(body: Any) -> None:
+    """Prints the decision that an applied transaction has recorded, if there is one."""
+    if found := decision_in(body):
+        intent, decision = found
+        say("intent", id_of_intent(intent).hex())
+        say("decision", decision)
+        say("ledgers", ", ".join(network.hex() for network in ledgers_of(intent)))
+
+
+def without_buckets(proof: Any, answer: dict[bytes, Any]) -> tuple[Any, dict[bytes, Any]]:
+    """The question and the answer of a shard proof, with keys in place of stored keys."""
+
+    def strip(key: bytes) -> bytes:
+        return key[: 1 + key[0]] + key[3 + key[0] :]
+
+    kind, asked = proof.question
+    if kind == "key":
+        asked = strip(asked)
+    else:
+        asked = asked._replace(prefix=asked.prefix[2:], after=asked.after and asked.after[2:])
+    return proof._replace(question=(kind, asked)), {strip(key): entry for key, entry in answer.items()}
+
+
 def say_recoveries(blocks):
     """What a recovery decided rests on the word of the organisations alone, so each must be named."""
     for block in blocks:
@@ -2206,6 +2973,8 @@ def run_export(options, network, zero):
         say("level", chain.state.level)
         for name, policy in sorted(chain.state.policies.items()):
             say("policy", f"{name}: {policy}")
+    if chain.state.level >= 2:
+        say_links(chain.state)
     if chain.certificate is None:
         say("certified", "none: only who was elected has signed these blocks")
     else:
@@ -2237,6 +3006,8 @@ def run_receipt(options, _, zero):
         came = "had no effect there: " + failure_text(reason, operation, transaction.body.operations)
     say("verified", "ok")
     say("proven", f"transaction {transaction.id.hex()} stands in block {place[0]}, position {place[1]}, and {came}")
+    if outcome[0] == "applied":
+        say_decision(transaction.body)
     say_instructions(transaction.body.operations, is_applied=outcome[0] == "applied")
     say("sender", transaction.body.sender.hex())
     for operation in transaction.body.operations:
@@ -2247,10 +3018,14 @@ def run_receipt(options, _, zero):
 def run_proof(options, _, zero):
     with open(options.file, "rb") as file:
         data = file.read(9 * 2**20 + 1)
+    definition = bucket = None
     if data[:1] == b"\x82":  # version 130
         definition, proven = check_balance_proof(data, read_block(zero), options.trust)
+    elif data[:1] == b"\x83":  # version 131
+        bucket, (proof, answer, *rest) = check_shard_proof(data, read_block(zero), options.trust)
+        proven = *without_buckets(proof, answer), *rest
     else:
-        definition, proven = None, check_state_proof(data, read_block(zero), options.trust)
+        proven = check_state_proof(data, read_block(zero), options.trust)
     proof, answer, is_part, certified, signed, voters, moment = proven
     if options.max_age is not None:
         expect(moment is not None, "it is of an earlier state, and does not say what came later")
@@ -2270,6 +3045,8 @@ def run_proof(options, _, zero):
     for key, (value, version) in answer.items():
         say("value", f"{shown(key[1 + key[0] :])} {shown(value)}, written in {version.height}.{version.position}")
         say_balance(key, value)
+    if bucket is not None:
+        say("shard", f"this ledger served bucket {bucket} after that block")
     say_certified(certified, signed, voters)
 
 
