@@ -5,6 +5,7 @@ import { amountTable, emptyText, holdTable, pageLinks } from "./asset-tables.mjs
 import { address, assetRoute, decodeAddress, readPage, segment } from "./assets-api.mjs";
 import { data, el, facts, hash, number, section, time } from "./dom.js";
 import { accountLink, amountView, assetLink } from "./instructions.mjs";
+import { inDoubtNote } from "./steps.mjs";
 
 /**
  * @typedef {import("./assets-api.mjs").Account} Account
@@ -48,6 +49,7 @@ export async function showAccount(place, signal, ...parts) {
     `${account.account} in ${asset}`,
     el("p", { class: "quiet over" }, "Account in ", assetLink(account), ` (${namespace})`),
     el("h1", {}, data(account.account)),
+    inDoubtNote(account.in_doubt, "account"),
     account.account === issuer &&
       el("p", { class: "quiet" }, "This is the issuer's account. Its balance is minus the amount issued."),
     facts(

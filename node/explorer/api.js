@@ -8,6 +8,7 @@ export class Refused extends Error {
     this.code = problem.code;
     this.hint = problem.hint;
     this.knownFrom = problem.known_from;
+    this.inDoubt = problem.in_doubt;
   }
 }
 

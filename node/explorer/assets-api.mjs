@@ -8,7 +8,8 @@ import { Refused, get } from "./api.js";
  * @typedef {AssetName & {decimals: string, issuer: string, cap: string | null, issued: string}} Asset
  * @typedef {AssetName & {account: string, owner: string, available: string, held: string}} Account
  * @typedef {{id: string, from: string, to: string, amount: string, deadline: string, version: {height: string}}} Hold
- * @typedef {{level: string, policies: Map<string, string>}} Governance The policies are keyed by namespace.
+ * @typedef {{level: string, policies: Map<string, string>, sharded: string[]}} Governance The policies are keyed by
+ *   namespace.
  */
 
 /** Rows on a page of a list. */
@@ -72,10 +73,10 @@ async function getOr(route, fallback, signal) {
  * @returns {Promise<Governance>}
  */
 export async function governance(signal) {
-  /** @type {{level: string, policies: {namespace: string, policy: string}[]}} */
+  /** @type {{level: string, policies: {namespace: string, policy: string}[], sharded?: string[]}} */
   const initial = { level: "0", policies: [] };
-  const { level, policies } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
-  return { level, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
+  const { level, policies, sharded = [] } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
+  return { level, sharded, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
 }
 
 /**

@@ -5,6 +5,7 @@ import { data, el, facts, hash, number, plural, row, section, table, time, whole
 import { instructionList } from "./instructions.mjs";
 import { blockHash, fromHex } from "./proof.js";
 import { operationList, senderView } from "./provenance.js";
+import { stepView } from "./steps.mjs";
 
 const KINDS = { opening: "election", transactions: "transactions", membership: "membership" };
 const REASONS = {
@@ -60,7 +61,11 @@ export function transactionCells(transaction) {
     hash(id, to.transaction(id)),
     time(transaction.time),
     senderView(transaction),
-    transaction.instructions ? instructionList(transaction, first, count) : operationList(first, count, failed),
+    transaction.step
+      ? [stepView(transaction), transaction.instructions && instructionList(transaction, [], 0)]
+      : transaction.instructions
+        ? instructionList(transaction, first, count)
+        : operationList(first, count, failed),
     [outcome(transaction), failed && count > 1 && el("span", { class: "quiet" }, ` (operation ${failed})`)],
   ];
 }

@@ -9,9 +9,12 @@ import { showAccount } from "./account.mjs";
 import { showAsset, showAssets } from "./assets.mjs";
 import { showBlock, showBlocks } from "./blocks.js";
 import { showHome } from "./home.js";
+import { showIntent, showLinks } from "./intents.mjs";
 import { showKey, showKeys } from "./keys.js";
 import { showMember, showMembers, showNodes } from "./members.js";
 import { search, showFound } from "./search.js";
+import { loadSharded } from "./shards.mjs";
+import { inDoubtNote } from "./steps.mjs";
 import { showTransaction } from "./transaction.js";
 
 const PAGES = {
@@ -24,6 +27,8 @@ const PAGES = {
   assets: showAssets,
   asset: showAsset,
   account: showAccount,
+  links: showLinks,
+  intent: showIntent,
   members: showMembers,
   member: showMember,
   nodes: showNodes,
@@ -36,6 +41,7 @@ const MENU = {
   key: "keys",
   asset: "assets",
   account: "assets",
+  intent: "links",
   member: "members",
 };
 
@@ -68,6 +74,7 @@ async function show() {
   };
   try {
     const page = Object.hasOwn(PAGES, name) ? PAGES[name] : () => place("Not found", nothing());
+    await loadSharded(signal);
     await page(place, signal, ...parts);
   } catch (error) {
     if (signal.aborted) return;
@@ -89,6 +96,7 @@ function failure(error) {
     el("h1", {}, isMissing ? "Not found" : "This page cannot be shown"),
     el("p", {}, error instanceof Refused ? visible(error.message) : `Internal error in the explorer: ${error.message}`),
     error.hint && el("p", { class: "quiet" }, error.hint),
+    inDoubtNote(error.inDoubt, "account"),
     !isMissing && again,
   ];
 }

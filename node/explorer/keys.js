@@ -1,11 +1,13 @@
 /** Keys: those of a namespace, and a single one with all that it has held. */
 
-import { get, isDropped, network, to, value } from "./api.js";
+import { get, isDropped, network, to } from "./api.js";
 import { data, el, number, section, table, wholeTime } from "./dom.js";
 import { findVersion, historySections } from "./history.js";
 import { Interpreter } from "./meaning.mjs";
 import { ownerSection, policyNote } from "./policies.mjs";
 import { senderView, versionText } from "./provenance.js";
+import { isSharded, plainKey, readKey, scan, shardNote, storedAddress } from "./shards.mjs";
+import { inDoubtNote } from "./steps.mjs";
 import { storedView, valueView } from "./value.js";
 
 const KEYS = [
@@ -16,7 +18,7 @@ const KEYS = [
 
 export function entryRows(entries) {
   return entries.map(({ namespace, key, value, version, meaning }) => [
-    el("a", { href: to.key(namespace, key) }, meaning?.key ?? data(key, { longest: 80 })),
+    el("a", { href: to.key(namespace, key) }, meaning?.key ?? data(plainKey(namespace, key), { longest: 80 })),
     meaning?.value ?? data(value, { longest: 160 }),
     el("a", { href: to.block(version.height) }, number(version.height)),
   ]);
@@ -28,8 +30,10 @@ export const keyTable = (entries, empty) => table(KEYS, entryRows(entries), empt
 export async function showKeys(place, signal, namespace, prefix = "", at = "", after = "") {
   const { namespaces } = await network();
   namespace ??= namespaces[0]?.name ?? "default";
+  // A shard lists only its current keys.
+  if (isSharded(namespace)) at = "";
   const query = `limit=50&prefix=${prefix}${at && `&at=${at}`}${after && `&after=${after}`}`;
-  const { entries, next, height, namespace_exists: exists } = await get(`/v1/state/${namespace}?${query}`, signal);
+  const { entries, next, height, namespace_exists: exists } = await scan(namespace, query, signal);
   const interpreter = await Interpreter.load(signal);
   await interpreter.explain(entries);
   const names = new Set([...namespaces.map(({ name }) => name), namespace]);
@@ -47,7 +51,7 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     { class: "filter" },
     el("label", {}, "Namespace", choice),
     el("label", { class: "wider" }, "begins with", begin),
-    el("label", {}, "after block", past),
+    !isSharded(namespace) && el("label", {}, "after block", past),
     el("button", {}, "Show"),
   );
   const go = (event) => {
@@ -62,6 +66,7 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     el("h1", {}, "Keys"),
     form,
     policyNote(interpreter, namespace),
+    shardNote([namespace]),
     !exists && noNamespace(namespace, entries.length > 0),
     (exists || entries.length > 0) && keyTable(entries, after || next !== null ? "No keys on this page." : none),
     el(
@@ -94,22 +99,28 @@ function readable(prefix) {
 }
 
 export async function showKey(place, signal, namespace, key, after = "", from = "", until = "") {
+  key = storedAddress(namespace, key);
   const path = `${namespace}/${key}`;
   const interpreter = await Interpreter.load(signal);
-  const [owners, now, page] = await Promise.all([
+  const [owners, { entry: now, inDoubt, isElsewhere }, page] = await Promise.all([
     ownerSection(interpreter, namespace, key, signal),
-    value(namespace, key, signal),
+    readKey(namespace, key, signal),
     isDropped(key)
       ? { entries: [], next: null }
       : get(`/v1/history/${path}?limit=100${after ? `&after=${after}` : ""}`, signal),
   ]);
   const name = now?.key ?? page.entries[0]?.key ?? (isDropped(key) ? decodeURIComponent(key) : undefined);
+  if (name === undefined && isElsewhere) {
+    place("Not here", el("h1", {}, "This key is not on this shard"), shardNote([namespace]));
+    return;
+  }
   if (name === undefined) {
     const { namespace_exists: exists } = await get(`/v1/state/${namespace}?limit=1`, signal);
     place(
       "Not found",
       el("h1", {}, exists ? "This key has never been written" : "Not found"),
       exists ? el("p", { class: "quiet" }, `Namespace ${namespace}.`) : noNamespace(namespace, false),
+      inDoubtNote(inDoubt, "key"),
       owners,
     );
     return;
@@ -118,6 +129,10 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
   const operations = page.entries.flatMap((entry) => entry.operations ?? []);
   await interpreter.explain([current, ...page.entries, ...operations], { namespace });
   const { meaning } = current;
+  const shown = plainKey(namespace, name);
+  const absence = isElsewhere
+    ? "This shard no longer serves the key. Its history here ends when it was moved."
+    : "No current value: the key was deleted.";
   const unreachable = ["A browser cannot request this key's history; ", el("code", {}, "quipu history"), " can."];
   const [written, sections] = isDropped(key)
     ? [undefined, section("History", el("p", { class: "quiet" }, unreachable))]
@@ -126,10 +141,11 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
         historySections(path, page, { after, from, until }, signal),
       ]);
   place(
-    meaning.key?.textContent ?? (typeof name === "string" ? name : "Key"),
+    meaning.key?.textContent ?? (typeof shown === "string" ? shown : "Key"),
     el("p", { class: "quiet over" }, "Key in ", el("a", { href: `#/keys/${namespace}` }, namespace)),
-    meaning.key ? el("h1", {}, meaning.key) : el("h1", { class: "key" }, data(name)),
+    meaning.key ? el("h1", {}, meaning.key) : el("h1", { class: "key" }, data(shown)),
     policyNote(interpreter, namespace),
+    inDoubtNote(inDoubt, "key"),
     now
       ? [
           el("div", { class: "current" }, meaning.value ? storedView(meaning.value, now.value) : valueView(now.value)),
@@ -141,7 +157,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
             written?.time && [" at ", wholeTime(written.time), " by ", senderView(written)],
           ),
         ]
-      : el("p", { class: "empty" }, isDropped(key) ? "No current value." : "No current value: the key was deleted."),
+      : el("p", { class: "empty" }, isDropped(key) ? "No current value." : absence),
     owners,
     sections,
   );

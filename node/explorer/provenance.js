@@ -2,6 +2,7 @@
 
 import { to } from "./api.js";
 import { data, el, hash, number } from "./dom.js";
+import { plainKey } from "./shards.mjs";
 
 /**
  * An operation as the HTTP API gives it. Lists omit the condition, and histories omit its value.
@@ -54,13 +55,14 @@ export function conditionView(condition, longest = Infinity) {
  * @returns {HTMLElement}
  */
 export function operationSummary({ kind, namespace, key, condition, meaning }, isFailed = false) {
+  const name = meaning?.key?.cloneNode(true) ?? data(plainKey(namespace, key), { longest: MAX_LENGTH });
   return el(
     "span",
     { class: isFailed ? "operation failed" : "operation" },
     el("span", { class: "verb" }, kind),
     " ",
     namespace !== "default" && el("span", { class: "quiet" }, `${namespace} / `),
-    el("a", { href: to.key(namespace, key) }, meaning?.key?.cloneNode(true) ?? data(key, { longest: MAX_LENGTH })),
+    el("a", { href: to.key(namespace, key) }, name),
     condition && [" to ", meaning?.value ? "have a given value" : conditionView(condition, MAX_LENGTH)],
   );
 }

@@ -4,8 +4,10 @@ import { encoded, find, get, isDropped, network, to, value } from "./api.js";
 import { address, findByName } from "./assets-api.mjs";
 import { transactionTable } from "./blocks.js";
 import { data, el, hash, number, plural, section, table } from "./dom.js";
+import { findIntent } from "./intents.mjs";
 import { keyTable } from "./keys.js";
 import { Interpreter } from "./meaning.mjs";
+import { isSharded, scan, shardNote, shardedNamespaces, storedKey } from "./shards.mjs";
 
 const MOST = 20;
 
@@ -31,7 +33,7 @@ async function byIdPrefix(text, signal) {
 async function byKeyPrefix(text, signal) {
   const { namespaces } = await network();
   const begin = ({ name }) =>
-    get(`/v1/state/${name}?limit=${MOST}&prefix=${encodeURIComponent(text)}`, signal).catch(() => ({ entries: [] }));
+    scan(name, `limit=${MOST}&prefix=${encodeURIComponent(text)}`, signal).catch(() => ({ entries: [] }));
   return (await Promise.all(namespaces.map(begin))).flatMap((answer) => answer.entries);
 }
 
@@ -53,7 +55,7 @@ async function look(text, signal) {
       isExact: [name, key].includes(text),
     })),
   ];
-  if (/^[0-9a-f]{64}$/.test(lower)) asked.push(byId(lower, signal), byHash(lower, signal));
+  if (/^[0-9a-f]{64}$/.test(lower)) asked.push(byId(lower, signal), byHash(lower, signal), findIntent(lower, signal));
   asked.push(byAssetName(text, signal));
   asked.push(...heights(text).map((height) => byHeight(height, signal)));
   asked.push(...namespaces.map(({ name }) => byKey(name, text, signal)));
@@ -114,11 +116,12 @@ async function byHeight(height, signal) {
 async function byKey(namespace, text, signal) {
   const names = text.startsWith(`${namespace}/`) ? [text, text.slice(namespace.length + 1)] : [text];
   const asked = names.filter(Boolean).map(async (key) => {
-    const isThere = isDropped(key)
+    const stored = storedKey(namespace, key);
+    const isThere = !isSharded(namespace) && isDropped(key)
       ? await value(namespace, key, signal)
-      : (await find(`/v1/history/${namespace}/${encoded(key)}?limit=1`, signal))?.entries.length;
+      : (await find(`/v1/history/${namespace}/${encoded(stored)}?limit=1`, signal))?.entries.length;
     return isThere
-      ? [{ what: `key in ${namespace}`, name: data(key), href: to.key(namespace, key), isExact: true }]
+      ? [{ what: `key in ${namespace}`, name: data(key), href: to.key(namespace, stored), isExact: true }]
       : [];
   });
   return (await Promise.all(asked)).flat();
@@ -140,6 +143,7 @@ export async function showFound(place, signal, query = "") {
     el("p", { class: "quiet over" }, count === 0 ? "Nothing found for" : `${plural(count, "result")} for`),
     el("h1", {}, data(text, { longest: 200 })),
     lacking && el("p", { class: "alarm" }, `Another node may have more results. This node reports: ${lacking.lacks}`),
+    shardNote(shardedNamespaces()),
     count === 0 && advice(),
     found.length > 0 &&
       table(
@@ -161,6 +165,7 @@ const advice = () =>
     [
       "a block by its height or hash",
       "a transaction by its id, or by at least its first 4 digits",
+      "an intent by its id",
       "a key by its name or a prefix",
       "an asset by its name, or an account by OWNER or OWNER/LABEL",
       "a member, node or organisation by name or key",

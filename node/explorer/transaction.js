@@ -7,7 +7,9 @@ import { instructionDetails } from "./instructions.mjs";
 import { Interpreter } from "./meaning.mjs";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
 import { conditionView, operationSummary, senderView } from "./provenance.js";
+import { plainKey } from "./shards.mjs";
 import { readHeader, readSigned, same } from "./signed.js";
+import { stepView } from "./steps.mjs";
 import { storedView, valueView } from "./value.js";
 
 export async function showTransaction(place, signal, address) {
@@ -30,6 +32,7 @@ export async function showTransaction(place, signal, address) {
       el("a", { href: to.block(height) }, `block ${number(height)}`),
       `, position ${number(position)}`,
     ),
+    transaction.step && el("p", {}, "Step: ", stepView(transaction)),
     instructions && instructionDetails(transaction),
     failed &&
       el(
@@ -72,7 +75,7 @@ function operation({ kind, namespace, key, value, condition, meaning }, isFailed
       { class: "what" },
       el("span", { class: `kind ${kind}` }, kind),
       el("span", { class: "quiet" }, `${namespace} / `),
-      el("a", { href: to.key(namespace, key) }, meaning.key ?? data(key)),
+      el("a", { href: to.key(namespace, key) }, meaning.key ?? data(plainKey(namespace, key))),
       isFailed && el("strong", { class: "verdict bad" }, "failed"),
     ),
     kind === "put" && (meaning.value ? storedView([caveat, meaning.value], value) : valueView(value)),
@@ -108,6 +111,7 @@ async function check(id, transaction, signal) {
   const isTrue = checks.every(([holds]) => holds !== false);
   const reported = ["the outcome", "the time", "the sender's name and organisation", "the block's signers"];
   const open = [isOwn === null && "the signature", ...reported, transaction.instructions && "the wording of payments"];
+  if (transaction.step) open.push("the wording of the step");
   return [
     el("h2", {}, "Proof"),
     el(

@@ -61,6 +61,7 @@ use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
 pub use self::seed_node::SeedNode;
+pub(crate) use self::writer::wall_time;
 pub use self::writer::{Applied, WriteError, Writer};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;

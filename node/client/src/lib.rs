@@ -76,9 +76,11 @@
 #![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
 #![forbid(unsafe_code)]
 
+mod backoff;
 pub mod change_request;
 mod client;
 mod file_hash;
+pub mod linked;
 #[cfg(feature = "process-usage")]
 mod process_usage;
 pub mod protocol;

@@ -27,7 +27,7 @@ pub mod metrics;
 mod sync;
 
 pub use self::error::{ChangeRejection, Rejection, Unavailable};
-pub use self::extended_response::{ChainGovernance, ExtendedResponseBody, NodeLevels, StatementPage};
+pub use self::extended_response::{ChainGovernance, ExtendedResponseBody, NodeLevels, ShardPage, StatementPage};
 #[doc(hidden)]
 pub use self::extension::AnyRequestBody;
 pub use self::extension::{CLIENT_ALPN_2, ExtendedRequestBody};

@@ -232,3 +232,27 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: a has little room for further segments}
+  # On a, an intent and a move are stuck. On b, intents come and go during a long rebalancing. Shard c is idle.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_intent_oldest_age_seconds{instance="a"}', values: "0+60x20"}
+      - {series: 'quipu_intent_oldest_age_seconds{instance="b"}', values: "2x20"}
+      - {series: 'quipu_shard_frozen_buckets{instance="a", namespace="default"}', values: "0 64x19"}
+      - {series: 'quipu_shard_served_buckets{instance="a", namespace="default"}', values: "2048 1984x19"}
+      - {series: 'quipu_shard_frozen_buckets{instance="b", namespace="default"}', values: "64x20"}
+      - {series: 'quipu_shard_served_buckets{instance="b", namespace="default"}', values: "2048-64x20"}
+      - {series: 'quipu_shard_frozen_buckets{instance="c", namespace="default"}', values: "0x20"}
+      - {series: 'quipu_shard_served_buckets{instance="c", namespace="default"}', values: "2048x20"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuipuIntentInDoubt}
+      - eval_time: 6m
+        alertname: QuipuIntentInDoubt
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: an intent has been in doubt at a for more than 5 minutes}
+      - {eval_time: 8m, alertname: QuipuBucketsFrozen}
+      - eval_time: 15m
+        alertname: QuipuBucketsFrozen
+        exp_alerts:
+          - exp_labels: {instance: a, namespace: default, severity: critical}
+            exp_annotations: {summary: buckets of default stay frozen at a}

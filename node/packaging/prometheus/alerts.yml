@@ -109,6 +109,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot read pruned blocks from its archive"}
+      - alert: QuipuIntentInDoubt
+        expr: quipu_intent_oldest_age_seconds > 300
+        labels: {severity: warning}
+        annotations: {summary: "an intent has been in doubt at {{ $labels.instance }} for more than 5 minutes"}
+      # A long rebalancing has frozen buckets almost all the time, but each of its moves changes the served ones.
+      - alert: QuipuBucketsFrozen
+        expr: quipu_shard_frozen_buckets > 0 and changes(quipu_shard_served_buckets[5m]) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "buckets of {{ $labels.namespace }} stay frozen at {{ $labels.instance }}"}
       # These three are for archive peers.
       - alert: QuipuRingUnderReplicated
         expr: quipu_ring_under_replicated_segments > 0

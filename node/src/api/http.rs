@@ -24,6 +24,7 @@ mod freshness;
 mod hash_index;
 mod instruction;
 mod json;
+mod link_state;
 pub(crate) mod listener;
 mod memberships;
 mod names;
@@ -34,6 +35,7 @@ mod policies;
 pub(crate) mod problem;
 pub(crate) mod rate_limit;
 pub mod routes;
+mod step;
 mod subscriptions;
 mod tls;
 
@@ -368,6 +370,11 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
             "/v1/instructions/{namespace}/{owner}/{id}",
             get(routes::instructions::get),
         )
+        .route("/v1/links", get(routes::links::list))
+        .route("/v1/intents", get(routes::intents::list))
+        .route("/v1/intents/{id}", get(routes::intents::get))
+        .route("/v1/shards/{namespace}", get(routes::shards::get))
+        .route("/v1/shards/{namespace}/keys", get(routes::shards::keys))
         .route("/v1/governance", get(routes::governance::get))
         .route("/v1/network", get(routes::network::network))
         .route("/v1/nodes", get(routes::network::nodes))
@@ -401,7 +408,7 @@ fn cors(settings: &HttpSettings) -> CorsLayer {
         .iter()
         .filter_map(|origin| HeaderValue::from_str(origin).ok());
     let last_event = HeaderName::from_static("last-event-id");
-    let exposed = ["quipu-height", "quipu-version"].map(HeaderName::from_static);
+    let exposed = ["quipu-height", "quipu-version", "quipu-in-doubt"].map(HeaderName::from_static);
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins))
         .allow_methods([Method::GET, Method::POST])

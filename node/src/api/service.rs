@@ -4,8 +4,10 @@
 //! service never writes to the store.
 
 mod extended;
+mod link_records;
 mod proofs;
 mod scans;
+mod shards;
 mod sync;
 
 use std::future::Future;
@@ -33,6 +35,7 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::store::{ReadView, Store, StoreError};
 use tokio::sync::oneshot;
 
+pub(crate) use self::link_records::LinkRecords;
 use crate::backup::BackupService;
 use crate::clock;
 use crate::inbox::LoopEvent;
@@ -475,6 +478,9 @@ fn read_value(
         Some(at) if at > height => {
             let text = format!("this node has not executed height {at} yet; its last executed block is {height}");
             return Ok(ResponseBody::Unavailable(Unavailable::Invalid(text)));
+        }
+        _ if let Some(refusal) = shards::check_served(view, namespace, key, at)? => {
+            return Ok(ResponseBody::Unavailable(refusal));
         }
         Some(at) => view.get_at(namespace, key, at)?,
         None => view.get(namespace, key)?,

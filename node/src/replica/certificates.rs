@@ -268,21 +268,25 @@ impl Replica {
     /// On the leader: requests signatures for the block being proposed, if a request is due. This way an isolated block
     /// is certified as soon as it is committed.
     pub(super) fn request_signatures_if_due(&mut self, now: Tick) {
-        let collector = &mut self.certificates;
+        let collector = &self.certificates;
         let interval_ms = if collector.is_collecting {
             self.timing.scaled(CERTIFY_AGAIN_MS)
         } else {
             CERTIFY_INTERVAL_MS
         };
         let has_requested = collector.requested_at != Tick(0);
-        if !self.chain.tip().membership().parameters.certificates
-            || (has_requested && now.since(collector.requested_at) < interval_ms)
-        {
-            return;
+        if !has_requested || now.since(collector.requested_at) >= interval_ms {
+            self.request_signatures(now);
         }
-        collector.requested_at = now;
-        collector.is_collecting = true;
-        self.engine_inputs.push_back(Input::Certify);
+    }
+
+    /// On the leader: requests signatures for the block being proposed, if the network has certificates.
+    pub(super) fn request_signatures(&mut self, now: Tick) {
+        if self.chain.tip().membership().parameters.certificates {
+            self.certificates.requested_at = now;
+            self.certificates.is_collecting = true;
+            self.engine_inputs.push_back(Input::Certify);
+        }
     }
 
     /// On an idle leader: requests signatures for the tip, if it is not certified yet.

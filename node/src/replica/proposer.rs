@@ -16,6 +16,7 @@ use quipu_ledger::block::{Block, BlockError, Body, ExecutionCommitment, Items};
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_TRANSACTIONS};
 use quipu_ledger::result::TransactionResult;
 use quipu_ledger::rules::{self, ChainTip};
+use quipu_ledger::step::is_step;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
@@ -41,6 +42,8 @@ pub(super) struct ProposerState {
     executed_order: VecDeque<TransactionId>,
     /// The height of the last block with transactions.
     last_transactions: Height,
+    /// The height of the last block that this node built with a step, for whose proof another ledger is waiting.
+    last_step: Height,
     /// The earliest expiry that a client is waiting for.
     expiry: Option<TimeMs>,
     /// When a block last reached an awaited expiry.
@@ -58,6 +61,7 @@ impl ProposerState {
             executed: HashSet::new(),
             executed_order: VecDeque::new(),
             last_transactions,
+            last_step: Height::ZERO,
             expiry: None,
             expiry_served_at: None,
             last_built_at: Tick(0),
@@ -67,6 +71,7 @@ impl ProposerState {
 
     pub(super) fn stop(&mut self) {
         self.in_chain.clear();
+        self.last_step = Height::ZERO;
         self.expiry = None;
         self.awaiting.clear();
     }
@@ -236,8 +241,11 @@ impl Replica {
             }
             self.proposer.in_chain.extend(taken.iter().map(|tx| tx.id()));
             self.proposer.last_built_at = context.now;
-            let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
             let previous_height = self.chain.tip().id().height;
+            if taken.iter().any(|tx| is_step(&tx.body().operations)) {
+                self.proposer.last_step = previous_height.next();
+            }
+            let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
             self.propose(context, Items::Transactions(items), out);
             if self.proposer.awaited_time(time).is_some() {
                 (self.proposer.expiry, self.proposer.expiry_served_at) = (None, Some(context.now));
@@ -281,7 +289,8 @@ impl Replica {
         }
         let idle = context.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
         let lacks_commitment = self.proposer.last_transactions > tip.executed.height;
-        idle && lacks_commitment && self.next_commitment().height >= self.proposer.last_transactions
+        let is_awaited = self.proposer.last_step > tip.executed.height;
+        (idle || is_awaited) && lacks_commitment && self.next_commitment().height >= self.proposer.last_transactions
     }
 
     /// Returns the execution commitment for the next block: the highest that this node and a quorum agree on, or the
@@ -305,7 +314,12 @@ impl Replica {
 
     /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
     pub(super) fn queue_proposal(&mut self, context: &StepContext<'_>, block: ChainBlock) {
-        self.request_signatures_if_due(context.now);
+        let (step, executed) = (self.proposer.last_step, block.block().header().executed.height);
+        if self.chain.tip().header().executed.height < step && step <= executed {
+            self.request_signatures(context.now);
+        } else {
+            self.request_signatures_if_due(context.now);
+        }
         let awaited_by = self.proposer.awaiting.clone();
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();

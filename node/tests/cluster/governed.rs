@@ -78,20 +78,26 @@ impl Governor {
         Approved { request, approvals }.to_put()
     }
 
+    /// Applies a governance request.
+    pub(crate) async fn approve(&self, action: GovernanceAction) {
+        let request = GovernanceRequest {
+            network: self.network,
+            sequence: self.client.governance(WAIT).await.unwrap().next_sequence,
+            expires_at: clock::wall().plus(600_000),
+            action,
+        };
+        let approvals = approvals(&request.hash());
+        self.apply(Approved { request, approvals }.operations()).await;
+    }
+
     /// Adds a namespace in which everyone may write, after the upgrade if the chain needs one.
     pub(crate) async fn add_namespace(&self, space: &str, policy: Policy) {
         let governance = self.client.governance(WAIT).await.unwrap();
         if governance.level < Level::POLICIES {
             self.apply(vec![self.upgrade(Level::POLICIES)]).await;
         }
-        let request = GovernanceRequest {
-            network: self.network,
-            sequence: governance.next_sequence,
-            expires_at: clock::wall().plus(600_000),
-            action: GovernanceAction::SetPolicy(namespace(space), policy),
-        };
-        let approvals = approvals(&request.hash());
-        self.apply(vec![Approved { request, approvals }.to_put()]).await;
+        self.approve(GovernanceAction::SetPolicy(namespace(space), policy))
+            .await;
         self.change_membership(|membership| {
             let (name, writers) = (namespace(space), vec![Grant::Everyone]);
             membership.namespaces.push(NamespaceRights { name, writers });

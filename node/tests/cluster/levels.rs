@@ -135,10 +135,13 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert!((0..3).all(|node| !network.logged(node).contains("refusing a peer")));
     let refused = governor.send(junk).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::Malformed)));
-    let version = r#""chain_level":1,"engine":"raft","highest_level":1,"program":"quipu-node","required_level":1,"store_format":4"#;
+    let highest = Level::HIGHEST.0;
+    let version = &format!(
+        r#""chain_level":1,"engine":"raft","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":4"#
+    );
     wait_for(admin[2], "/version", 200, version);
     wait_for(admin[2], "/metrics", 200, "\nquipu_chain_level 1\n");
-    wait_for(admin[2], "/metrics", 200, "\nquipu_highest_level 1\n");
+    wait_for(admin[2], "/metrics", 200, &format!("\nquipu_highest_level {highest}\n"));
 
     for request in [SyncRequest::Image, SyncRequest::Chunk { hash: Hash::ZERO }, blocks] {
         let response = supply(request.clone()).await;

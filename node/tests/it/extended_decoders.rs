@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use quipu_client::protocol::{
-    AnyRequestBody, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody,
+    AnyRequestBody, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody, ShardPage,
 };
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
@@ -13,6 +13,9 @@ use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::{Bucket, BucketSet};
+use quipu_ledger::state::StateEntry;
 
 const VERSION: Version = Version {
     height: Height(300),
@@ -24,6 +27,10 @@ fn account() -> Account {
         owner: Owner::Organisation(Name::new("bank").unwrap()),
         label: Name::new("customer-17").ok(),
     }
+}
+
+fn buckets() -> BucketSet {
+    Bucket::all().step_by(3).collect()
 }
 
 fn requests() -> Vec<Vec<u8>> {
@@ -42,6 +49,17 @@ fn requests() -> Vec<Vec<u8>> {
         ExtendedRequestBody::Detail { version: VERSION },
         statement,
         ExtendedRequestBody::Links,
+        ExtendedRequestBody::ScanShard {
+            range: KeyRange::new(Namespace::new("default").unwrap(), "user/"),
+            buckets: buckets(),
+            after: Some(b"user/7".to_vec().into()),
+            limit: 1000,
+            consistency,
+        },
+        ExtendedRequestBody::CountKeys {
+            namespace: Namespace::new("default").unwrap(),
+            after: Some(b"user/7".to_vec().into()),
+        },
     ];
     Vec::from(requests.map(|request| [vec![7], AnyRequestBody::Extended(request).encode()].concat()))
 }
@@ -56,12 +74,27 @@ fn responses() -> Vec<Vec<u8>> {
         (PostingKind::Post, account(), Some("order")),
         (-1250_i128, -2000_i128, i128::MAX, 0_i128),
     );
+    let entry = Entry::from(StateEntry {
+        key: "user/7".into(),
+        value: "value".into(),
+        version: VERSION,
+    });
+    let page = ShardPage {
+        buckets: buckets(),
+        entries: vec![entry; 2],
+        next: Some(b"user/7".to_vec().into()),
+    };
     vec![
         codec::encode(&(0_u8, Height(300), Level::POLICIES, true, 2_u64, policies)),
         codec::encode(&ExtendedResponseBody::Levels(levels)),
         codec::encode(&ExtendedResponseBody::Detail(Some("not_owner".to_owned()))),
         codec::encode(&(3_u8, Some((vec![posting; 2], Some(VERSION), Height(301))))),
         codec::encode(&(4_u8, vec![(Slot(1), 1_u8, Some(vec![Slot(2)])), (Slot(2), 0, None)])),
+        codec::encode(&ExtendedResponseBody::ShardPage(page)),
+        codec::encode(&ExtendedResponseBody::KeyCount(
+            200_000,
+            Some(b"user/7".to_vec().into()),
+        )),
     ]
 }
 
@@ -95,7 +128,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes_are_refused_or_canonical(tag in 0..8_u8, bytes in vec(any::<u8>(), 0..100)) {
+    fn random_bytes_are_refused_or_canonical(tag in 0..10_u8, bytes in vec(any::<u8>(), 0..100)) {
         decode(&[&[tag], &bytes[..]].concat());
         decode(&[&[7, 0x7f, tag], &bytes[..]].concat());
     }

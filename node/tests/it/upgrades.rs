@@ -85,14 +85,20 @@ fn an_upgrade_waits_briefly_for_a_node_and_applies_once() {
 #[test]
 fn an_upgrade_above_the_leaders_own_level_is_refused_and_hides_no_lower_one() {
     let (mut cluster, [leader, follower, other]) = three();
-    restart_at(&mut cluster, follower, Level(2));
+    let unknown = Level::HIGHEST.0 + 1;
+    restart_at(&mut cluster, follower, Level(unknown));
     cluster.kill(other);
     // The first block is not committed yet, so the next two upgrades meet in one block.
-    let expired = cluster.upgrade(leader, 2, 0);
-    let [higher, lower] = [2, 1].map(|level| cluster.upgrade(leader, level, MINUTE));
+    let expired = cluster.upgrade(leader, unknown, 0);
+    let [higher, lower] = [unknown, 1].map(|level| cluster.upgrade(leader, level, MINUTE));
     cluster.run(700);
     let absent = format!("{NOT_CONNECTED}: node{}", other + 1);
-    assert_refused(&cluster, higher, 2, &format!("{TOO_OLD}: node{}; {absent}", leader + 1));
+    assert_refused(
+        &cluster,
+        higher,
+        unknown,
+        &format!("{TOO_OLD}: node{}; {absent}", leader + 1),
+    );
     assert_refused(&cluster, lower, 1, &absent);
     let not_permitted = Outcome::Failed(Reason::NotPermitted { operation: 0 });
     assert_eq!(cluster.receipt(leader, expired).outcome, not_permitted);

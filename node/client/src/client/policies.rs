@@ -153,7 +153,7 @@ impl Client {
             .await
     }
 
-    pub(super) async fn read_extended(
+    pub(crate) async fn read_extended(
         &self,
         body: ExtendedRequestBody,
         only: Option<Slot>,
@@ -166,7 +166,7 @@ impl Client {
     }
 
     /// A linearizable read of one key. Also returns the height of the state that was read.
-    pub(super) async fn read_entry(
+    pub(crate) async fn read_entry(
         &self,
         namespace: &Namespace,
         key: &[u8],

@@ -12,6 +12,7 @@ use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
+use crate::backoff::Backoff;
 use crate::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use crate::{Asset, Client, ClientError, ReadError};
 
@@ -68,6 +69,12 @@ pub enum WriteError {
     Request(#[from] ReadError),
 }
 
+/// This machine's clock.
+pub(crate) fn wall_time() -> TimeMs {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    TimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or_default())
+}
+
 fn explain(reason: Reason, detail: Option<Detail>) -> String {
     match detail {
         Some(Detail::IdUsed) => format!(
@@ -113,11 +120,26 @@ impl Writer {
     /// Submits `operations` as one atomic transaction, and waits for its outcome.
     ///
     /// If they contain instructions, and one earlier transaction has applied all their puts and deletes, the call
-    /// succeeds with that transaction.
+    /// succeeds with that transaction. While an intent has locked one of their keys, it signs them again, until the
+    /// timeout.
     ///
     /// # Errors
     /// [`WriteError`].
     pub async fn apply(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
+        let mut backoff = Backoff::new(self.timeout);
+        loop {
+            match self.apply_once(operations).await {
+                Err(WriteError::Failed {
+                    detail: Some(Detail::Locked),
+                    ..
+                }) if backoff.wait().await => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Like [`Self::apply`], but fails at a lock.
+    pub(crate) async fn apply_once(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         let status = self.execute(operations).await?;
         let Outcome::Failed(reason) = status.outcome else {
             return Ok(Applied {
@@ -148,8 +170,7 @@ impl Writer {
 
     /// Signs and submits. If a node rejects the expiry, no node has accepted the transaction, so signing again is safe.
     async fn execute(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut start = u64::try_from(since_epoch.as_millis()).unwrap_or_default();
+        let mut start = wall_time().get();
         let mut expires_at = start.saturating_add(LIFETIME_MS);
         // The chain's time can be ahead, and the network's limit can be lower: each needs one correction.
         for _ in 0..2 {

@@ -4,6 +4,7 @@
 
 use quipu_crypto::id::{Height, NetworkId, TimeMs};
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Detail;
 use serde::{Deserialize, Serialize};
 
 /// Why a node did not admit a transaction. Each variant has a stable [code](Self::code).
@@ -189,4 +190,21 @@ pub enum Unavailable {
     /// Only nodes of the network may send this request.
     #[error("only nodes of the network may send this request")]
     NotANode,
+}
+
+/// How the text of [`Unavailable::Invalid`] begins if a shard does not serve a key's bucket.
+const WRONG_SHARD: &str = "wrong_shard: ";
+
+impl Unavailable {
+    /// The response of a shard to the read of a key whose bucket it does not serve.
+    #[must_use]
+    pub fn wrong_shard() -> Self {
+        Self::Invalid(format!("{WRONG_SHARD}{}", Detail::WrongShard))
+    }
+
+    /// Whether this is [`Self::wrong_shard`].
+    #[must_use]
+    pub fn is_wrong_shard(&self) -> bool {
+        matches!(self, Self::Invalid(text) if text.starts_with(WRONG_SHARD))
+    }
 }

@@ -10,9 +10,11 @@ use quipu_ledger::codec;
 use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
+use quipu_ledger::shard::BucketSet;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
-use super::{LinkTable, MAX_RESPONSE_BYTES, ResponseBody};
+use super::{Entry, LinkTable, MAX_RESPONSE_BYTES, ResponseBody};
 
 /// The response to the extended request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,21 @@ pub enum ExtendedResponseBody {
     Statement(Option<StatementPage>),
     /// The engines and links that the responding node knows.
     Links(LinkTable),
+    /// One page of a shard's keys.
+    ShardPage(ShardPage),
+    /// A number of keys, and the last of them if there may be more.
+    KeyCount(u64, Option<ByteBuf>),
+}
+
+/// One page of the keys that a shard has in some of its buckets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPage {
+    /// The requested buckets that the shard serves. The page covers exactly these.
+    pub buckets: BucketSet,
+    /// The entries, with plain keys.
+    pub entries: Vec<Entry>,
+    /// The `after` for the next page, or `None` on the last page.
+    pub next: Option<ByteBuf>,
 }
 
 /// The protocol level and the policies of a chain.

@@ -13,6 +13,7 @@ use quipu_ledger::governance::Level;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Name;
 use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::BucketSet;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -78,6 +79,26 @@ pub enum ExtendedRequestBody {
     },
     /// Reads what the responding node knows about the engines of the nodes and the links between them.
     Links,
+    /// Lists the keys of a sharded namespace, without their bucket prefix and merged over buckets.
+    ScanShard {
+        /// The keys to list, and their order.
+        range: KeyRange,
+        /// The buckets to read. The node leaves out those that its ledger does not serve.
+        buckets: BucketSet,
+        /// Lists only the keys that follow this one in that order.
+        after: Option<ByteBuf>,
+        /// The maximum number of entries.
+        limit: u32,
+        /// The consistency level.
+        consistency: Consistency,
+    },
+    /// Counts a namespace's keys, up to a limit that the node chooses. The read is linearizable.
+    CountKeys {
+        /// The namespace.
+        namespace: Namespace,
+        /// Counts only the stored keys after this one. Pass the key from the previous response.
+        after: Option<ByteBuf>,
+    },
 }
 
 /// A request body of either protocol version.

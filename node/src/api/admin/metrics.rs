@@ -1,9 +1,11 @@
 //! Encoding of the node's metrics as OpenMetrics text, sampled at each scrape.
 //!
 //! Each metric is an entry of [`CATALOGUE`] with its help text and its read function, so no metric is undocumented. A
-//! scrape reads counters that the node maintains anyway, and does not stall it.
+//! scrape reads counters that the node maintains anyway, and does not stall it. From protocol level 2 on, it also
+//! reads a bounded number of records from the state.
 
 mod catalogue;
+mod linked;
 mod sample;
 
 use std::fmt;

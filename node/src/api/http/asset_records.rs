@@ -230,6 +230,6 @@ pub(super) fn key_prefix(tag: &[u8], first: Option<&impl Serialize>) -> Vec<u8> 
     [tag, &first.map(codec::encode).unwrap_or_default()].concat()
 }
 
-fn account_key(account: &Account, asset: &Name) -> Vec<u8> {
+pub(super) fn account_key(account: &Account, asset: &Name) -> Vec<u8> {
     codec::encode(&RecordKey::Account(account.clone(), asset.clone()))
 }

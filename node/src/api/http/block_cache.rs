@@ -13,6 +13,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
 use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::block::{self, Block};
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
@@ -26,6 +27,7 @@ use super::json::{Digest, Number, Text};
 use super::memberships::MembershipCache;
 use super::operation::{self, KeyView, OperationView};
 use super::problem::Problem;
+use super::step::StepView;
 use crate::api::service::ClientService;
 
 /// Capacity of the cache. Most requests are for the newest few blocks.
@@ -49,6 +51,8 @@ pub(super) struct CachedBlock {
     pub(super) outcomes: Vec<Outcome>,
     /// The membership in force at this block.
     members: Arc<Membership>,
+    /// The protocol level in force for its transactions.
+    level: Level,
     /// What policies made of its transactions, by position. Most transactions have no entry.
     explanations: BTreeMap<u32, Explanation>,
     /// The Merkle tree over the block's items, built on first use.
@@ -136,6 +140,9 @@ pub(super) struct Item {
     /// The number of its asset instructions; absent if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     instruction_count: Option<Number>,
+    /// Only if the transaction is a step of an intent, a link or a move of buckets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step: Option<StepView>,
 }
 
 /// The names of a transaction's sender at the height of its block.
@@ -191,6 +198,9 @@ pub(super) struct Transaction {
     /// The proof of inclusion in the block. Events omit it; get the transaction by id to obtain it.
     #[serde(skip_serializing_if = "Option::is_none")]
     merkle: Option<MerklePath>,
+    /// Only if the transaction is a step of an intent, a link or a move of buckets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    step: Option<StepView>,
 }
 
 /// The Merkle inclusion proof from a transaction to the `body_root` of its block.
@@ -245,7 +255,8 @@ impl BlockCache {
             return Ok(None);
         };
         let members = self.memberships.get(block.header().membership)?;
-        Ok(Some(CachedBlock::new(block, outcomes, members)))
+        let level = self.service.store.level_at(Height(height.get().saturating_sub(1)));
+        Ok(Some(CachedBlock::new(block, outcomes, members, level)))
     }
 
     /// Whether a majority has signed a header that commits to the results of the block at `height`.
@@ -273,12 +284,13 @@ impl BlockCache {
 }
 
 impl CachedBlock {
-    fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>) -> Self {
+    fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>, level: Level) -> Self {
         let event_json = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self {
             block,
             outcomes,
             members,
+            level,
             explanations: BTreeMap::new(),
             tree: OnceLock::new(),
             event_json,
@@ -332,6 +344,7 @@ impl CachedBlock {
                 detail: self.explanation(position).detail_view(),
                 instructions: instruction_views(listed, Some(&self.members)),
                 instruction_count: (!instructions.is_empty()).then(|| instructions.len().into()),
+                step: self.step(transaction),
             }
         };
         transactions.map(item).collect()
@@ -351,6 +364,10 @@ impl CachedBlock {
     /// The asset instructions of the transaction at `position`.
     pub(super) fn instructions(&self, position: usize) -> &[FoundInstruction] {
         &self.explanation(position).instructions
+    }
+
+    fn step(&self, transaction: &SignedTransaction) -> Option<StepView> {
+        (self.level >= Level::LINKS).then(|| StepView::of(&transaction.body().operations))?
     }
 
     pub(super) fn sender_names(&self, transaction: &SignedTransaction) -> SenderNames {
@@ -387,6 +404,7 @@ impl CachedBlock {
             operations: body.operations.iter().map(OperationView::from).collect(),
             signature: hex::encode(transaction.signature().as_bytes()),
             merkle: None,
+            step: self.step(transaction),
         })
     }
 

@@ -9,6 +9,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::Decimals;
+use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::Version;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
@@ -126,6 +127,12 @@ impl From<Hash> for Digest {
 
 impl From<TransactionId> for Digest {
     fn from(id: TransactionId) -> Self {
+        id.0.into()
+    }
+}
+
+impl From<IntentId> for Digest {
+    fn from(id: IntentId) -> Self {
         id.0.into()
     }
 }

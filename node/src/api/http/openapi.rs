@@ -13,8 +13,8 @@ use utoipa::{Modify, OpenApi};
 
 use super::problem::Problem;
 use super::routes::{
-    accounts, assets, blocks, events, governance, history, instructions, login, network, owners, search, state,
-    statement, transactions,
+    accounts, assets, blocks, events, governance, history, instructions, intents, links, login, network, owners,
+    search, shards, state, statement, transactions,
 };
 
 /// Error responses of every route.
@@ -52,6 +52,7 @@ const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown
         state::list, state::get, history::history, state::proof, owners::get,
         assets::find, assets::list, assets::get, accounts::list, accounts::get, statement::get, accounts::holds,
         instructions::get,
+        links::list, intents::list, intents::get, shards::get, shards::keys,
         network::network, network::nodes, network::status, governance::get,
         events::follow,
         login::log_in, login::log_out,

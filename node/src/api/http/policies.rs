@@ -3,6 +3,7 @@
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::governance::{policy_key, system_namespace};
+use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
 use quipu_ledger::store::{ReadView, Store, StoreError};
@@ -13,12 +14,15 @@ use serde::de::DeserializeOwned;
 use super::Api;
 use super::problem::{INTERNAL, NOT_FOUND, Problem, WRONG_POLICY};
 use super::routes::state::{not_executed, unexpected_response};
+use crate::api::service::LinkRecords;
 
 /// The records of policies as they were after the block at `height`.
 pub(super) struct Records<'a> {
     api: &'a Api,
     view: ReadView<'a>,
     pub(super) height: Height,
+    /// Whether the caller asked for the latest state, and not for a height.
+    is_latest: bool,
 }
 
 /// Whether the log has an upgrade. Only then is the system namespace sure to hold nothing but governance records.
@@ -95,6 +99,7 @@ impl Api {
             api: self,
             view,
             height,
+            is_latest: at.is_none(),
         })
     }
 }
@@ -113,6 +118,15 @@ impl Records<'_> {
         })?;
         let decoded = entry.map(|entry| Ok((decode_record(&entry.value)?, entry.version)));
         decoded.transpose()
+    }
+
+    /// The intent that has locked a record. Always `None` if the caller asked for a height.
+    pub(super) fn lock_holder(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<IntentId>, Problem> {
+        let records = LinkRecords::new(&self.api.service.store, &self.view);
+        if !self.is_latest || !records.can_exist() {
+            return Ok(None);
+        }
+        self.read(|_| records.lock_holder(namespace, key))
     }
 
     /// Runs any other read on the same view, which shows the last executed block.

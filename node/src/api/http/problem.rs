@@ -5,10 +5,12 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quipu_client::protocol::{Rejection, Unavailable};
+use quipu_ledger::intent::IntentId;
+use quipu_ledger::policy::Detail;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::json::Number;
+use super::json::{Digest, Number};
 
 /// An error response (RFC 9457).
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -33,7 +35,10 @@ pub(crate) struct Problem {
     retry_after_ms: Option<u64>,
     /// With `not_known_here`: the height from which this node has every block.
     #[serde(skip_serializing_if = "Option::is_none")]
-    known_from: Option<Number>,
+    known_from: Option<Box<Number>>,
+    /// With `not_found`: the intent that has locked the key, and may yet give it a value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    in_doubt: Option<Box<Digest>>,
 }
 
 /// The code, status, title and hint of a problem type.
@@ -84,6 +89,24 @@ pub(super) const WRONG_POLICY: ProblemType = (
     StatusCode::NOT_FOUND,
     "The namespace does not have the required policy",
     "/v1/governance lists the namespaces that have a policy",
+);
+pub(super) const NOT_SHARDED: ProblemType = (
+    "not_sharded",
+    StatusCode::NOT_FOUND,
+    "The namespace is not sharded",
+    "/v1/governance lists the sharded namespaces; read any other under /v1/state",
+);
+const WRONG_SHARD: ProblemType = (
+    "wrong_shard",
+    StatusCode::CONFLICT,
+    "This ledger does not serve the key's bucket",
+    "ask the shard that serves it, or retry if the bucket is being moved; /v1/shards/NAMESPACE lists the shards",
+);
+const NOT_ROUTED: ProblemType = (
+    "not_routed",
+    StatusCode::BAD_REQUEST,
+    "The key does not begin with its bucket",
+    "the namespace is sharded: put the key's bucket before it as two bytes, as the client libraries do",
 );
 pub(super) const WRONG_METHOD: ProblemType = (
     "wrong_method",
@@ -188,6 +211,7 @@ impl Problem {
             hint,
             retry_after_ms: None,
             known_from: None,
+            in_doubt: None,
         }
     }
 
@@ -199,6 +223,12 @@ impl Problem {
     /// Tells the client to retry after `ms` milliseconds.
     pub(super) fn with_retry_after(mut self, ms: u64) -> Self {
         self.retry_after_ms = Some(ms);
+        self
+    }
+
+    /// Names the intent that has locked the key which was not found.
+    pub(super) fn with_lock_holder(mut self, holder: Option<IntentId>) -> Self {
+        self.in_doubt = holder.map(|id| Box::new(id.into()));
         self
     }
 
@@ -238,10 +268,14 @@ impl From<Unavailable> for Problem {
         let retryable =
             |code| Self::with_code(code, UNAVAILABLE, detail.clone()).with_retry_after(UNAVAILABLE_RETRY_MS);
         match error {
+            _ if error.is_wrong_shard() => Self::new(WRONG_SHARD, Detail::WrongShard.to_string()),
+            Unavailable::Invalid(text) if text.starts_with(Detail::NotRouted.code()) => {
+                Self::new(NOT_ROUTED, Detail::NotRouted.to_string())
+            }
             Unavailable::Invalid(_) => Self::invalid(detail),
             Unavailable::Store(_) => Self::new(STORE_ERROR, detail),
             Unavailable::NotKnownHere { from } => Self {
-                known_from: Some(from.into()),
+                known_from: Some(Box::new(from.into())),
                 ..Self::new(NOT_KNOWN_HERE, detail)
             },
             Unavailable::Busy => Self::new(BUSY, detail).with_retry_after(UNAVAILABLE_RETRY_MS),

@@ -61,6 +61,22 @@ impl ClientService {
                 };
                 self.serve_read(consistency, read).await
             }
+            ExtendedRequestBody::ScanShard {
+                range,
+                buckets,
+                after,
+                limit,
+                consistency,
+            } => {
+                self.serve_read(consistency, || self.scan_shard(&range, &buckets, after.as_ref(), limit))
+                    .await
+            }
+            ExtendedRequestBody::CountKeys { namespace, after } => {
+                self.serve_read(Consistency::Linearizable, || {
+                    self.count_keys(&namespace, after.as_ref())
+                })
+                .await
+            }
             _ => ResponseBody::Unavailable(Unavailable::Invalid(
                 "this node does not support the request".to_owned(),
             )),
@@ -70,9 +86,7 @@ impl ClientService {
     fn governance(&self) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let governance = view.governance()?;
-        // Every applied request has set one policy.
-        let next_sequence = u64::try_from(governance.policies().count()).unwrap_or(u64::MAX);
-        let governance = ChainGovernance::new(&governance, next_sequence, view.height());
+        let governance = ChainGovernance::new(&governance, view.next_request_sequence()?, view.height());
         Ok(ExtendedResponseBody::Governance(governance).to_response())
     }
 

@@ -40,7 +40,10 @@ fn pages(bank: &Bank, path: &str, (list, fields): (&str, &str), between: impl Fn
 fn balances_holds_and_statements_are_read_at_one_height() {
     let bank = Bank::start(|_| {});
     let governance = bank.read("/v1/governance");
-    assert_eq!(row(&governance, "level highest_level next_sequence"), "0 1 0");
+    assert_eq!(
+        row(&governance, "level highest_level next_sequence"),
+        format!("0 {} 0", Level::HIGHEST.0)
+    );
     assert_eq!(
         (&governance["upgradable"], &governance["policies"]),
         (&json!(true), &json!([]))

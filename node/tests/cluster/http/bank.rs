@@ -19,7 +19,11 @@ pub(super) struct Bank {
 impl Bank {
     /// Starts a node at level 0.
     pub(super) fn start(tune: impl Fn(&mut HttpSettings)) -> Self {
-        let (served, runtime) = (Served::start(1, tune), Runtime::new().unwrap());
+        Self::on(Served::start(1, tune))
+    }
+
+    pub(super) fn on(served: Served) -> Self {
+        let runtime = Runtime::new().unwrap();
         let governor = runtime.block_on(async { Governor::new(&served.network, served.network.client()) });
         Self {
             governor,

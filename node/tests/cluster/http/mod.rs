@@ -7,6 +7,7 @@ mod bank;
 mod events;
 mod fuzz;
 mod instructions;
+mod linked;
 mod links;
 mod nginx;
 use crate::processes;

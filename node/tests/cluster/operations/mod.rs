@@ -164,7 +164,9 @@ fn every_metric_is_there_and_says_what_happened() {
     let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").body).collect();
     for metrics in &all {
         assert!(metrics.ends_with("# EOF\n"));
-        let is_optional = |name: &str| name == "quipu_arrival_left" || name.starts_with("quipu_archive_");
+        let is_optional = |name: &str| {
+            name == "quipu_arrival_left" || name.starts_with("quipu_archive_") || name.starts_with("quipu_shard_")
+        };
         for metric in CATALOGUE.iter().filter(|metric| !is_optional(metric.name)) {
             let family = metric.name.strip_suffix("_total").unwrap_or(metric.name);
             let described = format!(

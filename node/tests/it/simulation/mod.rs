@@ -121,7 +121,7 @@ fn seeds_that_once_broke_an_invariant_hold() {
 
 /// Seeds at which a check was wrong. In the first, a leader proposed a block and stepped down in one step. In the
 /// last, a candidate did so. In the third, a leader became a learner after an executor had stalled. In the others, a
-/// sole voter had a wrong clock.
+/// sole voter had a wrong clock, or both of its clocks jumped while it was paused.
 #[test]
 fn seeds_that_a_check_once_misjudged_hold() {
     let seeds = [

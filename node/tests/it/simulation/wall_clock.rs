@@ -37,7 +37,7 @@ impl WallClock {
         // The monotonic clock can jump too. A sole voter would then have no right clock left, and nobody to ask.
         let is_alone = clients.slots.len() == 1 || clients.record.sole_voter.is_some();
         let last_read = self.last_read.replace((tick, clients.now));
-        if last_read.is_some_and(|(then, ms)| tick.since(then) > 2 * (clients.now - ms) + 1_000) {
+        if last_read.is_some_and(|(then, ms)| tick.since(then) > clients.now - ms + 1_000) {
             self.leapt_in = Some(turn);
         }
         let has_a_right_clock = |at| tick.since(at) < JUMP_MS && self.leapt_in != Some(turn);

@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::StageLatencySample;
 use quipu_ledger::governance::Level;
+use quipu_ledger::shard::ShardRecord;
 use quipu_ledger::store::StoreStats;
 
+use super::linked::LinkedScrape;
 use super::sample::{ArchiveScrape, NodeScrape, PeerLink, Scrape};
 use super::{Metric, MetricKind, MetricSample, MetricValue, seconds};
 use crate::network::SessionStats;
@@ -358,6 +360,37 @@ pub const CATALOGUE: &[Metric] = &[
         },
     ),
     gauge(
+        "quipu_intents_in_doubt",
+        "Intents that the ledger has prepared and not finished. A scrape reads at most 10,000 of them, or 16 MiB.",
+        |scrape| linked(scrape, |linked| integer(linked.intents)),
+    ),
+    gauge(
+        "quipu_intent_locks",
+        "Keys that those intents have locked, up to 10,000.",
+        |scrape| linked(scrape, |linked| integer(linked.locks)),
+    ),
+    gauge(
+        "quipu_intent_oldest_age_seconds",
+        "Time since the oldest of those intents was prepared; 0 if there is none.",
+        |scrape| linked(scrape, |linked| millis_as_seconds(linked.oldest_ms)),
+    ),
+    gauge(
+        "quipu_shard_served_buckets",
+        "Buckets of a sharded namespace that the ledger serves, out of 4,096.",
+        |scrape| shards(scrape, |record| record.serving.len()),
+    )
+    .labelled(&["namespace"]),
+    gauge(
+        "quipu_shard_frozen_buckets",
+        "Buckets of a sharded namespace that the ledger has frozen, to move them to another shard.",
+        |scrape| {
+            shards(scrape, |record| {
+                record.outgoing.as_ref().map_or(0, |outgoing| outgoing.buckets.len())
+            })
+        },
+    )
+    .labelled(&["namespace"]),
+    gauge(
         "quipu_archive_height",
         "Height up to which the archive has every block; 0 until the node has reached the archive.",
         |scrape| {
@@ -498,6 +531,19 @@ fn status(scrape: &Scrape, read: impl Fn(&NodeStatus) -> MetricValue) -> Vec<Met
 fn store(scrape: &Scrape, read: impl Fn(StoreStats) -> MetricValue) -> Vec<MetricSample> {
     let all_stats = scrape.node.iter().filter_map(|node| node.store);
     all_stats.map(|stats| unlabelled(read(stats))).collect()
+}
+
+fn linked(scrape: &Scrape, read: impl Fn(&LinkedScrape) -> MetricValue) -> Vec<MetricSample> {
+    let all = scrape.node.iter().flat_map(|node| &node.linked);
+    all.map(|linked| unlabelled(read(linked))).collect()
+}
+
+/// One sample for each sharded namespace.
+fn shards(scrape: &Scrape, count: impl Fn(&ShardRecord) -> usize) -> Vec<MetricSample> {
+    let all = scrape.node.iter().flat_map(|node| &node.linked);
+    all.flat_map(|linked| &linked.shards)
+        .map(|(namespace, record)| with_labels([namespace], integer(count(record))))
+        .collect()
 }
 
 fn archive(scrape: &Scrape, read: impl Fn(&ArchiveScrape) -> MetricValue) -> Vec<MetricSample> {

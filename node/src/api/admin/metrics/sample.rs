@@ -11,6 +11,7 @@ use quipu_crypto::id::Slot;
 use quipu_ledger::governance::Level;
 use quipu_ledger::store::StoreStats;
 
+use super::linked::LinkedScrape;
 use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
 use crate::network::SessionStats;
 use crate::queue::fair::Capacity;
@@ -53,6 +54,8 @@ pub(super) struct NodeScrape {
     pub(super) store: Option<StoreStats>,
     pub(super) pruned: u64,
     pub(super) archive: Option<ArchiveScrape>,
+    /// Intents and shards, or `None` if the state could not be read.
+    pub(super) linked: Option<LinkedScrape>,
 }
 
 /// The state of this node's link to a peer.
@@ -126,6 +129,7 @@ impl Scrape {
                     store: running.store.stats().ok(),
                     pruned: running.store.pruned().get(),
                     archive: ArchiveScrape::now(running, &status),
+                    linked: LinkedScrape::now(running).ok(),
                     status,
                 }
             }),

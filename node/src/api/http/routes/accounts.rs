@@ -7,8 +7,8 @@ use quipu_ledger::asset::{self, OpenHold, RecordKey};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, key_prefix};
-use crate::api::http::json::{Decimal, Number, TransactionPosition};
+use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, account_key, key_prefix};
+use crate::api::http::json::{Decimal, Digest, Number, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::policies::decode_record;
 use crate::api::http::problem::{NOT_FOUND, Problem};
@@ -33,6 +33,9 @@ pub(in crate::api::http) struct AccountAtHeight {
     account: AccountView,
     /// The state was read as it was after this block.
     height: Number,
+    /// The intent that has locked the account, and may yet change it. Absent if there is none, and with `at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    in_doubt: Option<Digest>,
 }
 
 /// A hold that has been neither posted nor voided.
@@ -143,16 +146,18 @@ pub(in crate::api::http) async fn get(
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
     let records = api.records(at)?;
     let (definition, _) = namespace.definition(&records, &asset)?;
+    let holder = records.lock_holder(&namespace.balances, &account_key(&account, &asset))?;
     let balance = namespace.balance(&records, &account, &asset)?.ok_or_else(|| {
         let detail = format!(
             "the account '{account}' is not open in '{asset}' after block {}",
             records.height
         );
-        Problem::new(NOT_FOUND, detail)
+        Problem::new(NOT_FOUND, detail).with_lock_holder(holder)
     })?;
     memory.json(&AccountAtHeight {
         account: namespace.account_view(&account, &asset, definition.decimals, balance),
         height: records.height.into(),
+        in_doubt: holder.map(Digest::from),
     })
 }
 

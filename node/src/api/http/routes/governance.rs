@@ -13,11 +13,12 @@ use crate::api::http::json::Number;
 use crate::api::http::params::Params;
 use crate::api::http::problem::Problem;
 use crate::api::http::rate_limit::MemoryReservation;
+use crate::api::service::LinkRecords;
 
 /// The protocol level and the policies of the chain.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct GovernanceView {
-    /// The chain's protocol level. Policies need level 1.
+    /// The chain's protocol level. Policies need level 1, links and intents level 2, and shards level 3.
     level: Number,
     /// False if a membership has listed the system namespace, which keeps the chain at level 0 for ever.
     upgradable: bool,
@@ -27,6 +28,9 @@ pub(in crate::api::http) struct GovernanceView {
     next_sequence: Number,
     /// The namespaces that have a policy, sorted by name. The membership need not list them.
     policies: Vec<PolicyView>,
+    /// The sharded namespaces, sorted by name; absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sharded: Vec<String>,
     /// This is in force after the block at this height.
     height: Number,
 }
@@ -63,12 +67,19 @@ pub(in crate::api::http) async fn get(
         namespace: namespace.to_string(),
         policy: policy.name(),
     });
+    let (store, mut shards) = (&api.service.store, Vec::new());
+    if governance.level >= Level::SHARDS {
+        shards = api
+            .service
+            .read_store(|| LinkRecords::new(store, &store.view()?).shards())?;
+    }
     memory.json(&GovernanceView {
         level: governance.level.0.into(),
         upgradable: governance.is_upgradable,
         highest_level: Level::HIGHEST.0.into(),
         next_sequence: governance.next_sequence.into(),
         policies: policies.collect(),
+        sharded: shards.into_iter().map(|(name, _)| name).collect(),
         height: governance.height.into(),
     })
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::Api;
-use crate::api::http::json::{Number, Text, TransactionPosition};
+use crate::api::http::json::{Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
@@ -23,6 +23,9 @@ pub(in crate::api::http) struct OwnerView {
     version: TransactionPosition,
     /// The state was read as it was after this block.
     height: Number,
+    /// The intent that has locked the key's owner, and may yet change it. Absent if there is none, and with `at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    in_doubt: Option<Digest>,
 }
 
 /// Get the owner of a key
@@ -53,11 +56,13 @@ pub(in crate::api::http) async fn get(
     params.reject_unknown()?;
     let owners = api.require_policy(&namespace, Policy::Owned, at, consistency).await?;
     let records = api.records(at)?;
+    let holder = records.lock_holder(&owners, &key)?;
     let (owner, version): (Owner, _) = records.get(&owners, &key)?.ok_or_else(|| {
         Problem::new(
             NOT_FOUND,
             format!("the key has no owner after block {}", records.height),
         )
+        .with_lock_holder(holder)
     })?;
     memory.json(&OwnerView {
         namespace: namespace.to_string(),
@@ -65,5 +70,6 @@ pub(in crate::api::http) async fn get(
         owner: owner.to_text(&api.service.members.now()),
         version: version.into(),
         height: records.height.into(),
+        in_doubt: holder.map(Digest::from),
     })
 }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::response::Response;
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::proof::StateQuery;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Number, Text, TransactionPosition};
+use crate::api::http::json::{Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
 use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
@@ -40,6 +40,9 @@ pub(in crate::api::http) struct ValueView {
     entry: EntryView,
     /// The state was read as it was after this block.
     height: Number,
+    /// The intent that has locked the key, and may yet change it. Absent if there is none, and with `at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    in_doubt: Option<Digest>,
 }
 
 /// A page of the world state.
@@ -54,6 +57,9 @@ pub(in crate::api::http) struct EntryPage {
     /// Whether the current membership lists the namespace, or the one whose companion it is. The system namespace
     /// exists once the chain is upgraded. A removed namespace can still have entries.
     namespace_exists: bool,
+    /// True if the namespace is sharded, and otherwise absent. Each key then begins with the two bytes of its bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sharded: Option<bool>,
 }
 
 /// List the keys and values of a namespace
@@ -113,10 +119,13 @@ pub(in crate::api::http) async fn list(
         next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
         namespace_exists: namespace_exists(&api, &namespace)?,
+        sharded: is_sharded(&api, &namespace)?.then_some(true),
     })
 }
 
 /// Get the value of a key
+///
+/// In a sharded namespace, the key must be the stored one: its bucket as two bytes, and then the plain key.
 #[utoipa::path(
     get,
     path = "/v1/state/{namespace}/{key}",
@@ -130,11 +139,13 @@ pub(in crate::api::http) async fn list(
             description = "`linearizable` (default), or `local`, which may be stale"),
     ),
     responses(
-        (status = 200, description = "The value; raw bytes come with Quipu-Height and Quipu-Version headers", content(
-            (ValueView = "application/json"),
-            (Vec<u8> = "application/octet-stream"),
-        )),
+        (status = 200, description = "The value; raw bytes come with Quipu-Height, Quipu-Version and Quipu-In-Doubt",
+            content(
+                (ValueView = "application/json"),
+                (Vec<u8> = "application/octet-stream"),
+            )),
         (status = 404, description = "The key has no value, or this node does not have the required blocks"),
+        (status = 409, description = "The namespace is sharded, and this ledger does not serve the key's bucket"),
     ),
 )]
 pub(in crate::api::http) async fn get(
@@ -145,32 +156,46 @@ pub(in crate::api::http) async fn get(
     let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
-    let request = RequestBody::Get {
-        namespace: namespace.clone(),
-        key,
-        at,
-        consistency,
+    let (response, holder) = if at.is_some() {
+        let request = RequestBody::Get {
+            namespace: namespace.clone(),
+            key,
+            at,
+            consistency,
+        };
+        (api.service.handle_request(request).await, None)
+    } else {
+        api.service.get_with_lock(&namespace, &key, consistency).await
     };
-    let ResponseBody::Value { entry, height } = api.call(request).await? else {
-        return Err(unexpected_response());
+    let (entry, height) = match response {
+        ResponseBody::Value { entry, height } => (entry, height),
+        ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
+        _ => return Err(unexpected_response()),
     };
     let Some(entry) = entry else {
         let mut detail = format!("the key has no value after block {height}");
         if !namespace_exists(&api, &namespace)? {
             detail = format!("there is no namespace '{namespace}' in this network, and {detail}");
         }
-        return Err(Problem::new(NOT_FOUND, detail));
+        return Err(Problem::new(NOT_FOUND, detail).with_lock_holder(holder));
     };
     if params.raw {
         let headers = [
             ("quipu-height", height.to_string()),
             ("quipu-version", entry.version.to_string()),
         ];
-        return memory.raw(entry.value, headers);
+        return match holder {
+            None => memory.raw(entry.value, headers),
+            Some(id) => {
+                let [height, version] = headers;
+                memory.raw(entry.value, [height, version, ("quipu-in-doubt", id.to_string())])
+            }
+        };
     }
     memory.json(&ValueView {
         entry: EntryView::new(&namespace, &entry),
         height: height.into(),
+        in_doubt: holder.map(Digest::from),
     })
 }
 
@@ -243,8 +268,17 @@ fn namespace_exists(api: &Api, namespace: &Namespace) -> Result<bool, Problem> {
     Ok(policy.and_then(|(policy, _)| policy.companion(&base)).as_ref() == Some(namespace))
 }
 
+fn is_sharded(api: &Api, namespace: &Namespace) -> Result<bool, Problem> {
+    let store = &api.service.store;
+    if store.level_at(api.executed_height()) < Level::SHARDS {
+        return Ok(false);
+    }
+    let record = api.service.read_store(|| store.view()?.shard_record(namespace, None))?;
+    Ok(record.is_some())
+}
+
 impl EntryView {
-    fn new(namespace: &impl ToString, entry: &Entry) -> Self {
+    pub(super) fn new(namespace: &impl ToString, entry: &Entry) -> Self {
         Self {
             namespace: namespace.to_string(),
             key: entry.key.as_slice().into(),

@@ -1,0 +1,281 @@
+//! Moves buckets until every shard has those that the ring gives it.
+//!
+//! Each step is derived from the two shards' records, so the mover keeps no state and anyone can take over from it.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::intent::lock_prefix;
+use quipu_ledger::shard::{Batch, Bucket, MoveKind, MoveStep, Outgoing, Ring, ShardRecord, Stage};
+use quipu_ledger::step::Step;
+
+use super::{Backoff, Ledger, LinkedError, Phase, ShardState, Shards};
+use crate::ReadError;
+use crate::protocol::{Consistency, Entry, RequestBody, ResponseBody};
+
+/// The number of buckets that are frozen at a time: 1/64 of the namespace.
+const BUCKETS_PER_MOVE: usize = 64;
+/// A batch leaves room in its transaction for a proof and two shard records.
+const BATCH_BYTES: usize = 180 * 1024;
+const BATCH_KEYS: usize = 1000;
+/// The number of buckets that are read at once, and the most keys that are read from each.
+const READ_AT_ONCE: (usize, u32) = (8, 128);
+
+/// How far a rebalancing has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MoveProgress {
+    /// The buckets that this call has moved.
+    pub buckets: usize,
+    /// The buckets that still have to move.
+    pub remaining: usize,
+    /// The keys that this call has moved.
+    pub keys: usize,
+}
+
+/// A move to begin or to continue.
+struct PlannedMove {
+    source: Ledger,
+    target: NetworkId,
+    buckets: Vec<Bucket>,
+}
+
+impl Shards {
+    /// Moves buckets, a few at a time, until the shards match the newest ring. Writes to the other buckets go on.
+    /// `report` is called after each move.
+    ///
+    /// # Errors
+    /// If no step succeeds for `patience`, or the cause is permanent. Another call resumes.
+    pub async fn rebalance(
+        &self,
+        patience: Duration,
+        mut report: impl FnMut(MoveProgress),
+    ) -> Result<MoveProgress, LinkedError> {
+        let (mut progress, mut backoff) = (MoveProgress::default(), Backoff::new(patience));
+        loop {
+            let before = (progress.buckets, progress.keys);
+            let result = match self.plan_move(&mut progress).await {
+                Ok(None) => return Ok(progress),
+                Ok(Some(planned)) => {
+                    report(progress);
+                    self.carry_out(&planned, &mut progress).await
+                }
+                Err(error) => Err(error),
+            };
+            if (progress.buckets, progress.keys) != before {
+                backoff = Backoff::new(patience);
+            }
+            match result {
+                Err(error) if error.is_permanent() || !backoff.wait().await => return Err(error),
+                _ => {}
+            }
+        }
+    }
+
+    /// The move that is under way, or else the next one. Updates the number of remaining buckets.
+    async fn plan_move(&self, progress: &mut MoveProgress) -> Result<Option<PlannedMove>, LinkedError> {
+        let mut states = self.survey().await;
+        let ring = self.ring();
+        // A former shard may have handed over its last buckets, and not yet closed that move.
+        if let Some(last) = ring
+            .former
+            .last()
+            .filter(|last| states.iter().all(|(read, _)| read != *last))
+        {
+            states.push((*last, self.read_state_briefly(*last).await));
+        }
+        let (owners, mut moves, mut failure) = (ring.owners(), Vec::new(), None);
+        let mut settled = 0_usize;
+        for (network, state) in states {
+            let (source, record) = match state {
+                Ok(ShardState {
+                    ledger,
+                    part: Some((_, record)),
+                }) => (ledger, record),
+                Ok(_) => continue,
+                Err(error) => {
+                    failure = Some(error);
+                    continue;
+                }
+            };
+            let served = Bucket::all()
+                .zip(&owners)
+                .filter(|(bucket, _)| record.serving.contains(*bucket));
+            let (staying, leaving): (Vec<_>, Vec<_>) = served.partition(|(_, owner)| **owner == network);
+            settled = settled.saturating_add(staying.len());
+            if let Some(Outgoing { target, buckets, .. }) = record.outgoing {
+                moves.insert(
+                    0,
+                    PlannedMove {
+                        source,
+                        target,
+                        buckets,
+                    },
+                );
+            } else if let Some((_, target)) = leaving.first().copied() {
+                let buckets = leaving
+                    .iter()
+                    .filter(|(_, owner)| *owner == target)
+                    .map(|(bucket, _)| *bucket);
+                let (target, buckets) = (*target, buckets.take(BUCKETS_PER_MOVE).collect());
+                moves.push(PlannedMove {
+                    source,
+                    target,
+                    buckets,
+                });
+            }
+        }
+        progress.remaining = owners.len().saturating_sub(settled);
+        match moves.into_iter().next() {
+            None if progress.remaining > 0 => Err(failure.unwrap_or(LinkedError::NotServed)),
+            next => Ok(next),
+        }
+    }
+
+    /// Like [`Self::read_state`], for a ledger that may have been shut down.
+    async fn read_state_briefly(&self, network: NetworkId) -> Result<ShardState, LinkedError> {
+        let read = tokio::time::timeout(Duration::from_secs(2), self.read_state(network)).await;
+        read.unwrap_or(Err(LinkedError::NotServed))
+    }
+
+    /// Sends the steps of one move until its source has closed it.
+    async fn carry_out(&self, planned: &PlannedMove, progress: &mut MoveProgress) -> Result<(), LinkedError> {
+        let (source, target) = (&planned.source, &self.ledgers.get(planned.target).await?);
+        let (from, to, key) = (source.network(), planned.target, ShardRecord::key(&self.namespace));
+        loop {
+            let (ours, theirs, forward, backward) = tokio::try_join!(
+                source.record(&key, ShardRecord::decode),
+                target.record(&key, ShardRecord::decode),
+                source.require_link(target),
+                target.require_link(source),
+            )?;
+            let rings_differ = || LinkedError::RingsDiffer(source.name.clone(), target.name.clone());
+            let ((ours, ours_at), (theirs, theirs_at)) = ours.zip(theirs).ok_or_else(rings_differ)?;
+            let Some(outgoing) = &ours.outgoing else {
+                let ring_key = Ring::key(&self.namespace);
+                let (ring, theirs) =
+                    tokio::try_join!(source.ring(&self.namespace), target.record(&ring_key, Ring::decode))?;
+                let (_, height) = theirs
+                    .filter(|(theirs, _)| Some(theirs) == ring.as_ref())
+                    .ok_or_else(rings_differ)?;
+                let proof = source.proof_from(target, forward, &ring_key, height).await?;
+                let record = ours.after_freeze(to, &planned.buckets);
+                self.send_step(source, (MoveKind::Freeze, to, proof, record), &Batch::default())
+                    .await?;
+                continue;
+            };
+            if outgoing.target != to {
+                // Another mover has begun the next move.
+                return Ok(());
+            }
+            if theirs.received_from(from) < ours.sent {
+                let batch = source
+                    .value(&Batch::key(&self.namespace), Batch::decode)
+                    .await?
+                    .unwrap_or_default();
+                let proof = target.proof_from(source, backward, &key, ours_at).await?;
+                let record = theirs.after_receive(to, from, &ours, &batch);
+                self.send_step(target, (MoveKind::Receive, from, proof, record), &batch)
+                    .await?;
+                progress.keys = progress.keys.saturating_add(batch.0.len());
+                continue;
+            }
+            let proof = source.proof_from(target, forward, &key, theirs_at);
+            if outgoing.stage == Stage::Emptied {
+                let step = (MoveKind::Close, to, proof.await?, ours.after_close());
+                self.send_step(source, step, &Batch::default()).await?;
+                progress.buckets = progress.buckets.saturating_add(outgoing.buckets.len());
+                return Ok(());
+            }
+            let (proof, batch) = tokio::try_join!(proof, self.next_batch(source, &outgoing.buckets))?;
+            self.send_step(source, (MoveKind::Ship, to, proof, ours.after_ship(&batch)), &batch)
+                .await?;
+        }
+    }
+
+    /// Sends a step. Its record is `None` if another mover has changed a record since it was read.
+    async fn send_step(
+        &self,
+        ledger: &Ledger,
+        (kind, peer, proof, record): (MoveKind, NetworkId, serde_bytes::ByteBuf, Option<ShardRecord>),
+        batch: &Batch,
+    ) -> Result<(), LinkedError> {
+        let step = MoveStep {
+            namespace: self.namespace.clone(),
+            kind,
+            peer,
+            proof,
+            record: record.ok_or(LinkedError::NotServed)?,
+        };
+        let carried = step.batch_operations(batch);
+        let operations = Step::Move(Box::new(step)).operations(ledger.network(), &|_| None);
+        ledger.submit(&[operations, carried].concat()).await.map(drop)
+    }
+
+    /// Keys of frozen buckets that fit into one transaction. Empty once the buckets are.
+    async fn next_batch(&self, source: &Ledger, buckets: &[Bucket]) -> Result<Batch, LinkedError> {
+        self.release_locks(source, buckets).await?;
+        let (mut batch, mut bytes) = (Batch::default(), 0_usize);
+        for chunk in buckets.chunks(READ_AT_ONCE.0) {
+            let pages = try_join_all(chunk.iter().map(|bucket| self.read_bucket(source, *bucket))).await?;
+            for Entry { key, value, .. } in pages.into_iter().flatten() {
+                // The source's transaction has each key twice, once with its namespace.
+                let sizes = [key.len(), key.len(), value.len(), self.namespace.as_str().len(), 16];
+                bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
+                if bytes > BATCH_BYTES || batch.0.len() == BATCH_KEYS {
+                    return Ok(batch);
+                }
+                batch.0.push((key.into(), value.into()));
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn read_bucket(&self, source: &Ledger, bucket: Bucket) -> Result<Vec<Entry>, LinkedError> {
+        let request = RequestBody::Scan {
+            namespace: self.namespace.clone(),
+            prefix: bucket.prefix().to_vec(),
+            after: None,
+            at: None,
+            limit: READ_AT_ONCE.1,
+            consistency: Consistency::Linearizable,
+        };
+        match source
+            .client
+            .call(request, source.timeout)
+            .await
+            .map_err(|error| source.error(error))?
+        {
+            ResponseBody::Entries { entries, .. } => Ok(entries),
+            ResponseBody::Unavailable(cause) => Err(source.error(cause)),
+            _ => Err(source.error(ReadError::Mismatch)),
+        }
+    }
+
+    /// Finishes the intents that have locks in frozen buckets. No new ones can arise there.
+    async fn release_locks(&self, source: &Ledger, buckets: &[Bucket]) -> Result<(), LinkedError> {
+        let prefix = lock_prefix(&self.namespace);
+        let is_inside = |lock: &&Entry| {
+            let rest = lock.key.get(prefix.len()..).unwrap_or_default();
+            buckets
+                .iter()
+                .any(|bucket| rest.starts_with(hex::encode(bucket.prefix()).as_bytes()))
+        };
+        let locks = source.scan(&prefix).await?;
+        let holders: Vec<&[u8]> = locks
+            .iter()
+            .filter(is_inside)
+            .map(|lock| lock.value.as_slice())
+            .collect();
+        if holders.is_empty() {
+            return Ok(());
+        }
+        for (signed, _) in source.open_intents().await? {
+            if holders.contains(&signed.intent.id().0.as_bytes().as_slice()) {
+                self.ledgers.relay(&signed).run(Phase::Finished, source.timeout).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,274 @@
+//! Reads of a sharded namespace. Each shard is read at its own height: there is no snapshot across ledgers.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join_all, try_join_all};
+use quipu_crypto::id::{Height, NetworkId};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::{Bucket, BucketSet, SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
+use quipu_ledger::state::StateKey;
+use quipu_ledger::system::{system_key, system_namespace};
+
+use super::{Ledger, LinkedError, Shards};
+use crate::protocol::{
+    Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_PAGE_ENTRIES, RequestBody, ResponseBody,
+    ShardPage, VersionEntry,
+};
+use crate::{ReadError, ReadOptions};
+
+/// Entries from all shards, in key order.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ShardListing {
+    /// Each entry with the ledger that holds it, to which its version refers.
+    pub items: Vec<(NetworkId, Entry)>,
+    /// The key after which to continue, if there may be more.
+    pub next: Option<Vec<u8>>,
+}
+
+/// The versions of a key that one ledger has, oldest first.
+pub type KeyHistory = (NetworkId, Result<Vec<VersionEntry>, LinkedError>);
+
+impl Shards {
+    /// Reads a key. Also returns its shard, and the height there at which it was read. `at` is such a height.
+    ///
+    /// # Errors
+    /// [`LinkedError`].
+    pub async fn get(
+        &self,
+        key: &[u8],
+        at: Option<Height>,
+        consistency: Consistency,
+    ) -> Result<(Option<Entry>, Ledger, Height), LinkedError> {
+        let read = |ledger: Ledger| async move {
+            let request = RequestBody::Get {
+                namespace: self.namespace.clone(),
+                key: stored_key(key),
+                at,
+                consistency,
+            };
+            match ledger
+                .client
+                .call(request, ledger.timeout)
+                .await
+                .map_err(|error| ledger.error(error))?
+            {
+                ResponseBody::Value { entry, height } => {
+                    let entry = entry.map(|entry| Entry {
+                        key: key.to_vec(),
+                        ..entry
+                    });
+                    Ok(Some((entry, ledger, height)))
+                }
+                ResponseBody::Unavailable(cause) if cause.is_wrong_shard() && at.is_none() => Ok(None),
+                ResponseBody::Unavailable(cause) => Err(ledger.error(cause)),
+                _ => Err(ledger.error(ReadError::Mismatch)),
+            }
+        };
+        self.on_shard(Bucket::of(key), read).await
+    }
+
+    /// Lists up to `limit` keys of `range` that follow `after`, merged from all shards.
+    ///
+    /// # Errors
+    /// [`LinkedError`]. A scan fails rather than leave out a bucket.
+    pub async fn scan(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        limit: usize,
+        consistency: Consistency,
+    ) -> Result<ShardListing, LinkedError> {
+        let mut listing = ShardListing {
+            items: Vec::new(),
+            next: after.map(<[u8]>::to_vec),
+        };
+        loop {
+            let wanted = u32::try_from(limit.saturating_sub(listing.items.len())).unwrap_or(u32::MAX);
+            let page = (listing.next.as_deref(), wanted.clamp(1, MAX_PAGE_ENTRIES));
+            let pages = self.scan_all_buckets(range, page, consistency).await?;
+            let merged = merge(range, pages, limit.saturating_sub(listing.items.len()).max(1));
+            listing.items.extend(merged.items);
+            listing.next = merged.next;
+            if listing.next.is_none() || listing.items.len() >= limit {
+                return Ok(listing);
+            }
+        }
+    }
+
+    /// Pages that cover each bucket of the range exactly once. It waits for buckets that are moving.
+    async fn scan_all_buckets(
+        &self,
+        range: &KeyRange,
+        (after, limit): (Option<&[u8]>, u32),
+        consistency: Consistency,
+    ) -> Result<Vec<(NetworkId, ShardPage)>, LinkedError> {
+        let only = Bucket::of_prefix(&range.prefix);
+        let mut missing: BucketSet = Bucket::all()
+            .filter(|bucket| only.is_none_or(|only| only == *bucket))
+            .collect();
+        let (mut pages, mut backoff) = (Vec::new(), self.begin().await);
+        loop {
+            let mut routed: BTreeMap<NetworkId, BucketSet> = BTreeMap::new();
+            for bucket in missing.iter() {
+                routed.entry(self.route(bucket)).or_default().set(bucket, true);
+            }
+            let read = |(network, buckets): (NetworkId, BucketSet)| async move {
+                let request = ExtendedRequestBody::ScanShard {
+                    range: range.clone(),
+                    buckets,
+                    after: after.map(|after| after.to_vec().into()),
+                    limit,
+                    consistency,
+                };
+                let ledger = self.ledgers.get(network).await?;
+                match ledger.client.read_extended(request, None, ledger.timeout).await {
+                    Ok(ExtendedResponseBody::ShardPage(page)) => Ok((network, page)),
+                    other => Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
+                }
+            };
+            for (network, page) in try_join_all(routed.into_iter().map(read)).await? {
+                page.buckets.iter().for_each(|bucket| missing.set(bucket, false));
+                pages.push((network, page));
+            }
+            if missing.is_empty() {
+                return Ok(pages);
+            }
+            self.correct(&mut backoff).await?;
+        }
+    }
+
+    /// The versions of a key on each ledger that is or was a shard. History stays on the ledger where it was made. A
+    /// move shows as a deletion on one ledger and a put on the next.
+    pub async fn history(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
+        self.survey().await;
+        let (stored, options) = (
+            stored_key(key),
+            ReadOptions {
+                consistency,
+                ..ReadOptions::default()
+            },
+        );
+        let read = async |network| {
+            let ledger = self.ledgers.get(network).await?;
+            let listing = ledger
+                .client
+                .history(&self.namespace, &stored, &options, ledger.timeout)
+                .await;
+            Ok(listing.map_err(|error| ledger.error(error))?.items)
+        };
+        let networks: Vec<NetworkId> = self.ring().all_ledgers().collect();
+        let versions = join_all(networks.iter().map(|network| read(*network))).await;
+        networks.into_iter().zip(versions).collect()
+    }
+
+    /// The proof of a key, or of up to `limit` keys with a prefix, with the shard against whose genesis it verifies. It
+    /// is not verified here. `None` for a prefix without a `{tag}`, whose keys are in every bucket.
+    ///
+    /// # Errors
+    /// [`LinkedError`].
+    pub async fn prove(
+        &self,
+        query: &StateQuery,
+        at: Option<Height>,
+        limit: u32,
+    ) -> Result<Option<(ShardProof, Ledger)>, LinkedError> {
+        let Some((bucket, stored)) = with_bucket(&self.namespace, query) else {
+            return Ok(None);
+        };
+        let (key, stored) = (&ShardRecord::key(&self.namespace), &stored);
+        let prove = |ledger: Ledger| async move {
+            let read = ledger
+                .client
+                .read_entry(&system_namespace(), key, at, ledger.timeout)
+                .await;
+            let (record, height) = read.map_err(|error| ledger.error(error))?;
+            let record = record.and_then(|entry| ShardRecord::decode(&entry.value).ok());
+            if !record.is_some_and(|record| record.serving.contains(bucket)) {
+                return at.map_or(Ok(None), |_| Err(LinkedError::NotServed));
+            }
+            let record = StateQuery::Key(system_key(key));
+            let (ownership, keys) = tokio::try_join!(
+                ledger.prove(&record, (height, None), 1),
+                ledger.prove(stored, (height, None), limit)
+            )?;
+            let version = SHARD_PROOF_VERSION;
+            Ok(Some((
+                ShardProof {
+                    version,
+                    ownership,
+                    keys,
+                },
+                ledger,
+            )))
+        };
+        self.on_shard(bucket, prove).await.map(Some)
+    }
+
+    /// The number of the namespace's keys that `ledger` holds.
+    ///
+    /// # Errors
+    /// [`LinkedError::Read`].
+    pub async fn count_keys(&self, ledger: &Ledger) -> Result<u64, LinkedError> {
+        let (mut total, mut after) = (0_u64, None);
+        loop {
+            let namespace = self.namespace.clone();
+            let request = ExtendedRequestBody::CountKeys { namespace, after };
+            let (count, next) = match ledger.client.read_extended(request, None, ledger.timeout).await {
+                Ok(ExtendedResponseBody::KeyCount(count, next)) => (count, next),
+                other => return Err(ledger.error(other.err().unwrap_or(ReadError::Mismatch))),
+            };
+            (total, after) = (total.saturating_add(count), next);
+            if after.is_none() {
+                return Ok(total);
+            }
+        }
+    }
+}
+
+/// The bucket of a query, and the query for its stored keys.
+fn with_bucket(namespace: &Namespace, query: &StateQuery) -> Option<(Bucket, StateQuery)> {
+    Some(match query {
+        StateQuery::Key(key) => (
+            Bucket::of(key.key()),
+            StateQuery::Key(StateKey::new(namespace, &stored_key(key.key()))),
+        ),
+        StateQuery::Prefix { prefix, after, .. } => {
+            let bucket = Bucket::of_prefix(prefix)?;
+            let stored = StateQuery::Prefix {
+                namespace: namespace.clone(),
+                prefix: stored_key(prefix),
+                after: after
+                    .as_ref()
+                    .map(|after| [&bucket.prefix(), after.as_slice()].concat().into()),
+            };
+            (bucket, stored)
+        }
+    })
+}
+
+/// Merges pages up to the first key after which one of them was cut off.
+fn merge(range: &KeyRange, pages: Vec<(NetworkId, ShardPage)>, limit: usize) -> ShardListing {
+    let order = |left: &[u8], right: &[u8]| {
+        if range.reverse {
+            right.cmp(left)
+        } else {
+            left.cmp(right)
+        }
+    };
+    let ends = pages
+        .iter()
+        .filter_map(|(_, page)| page.next.as_ref().map(|next| next.to_vec()));
+    let mut next = ends.min_by(|left, right| order(left, right));
+    let entries = |(network, page): (NetworkId, ShardPage)| page.entries.into_iter().map(move |entry| (network, entry));
+    let mut items: Vec<(NetworkId, Entry)> = pages.into_iter().flat_map(entries).collect();
+    items.retain(|(_, entry)| next.as_ref().is_none_or(|next| order(&entry.key, next).is_le()));
+    items.sort_by(|(_, left), (_, right)| order(&left.key, &right.key));
+    if items.len() > limit {
+        items.truncate(limit);
+        next = items.last().map(|(_, entry)| entry.key.clone());
+    }
+    ShardListing { items, next }
+}

@@ -1,0 +1,126 @@
+//! Writes to a sharded namespace: one transaction if all keys are on one shard, and otherwise an intent.
+
+use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_crypto::random;
+use quipu_ledger::intent::{Decision, Intent, IntentId, Leg, SignedIntent};
+use quipu_ledger::limits::{MAX_SHARDED_KEY_BYTES, MAX_SHARDED_VALUE_BYTES};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::shard::{Bucket, stored_key};
+
+use super::{Ledger, LinkedError, Phase, Shards};
+use crate::client::wall_time;
+use crate::{Applied, WriteError};
+
+/// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
+const INTENT_LIFETIME_MS: u64 = 60_000;
+
+/// How operations on a sharded namespace were applied.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Written {
+    /// By one transaction on this shard.
+    Transaction(Ledger, Applied),
+    /// By an intent that this shard has decided, and that every shard has committed.
+    Intent(Ledger, IntentId),
+}
+
+impl Shards {
+    /// Groups operations by the shard that is believed to serve them, and adds the bucket to their keys. Operations in
+    /// other namespaces go to the first ledger as they are.
+    ///
+    /// # Errors
+    /// [`LinkedError::TooLarge`].
+    pub fn split(&self, operations: &[Operation]) -> Result<Vec<(NetworkId, Vec<Operation>)>, LinkedError> {
+        let mut groups: Vec<(NetworkId, Vec<Operation>)> = Vec::new();
+        for operation in operations {
+            let (mut operation, mut network) = (operation.clone(), self.ledgers.first().network());
+            if *operation.namespace() == self.namespace {
+                let is_large =
+                    matches!(&operation, Operation::Put { value, .. } if value.len() > MAX_SHARDED_VALUE_BYTES);
+                let (Operation::Put { key, .. } | Operation::Delete { key, .. } | Operation::Require { key, .. }) =
+                    &mut operation;
+                if is_large || !(1..=MAX_SHARDED_KEY_BYTES).contains(&key.len()) {
+                    return Err(LinkedError::TooLarge);
+                }
+                network = self.route(Bucket::of(key));
+                *key = stored_key(key);
+            }
+            match groups.iter_mut().find(|(other, _)| *other == network) {
+                Some((_, group)) => group.push(operation),
+                None => groups.push((network, vec![operation])),
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Applies `operations` atomically. While a key is locked or its bucket is moving, it signs them again.
+    ///
+    /// # Errors
+    /// After [`LinkedError::InDoubt`] or [`WriteError::Unsettled`], the operations may still be applied. Any other
+    /// error means that they had no effect.
+    pub async fn apply(&self, operations: &[Operation]) -> Result<Written, LinkedError> {
+        let mut backoff = self.begin().await;
+        loop {
+            let groups = self.split(operations)?;
+            let error = match self.apply_groups(groups).await {
+                Ok(written) => return Ok(written),
+                Err(error) => error,
+            };
+            match error.detail() {
+                Some(Detail::WrongShard) => self.correct(&mut backoff).await?,
+                Some(Detail::Locked) if backoff.wait().await => {}
+                _ => return Err(error),
+            }
+        }
+    }
+
+    async fn apply_groups(&self, groups: Vec<(NetworkId, Vec<Operation>)>) -> Result<Written, LinkedError> {
+        let home = groups
+            .first()
+            .map_or_else(|| self.ledgers.first().network(), |(network, _)| *network);
+        let home = self.ledgers.get(home).await?;
+        if let [(_, operations)] = groups.as_slice() {
+            let applied = home.submit(operations).await?;
+            return Ok(Written::Transaction(home, applied));
+        }
+        let signed = self.sign_intent(&home, groups).await?;
+        let (id, mut run) = (signed.intent.id(), self.ledgers.relay(&signed));
+        run.run(Phase::Finished, home.timeout).await?;
+        match run.progress().decision {
+            Some(Decision::Commit) => Ok(Written::Intent(home, id)),
+            _ => Err(LinkedError::Aborted(id, run.refusal().and_then(|(_, detail)| detail))),
+        }
+    }
+
+    async fn sign_intent(
+        &self,
+        home: &Ledger,
+        groups: Vec<(NetworkId, Vec<Operation>)>,
+    ) -> Result<SignedIntent, LinkedError> {
+        let (mut legs, mut keys) = (Vec::new(), Vec::new());
+        for (network, operations) in groups {
+            let key = self.ledgers.get(network).await?.key;
+            let signer = key.public();
+            legs.push(Leg {
+                network,
+                signer,
+                operations,
+            });
+            keys.push(key);
+        }
+        let unsigned = |error| LinkedError::Write(home.name.clone(), WriteError::Unsigned(format!("{error}")));
+        let intent = Intent {
+            nonce: random::bytes().map_err(unsigned)?,
+            deadline: TimeMs(wall_time().get().saturating_add(INTENT_LIFETIME_MS)),
+            home: home.network(),
+            legs,
+        };
+        intent.check()?;
+        let mut signed = SignedIntent::new(intent);
+        for key in &keys {
+            signed.sign(key);
+        }
+        Ok(signed)
+    }
+}

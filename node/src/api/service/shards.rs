@@ -1,0 +1,69 @@
+//! Reads of a sharded namespace. A ledger answers only for the buckets that it serves.
+
+use quipu_client::protocol::{Entry, ExtendedResponseBody, ResponseBody, ShardPage, Unavailable};
+use quipu_crypto::id::Height;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::{Bucket, BucketSet};
+use quipu_ledger::store::{ReadView, StoreError};
+use serde_bytes::ByteBuf;
+
+use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
+
+/// The most keys that one request counts.
+const MAX_COUNTED_KEYS: u64 = 200_000;
+
+/// Why the ledger cannot say what `key` holds, if the namespace is sharded.
+pub(super) fn check_served(
+    view: &ReadView<'_>,
+    namespace: &Namespace,
+    key: &[u8],
+    at: Option<Height>,
+) -> Result<Option<Unavailable>, StoreError> {
+    Ok(view
+        .shard_record(namespace, at)?
+        .and_then(|record| match Bucket::of_stored(key) {
+            Some(bucket) => (!record.serving.contains(bucket)).then(Unavailable::wrong_shard),
+            None => Some(Unavailable::Invalid(format!(
+                "{}: {}",
+                Detail::NotRouted.code(),
+                Detail::NotRouted
+            ))),
+        }))
+}
+
+impl ClientService {
+    pub(super) fn scan_shard(
+        &self,
+        range: &KeyRange,
+        buckets: &BucketSet,
+        after: Option<&ByteBuf>,
+        limit: u32,
+    ) -> Result<ResponseBody, StoreError> {
+        let view = self.store.view()?;
+        let serving = view
+            .shard_record(&range.namespace, None)?
+            .map(|record| record.serving)
+            .unwrap_or_default();
+        let buckets: BucketSet = buckets.iter().filter(|bucket| serving.contains(*bucket)).collect();
+        let after = after.map(|after| after.as_slice());
+        let page = view.scan_buckets(range, &buckets, after, (clamp_page_size(limit), MAX_PAGE_BYTES))?;
+        let page = ShardPage {
+            buckets,
+            entries: page.items.into_iter().map(Entry::from).collect(),
+            next: page.next.map(ByteBuf::from),
+        };
+        Ok(ExtendedResponseBody::ShardPage(page).to_response())
+    }
+
+    pub(super) fn count_keys(
+        &self,
+        namespace: &Namespace,
+        after: Option<&ByteBuf>,
+    ) -> Result<ResponseBody, StoreError> {
+        let after = after.map(|after| after.as_slice());
+        let (count, next) = self.store.view()?.count_keys(namespace, after, MAX_COUNTED_KEYS)?;
+        Ok(ExtendedResponseBody::KeyCount(count, next.map(ByteBuf::from)).to_response())
+    }
+}
