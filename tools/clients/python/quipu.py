@@ -21,6 +21,7 @@ import http.client
 import json
 import numbers
 import os
+import random
 import re
 import secrets
 import socket
@@ -533,12 +534,29 @@ class HTTPSHandler(Connector, urllib.request.HTTPSHandler):
     pass
 
 
+class _Backoff:
+    """Pauses between attempts. They double up to a limit, and are random so that competing clients drift apart."""
+
+    def __init__(self, timeout: float) -> None:
+        self.deadline, self.delay = time.monotonic() + timeout, 0.005
+
+    def wait(self) -> bool:
+        """Returns False, without a pause, once the timeout has passed."""
+        if (remaining := self.deadline - time.monotonic()) <= 0:
+            return False
+        time.sleep(min(remaining, self.delay * random.uniform(0.5, 1.5)))
+        self.delay = min(2 * self.delay, 0.5)
+        return True
+
+
 class Client:
     """Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers.
 
     `network` is the id that the network must have; without it, the word of the first node is taken. `token` is for
     nodes that demand one, `ca` a file with the certificates that HTTPS is checked with, other than those of the
     system. `timeout` is how many seconds a node may send nothing before the next one is tried."""
+
+    _is_impatient = False  # whether each node gets only one attempt, unless a transaction may have arrived
 
     def __init__(self, *nodes, key=None, network=None, token=None, ca=None, timeout: float = 20):
         if not nodes:
@@ -577,9 +595,23 @@ class Client:
         expires_at = int((max(time.time(), self.chain_time) + lifetime) * 1000)
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
-    def submit(self, *operations, memo=b"", lifetime: float | None = None, wait="committed"):
-        """Signs and sends one atomic transaction. Each argument is an operation, or a list of operations."""
-        operations = _flattened(operations)
+    def submit(
+        self, *operations, memo=b"", lifetime: float | None = None, wait="committed", lock_timeout: float | None = None
+    ):
+        """Signs and sends one atomic transaction. Each argument is an operation, or a list of operations.
+
+        While an intent has locked one of its keys, it is signed again, for `lock_timeout` seconds (30 by default)."""
+        operations, lock_timeout = _flattened(operations), _checked_seconds(lock_timeout, "lock_timeout")
+        backoff = _Backoff(PATIENCE if lock_timeout is None else lock_timeout)
+        while True:
+            try:
+                return self._submit_once(operations, memo, lifetime, wait)
+            except Failed as failed:
+                # A failed transaction is final, so another one cannot write twice.
+                if failed.detail != "locked" or not backoff.wait():
+                    raise
+
+    def _submit_once(self, operations: list[Any], memo: str | bytes, lifetime: float | None, wait: str) -> Any:
         if self.key is not None:
             self.network_id()
         first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
@@ -781,7 +813,8 @@ class Client:
                 is_refused = isinstance(error, Refused) and not isinstance(error, Busy)
                 is_final = self.trusts_none(untrusted, error) or is_refused or isinstance(error, TooLong)
                 # Silent nodes can use up the time. Every node still gets one attempt.
-                is_over = time.monotonic() > deadline and attempts >= len(self.nodes)
+                is_hurried = self._is_impatient and not (body is not None and has_arrived)
+                is_over = (is_hurried or time.monotonic() > deadline) and attempts >= len(self.nodes)
                 if lacking == len(self.nodes) if is_lacking else is_final or is_over:
                     if body is not None and has_arrived:
                         raise Unsettled(body) from error
@@ -801,8 +834,9 @@ class Client:
             return opener.open(request, timeout=timeout or self.timeout)
         except urllib.error.HTTPError as error:
             with error:
-                kind = Busy if error.code in (409, 429, 502, 503, 504) else Refused
-                raise kind(error.code, read_problem(error)) from None
+                problem = read_problem(error)
+                is_temporary = error.code in (409, 429, 502, 503, 504) and problem.get("code") != "wrong_shard"
+                raise (Busy if is_temporary else Refused)(error.code, problem) from None
 
     def trusts_none(self, untrusted, error):
         """Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other."""

@@ -5,6 +5,7 @@
 
 import { ed25519 } from "@noble/curves/ed25519.js";
 
+import { Backoff } from "./backoff.js";
 import { Wrong, fromHex, networkId, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
 import { checkedNamespace, checkedOperations, copyBatch, describe, operationsOf, toBytes } from "./operations.js";
@@ -83,6 +84,11 @@ interface Signing {
   /** For how long the transaction can be sent. The default is a minute, or half the network's limit if less. */
   lifetimeMs?: number;
 }
+interface Submitting extends Signing {
+  wait?: Wait;
+  /** For how long a transaction is signed again while an intent has locked one of its keys; 30 seconds by default. */
+  lockTimeoutMs?: number;
+}
 type Reading = { namespace?: string; at?: string };
 type Wait = "committed" | "certified" | "none";
 type Query = Record<string, string | undefined>;
@@ -141,6 +147,7 @@ export class Client {
   #lifetimeMs: number | undefined;
   /** Lifetimes count from here while the chain's time is ahead of the clock. */
   #chainTime = 0;
+  #isImpatient = false;
 
   /** Where one of several nodes does not answer, the next is asked. */
   constructor(nodes: string | string[], { key, network, token, timeoutMs = 20_000 }: Options = {}) {
@@ -156,6 +163,25 @@ export class Client {
   /** The public key that transactions are signed with, in hex. */
   get publicKey(): string | undefined {
     return this.#key && toHex((this.#sender ??= ed25519.getPublicKey(this.#key)));
+  }
+
+  /** A client for another network, with this one's key and timeout but without its token. */
+  forNetwork(nodes: string | string[], network: string): Client {
+    return new Client(nodes, { ...(this.#key && { key: this.#key }), network, timeoutMs: this.#timeoutMs });
+  }
+
+  /** A copy that gives each node only one attempt, unless a transaction may have arrived. */
+  impatient(): Client {
+    const copy = new Client(this.#nodes, { ...(this.#key && { key: this.#key }), timeoutMs: this.#timeoutMs });
+    Object.assign(copy.#headers, this.#headers);
+    [copy.#network, copy.#isImpatient] = [this.#network, true];
+    return copy;
+  }
+
+  /** The signature with which this client's member agrees to the intent that has this id. */
+  signIntent(id: Uint8Array): Uint8Array {
+    if (this.#key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
+    return ed25519.sign(hash("intent signature", id), this.#key);
   }
 
   /** Reads any route of the HTTP API, with the client's retries. */
@@ -217,8 +243,19 @@ export class Client {
   }
 
   /** Signs and sends. */
-  async submit(operations: Operation | Operation[], options: Signing & { wait?: Wait } = {}): Promise<Result> {
+  async submit(operations: Operation | Operation[], options: Submitting = {}): Promise<Result> {
     const several = checkedOperations(operations);
+    for (const backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE); ;) {
+      try {
+        return await this.#submitOnce(several, options);
+      } catch (error) {
+        // A failed transaction is final, so another one cannot write twice.
+        if (!(error instanceof Failed && error.detail === "locked" && (await backoff.wait()))) throw error;
+      }
+    }
+  }
+
+  async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {
     const signed = await this.#sign(several, options);
     const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
     try {
@@ -243,7 +280,7 @@ export class Client {
    */
   async submitMany(
     transactions: Iterable<Operation | Operation[]>,
-    { window = 32, ...options }: Signing & { wait?: Wait; window?: number } = {},
+    { window = 32, ...options }: Submitting & { window?: number } = {},
   ): Promise<(Result | Error)[]> {
     const batch = copyBatch(transactions);
     checkedWindow(window);
@@ -436,7 +473,8 @@ export class Client {
         isLacking = error instanceof Refused && error.code === "not_known_here";
         if (isLacking) lacking += 1;
         // Silent nodes can use up the time. Every node still gets one attempt.
-        const isOver = Date.now() > deadline && attempts >= this.#nodes.length;
+        const isHurried = this.#isImpatient && !(body !== undefined && hasArrived);
+        const isOver = (isHurried || Date.now() > deadline) && attempts >= this.#nodes.length;
         const isFinal = this.#trustsNone(untrusted, node, error) || !isPassing(error) || isOver;
         if (isLacking ? lacking === this.#nodes.length : isFinal) {
           throw body !== undefined && hasArrived ? new Unsettled(body, { cause: error }) : error;
@@ -508,7 +546,8 @@ async function readAnswer<T>(response: Response, timeoutMs: number, decode: Deco
 }
 
 /** `fetch` raises a `TypeError` where there is no connection, and a `DOMException` where it takes too long. */
-function isPassing(error: unknown): boolean {
+export function isPassing(error: unknown): boolean {
+  if (error instanceof Refused && error.code === "wrong_shard") return false;
   // 409: it cannot be proven yet.
   if (error instanceof Refused) return [409, 429, 502, 503, 504].includes(error.status);
   return error instanceof TypeError || error instanceof DOMException;

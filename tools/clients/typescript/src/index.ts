@@ -10,9 +10,10 @@ export {
   UnknownRecord,
 } from "./asset-operations.js";
 export { Asset, type ProvenBalance, listAssets } from "./assets.js";
-export * from "./client.js";
+export { Client, Failed, type Options, Refused, Unsettled, put, remove, require } from "./client.js";
 export { Wrong, fromHex, toHex } from "./encoding.js";
 export { type ProvenPayments, combine, instructionsIn, verifyPayments } from "./instructions.js";
+export { Aborted, InDoubt } from "./intents.js";
 export * from "./keys.js";
 export {
   type MembershipBlock,
@@ -34,4 +35,8 @@ export {
   verifyScanProof,
 } from "./proof.js";
 export { type Proven, type Trusted, verifyReceipt } from "./receipt.js";
+export type * from "./responses.js";
+export { type Ring, bucketOf, ringOwners, storedKey } from "./ring.js";
+export { type Link, NoRoute, type Shard } from "./routes.js";
+export { type ShardChange, type ShardEntry, type ShardOptions, Shards, type Written } from "./shards.js";
 export { type SubmitOptions, submitInstructions } from "./submit.js";

@@ -59,7 +59,7 @@ const hash32 = fixed(32);
 export const path = only(listing(hash32), ({ length }) => length <= 64, "the length of a path");
 const Footing = structure({ header: blob, path });
 const Roll = structure({ header: option(blob), electorate: Electorate, record: hash32 });
-const Attested = structure({ footing: Footing, certificate: Certificate, roll: option(Roll) });
+export const Attested = structure({ footing: Footing, certificate: Certificate, roll: option(Roll) });
 const Change = structure({
   before: option(blob),
   parent: blob,
@@ -245,7 +245,8 @@ class Voters {
   #stand(footing: Of<typeof Footing>): Named {
     const named = readHeader(footing.header);
     const begin = this.#inForce.header;
-    expect(same(named.header.network, begin.network), "a header in it is of another network");
+    const { network } = (this.passed[0] ?? this.#inForce).header;
+    expect(same(named.header.network, network), "a header in it is of another network");
     expect(named.header.membership === begin.height, "a header in it is under another membership");
     if (begin.height > 0n || footing.path.length) expectBelow(this.#inForce, footing.path, named);
     return named;

@@ -17,6 +17,8 @@ export interface Entry {
   key: Data;
   value: Data;
   version: Version;
+  /** Only from `get`: the id of the intent that has locked the key. */
+  in_doubt?: string;
 }
 
 export type Condition = "absent" | "present" | { version: Version } | { value: Data };

@@ -14,6 +14,7 @@ export interface SubmitOptions {
   memo?: Data;
   lifetimeMs?: number;
   wait?: "committed" | "certified";
+  lockTimeoutMs?: number;
 }
 
 /**

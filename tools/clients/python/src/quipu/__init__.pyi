@@ -154,6 +154,7 @@ class Client:
     timeout: float
     lifetime: float | None
     chain_time: float
+    _is_impatient: bool
     def __init__(
         self,
         *nodes: str,
@@ -167,7 +168,12 @@ class Client:
     def network_id(self) -> str: ...
     def sign(self, *operations: _Operations, memo: _Data = b"", lifetime: float | None = None) -> bytes: ...
     def submit(
-        self, *operations: _Operations, memo: _Data = b"", lifetime: float | None = None, wait: _Wait = "committed"
+        self,
+        *operations: _Operations,
+        memo: _Data = b"",
+        lifetime: float | None = None,
+        wait: _Wait = "committed",
+        lock_timeout: float | None = None,
     ) -> Result: ...
     def submit_many(
         self,
@@ -233,6 +239,11 @@ class Connector:
 class HTTPHandler(Connector, urllib.request.HTTPHandler): ...  # type: ignore[misc]
 class HTTPSHandler(Connector, urllib.request.HTTPSHandler): ...  # type: ignore[misc]
 
+class _Backoff:
+    def __init__(self, timeout: float) -> None: ...
+    def wait(self) -> bool: ...
+
+def _as_data(data: bytes) -> str | bytes: ...
 def _checked_height(height: _Height | None, what: str) -> _Height | None: ...
 def _checked_seconds(seconds: float | None, what: str) -> float | None: ...
 def _flattened(arguments: Iterable[_Operations]) -> list[_Operation]: ...

@@ -17,6 +17,7 @@ class Options(TypedDict, total=False):
     memo: str | bytes
     lifetime: float | None
     wait: Literal["committed", "certified"]
+    lock_timeout: float | None
 
 
 def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options]) -> Applied:

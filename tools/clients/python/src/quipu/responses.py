@@ -30,6 +30,7 @@ class Value(Entry):
     """An entry, and the height of the state that it was read from."""
 
     height: str
+    in_doubt: NotRequired[str]  # the id of the intent that has locked the key
 
 
 class VersionCondition(TypedDict):

@@ -1,0 +1,162 @@
+"""Which ledger serves which bucket as far as the client knows, and how to reach that ledger."""
+
+import contextlib
+import copy
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+import quipu
+from quipu._ring import BUCKETS, Ring, decode_buckets
+
+T = TypeVar("T")
+
+_MOST_SHARDS = 64
+
+
+class Link(NamedTuple):
+    """What the administrators have recorded about another ledger."""
+
+    network: str
+    name: str
+    urls: list[str]
+
+
+class Shard(NamedTuple):
+    """One ledger of a sharded namespace. Its `client` has the receipts of its transactions."""
+
+    network: str
+    name: str
+    client: quipu.Client
+
+
+class NoRoute(quipu.Error):
+    """The client cannot find the shard of a key, or no shard serves its bucket. Nothing was written."""
+
+
+Connect: TypeAlias = Callable[[Link], quipu.Client | None]
+Urls: TypeAlias = Mapping[str, str | Sequence[str]]
+
+
+def impatient(client: quipu.Client) -> quipu.Client:
+    """A copy that gives each node only one attempt, because a shard that does not respond may have been removed."""
+    other = copy.copy(client)
+    other.nodes, other._is_impatient = list(client.nodes), True
+    return other
+
+
+class Routes:
+    """Routes by the first ledger's ring until a shard refuses a bucket, and then by what the shards serve."""
+
+    def __init__(
+        self, client: quipu.Client, namespace: str, urls: Urls, connect: Connect | None, timeout: float
+    ) -> None:
+        self._client, self._connect, self.timeout = client, connect, timeout
+        self._urls = {
+            shard: [quipu.base_url(url) for url in ([given] if isinstance(given, str) else given)]
+            for shard, given in urls.items()
+        }
+        self.path = f"/v1/shards/{quipu.in_url(namespace)}"
+        self._links: dict[str, Link] = {}
+        self._shards: dict[str, Shard] = {}
+        self._hasty: dict[str, quipu.Client] = {}
+        self._table: tuple[Ring, list[str]] | None = None
+
+    def table(self) -> tuple[Ring, list[str]]:
+        """The newest ring that the client has seen, and the ledger that is believed to serve each bucket."""
+        if self._table is None:
+            try:
+                ring = self._learn(self._client.ask(self.path))
+            except quipu.Refused as refused:
+                if refused.code in ("not_sharded", "no_route"):
+                    raise NoRoute("the namespace is not sharded on this network; use the Client itself") from refused
+                raise
+            self._add(self.first(), None, self._client)
+            self._table = ring, ring.owners()
+        return self._table
+
+    def first(self) -> str:
+        return self._client.network_id()
+
+    def shard(self, network: str) -> Shard:
+        if network not in self._shards:
+            link = self._links.get(network, Link(network, network, []))
+            link = link._replace(urls=self._urls.get(network) or self._urls.get(link.name) or link.urls)
+            client = self._connect(link) if self._connect else None
+            self._add(network, link.name, client or self._default_client(link))
+        return self._shards[network]
+
+    def client(self, network: str) -> quipu.Client:
+        """An impatient client for a ledger. The caller repeats its requests."""
+        self.shard(network)
+        return self._hasty[network]
+
+    def retry(self, attempt: Callable[[], T], lock_timeout: float | None = None) -> T:
+        """Repeats `attempt` while it has no effect because of a wrong shard, a silent one, or a lock."""
+        self.table()
+        backoff = quipu._Backoff(self.timeout)
+        locks = quipu._Backoff(self.timeout if lock_timeout is None else lock_timeout)
+        while True:
+            try:
+                return attempt()
+            except (quipu.Failed, quipu.Refused, quipu.Unreachable) as error:
+                code = error.detail if isinstance(error, quipu.Failed) else getattr(error, "code", None)
+                if code == "locked" and locks.wait():
+                    continue
+                if code != "wrong_shard" and not isinstance(error, quipu.Busy | quipu.Unreachable):
+                    raise
+                if not backoff.wait():
+                    if code != "wrong_shard":
+                        raise
+                    raise NoRoute("no shard serves the bucket: it is being moved; see `quipu shard list`") from error
+            self.survey()
+
+    def survey(self) -> None:
+        """Reads what each ledger of the newest ring serves. Former ledgers are read only while buckets are missing."""
+        ring = self.table()[0]
+        asked: set[str] = set()
+        served: dict[int, str] = {}
+        while True:
+            # The latest former ledger comes first, because earlier ones may have been shut down.
+            former = ring.former[::-1] if len(served) < BUCKETS else ()
+            network = next((network for network in (*ring.ledgers, *former) if network not in asked), None)
+            if network is None:
+                break
+            asked.add(network)
+            # The request that needs this ledger reports its error.
+            with contextlib.suppress(quipu.Error):
+                state = self.client(network).ask(self.path)
+                ring = max(ring, self._learn(state), key=lambda ring: ring.epoch)
+                frozen = map(int, state["outgoing"]["buckets"] if state["outgoing"] else ())
+                served = dict.fromkeys(frozen, network) | served
+                served |= dict.fromkeys(decode_buckets(state["serving"]), network)
+        self._table = ring, [served.get(bucket, planned) for bucket, planned in enumerate(ring.owners())]
+
+    def _learn(self, state: Any) -> Ring:
+        """Keeps the links in a ledger's description of its shard, and returns its ring."""
+        ring = Ring(int(state["ring"]["epoch"]), tuple(state["ring"]["ledgers"]), tuple(state["ring"]["former"]))
+        are_ids = all(re.fullmatch("[0-9a-f]{64}", network) for network in ring.ledgers + ring.former)
+        if not (are_ids and 1 <= len(ring.ledgers) <= _MOST_SHARDS and len(ring.former) <= _MOST_SHARDS):
+            raise quipu.BadResponse("the ring is malformed; check that the URL is that of a node")
+        for shard in state["shards"]:
+            if shard["name"] is not None and (shard["urls"] or shard["network"] not in self._links):
+                self._links[shard["network"]] = Link(shard["network"], shard["name"], shard["urls"])
+        return ring
+
+    def _default_client(self, link: Link) -> quipu.Client:
+        if not link.urls:
+            raise NoRoute(f"the link to shard {link.name!r} has no URL; pass one as urls={{{link.name!r}: URL}}")
+        # Without the token, which was issued for the first ledger's nodes.
+        client = quipu.Client(*link.urls, key=self._client.key, network=link.network, timeout=self._client.timeout)
+        client.tls = self._client.tls
+        return client
+
+    def _add(self, network: str, name: str | None, client: quipu.Client) -> None:
+        # Another ledger would report the shard's keys as absent.
+        hasty = client if name is None else impatient(client)
+        found = hasty.network()
+        if found["network"] != network:
+            raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")
+        client.id = client.id or network
+        self._hasty[network] = impatient(client)
+        self._shards[network] = Shard(network, name or found["name"], client)

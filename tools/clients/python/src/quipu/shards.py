@@ -1,0 +1,208 @@
+"""A client for a sharded namespace, whose keys are spread over linked ledgers.
+
+    shards = Shards(quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key")))
+    written = shards.put("greeting", "hello")
+    shards.get("greeting")["value"]  # "hello"
+    written.shard.client.receipt(written.result["id"])
+"""
+
+import heapq
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any, NamedTuple, Unpack
+
+import quipu
+from quipu._intents import Aborted, InDoubt, IntentRun
+from quipu._ring import BUCKETS, Ring, bucket_of, decode_buckets, encode_buckets, stored_key, tag_of
+from quipu._routes import Connect, Link, NoRoute, Routes, Shard, Urls
+from quipu._submit import Options
+from quipu.responses import Change, Data, Entry, Operation, Result, Value
+
+__all__ = [
+    "Aborted",
+    "InDoubt",
+    "Link",
+    "NoRoute",
+    "Ring",
+    "Shard",
+    "ShardChange",
+    "ShardEntry",
+    "ShardValue",
+    "Shards",
+    "Written",
+    "bucket_of",
+    "stored_key",
+]
+
+_LONGEST_VALUE = 128 * 1024
+_PAGE_SIZE = 1000
+
+
+class ShardEntry(Entry):
+    shard: str  # the network id of the ledger to which the version refers
+
+
+class ShardValue(Value):
+    shard: str
+
+
+class ShardChange(Change):
+    shard: str
+    moved: bool  # whether it is part of a move, which is a deletion on one shard and a put on the next
+
+
+class Written(NamedTuple):
+    """An applied write. For an intent, `result` is the transaction that recorded its commit on `shard`."""
+
+    shard: Shard
+    result: Result
+    intent: str | None  # the id of the intent, if the keys were on several shards
+
+
+class Shards:
+    """Routes the keys of one namespace. Its methods take and return keys without their bucket.
+
+    `client` is for any one shard. The others are reached at the URLs in their links, or in `urls`, by name or network
+    id. They get the client's key, certificates and timeout, but not its token. To change that, pass `connect`, which
+    returns the client for a link, or None for the default. A call waits `timeout` seconds for a bucket that is moving,
+    a lock, or a shard that does not respond. Like a `Client`, an instance is for one thread."""
+
+    def __init__(
+        self,
+        client: quipu.Client,
+        namespace: str = "default",
+        *,
+        urls: Urls | None = None,
+        connect: Connect | None = None,
+        timeout: float = 30,
+    ) -> None:
+        if not isinstance(client, quipu.Client):
+            raise quipu.InvalidType(f"client must be quipu.Client(URL), not {type(client).__name__}")
+        self.namespace = quipu.checked_namespace(namespace)
+        self._routes = Routes(client, namespace, urls or {}, connect, quipu._checked_seconds(timeout, "timeout") or 0)
+
+    def ring(self) -> Ring:
+        """Reads the newest ring."""
+        self._routes.survey()
+        return self._routes.table()[0]
+
+    def shard(self, network: str) -> Shard:
+        """The shard with this network id, such as the `shard` of an entry."""
+        return self._routes.retry(lambda: self._routes.shard(network))
+
+    def shard_of(self, key: Data) -> Shard:
+        """The shard that serves a key now."""
+        return self.shard(self._read(key)[0])
+
+    def get(self, key: Data) -> ShardValue | None:
+        """The value of a key and its version. None if it has none."""
+        network, value = self._read(key)
+        return None if value is None else {**value, "key": quipu._as_data(quipu.as_bytes(key)), "shard": network}
+
+    def put(self, key: Data, value: Data, **options: Unpack[Options]) -> Written:
+        return self.apply(quipu.put(key, value, self.namespace), **options)
+
+    def delete(self, key: Data, **options: Unpack[Options]) -> Written:
+        return self.apply(quipu.delete(key, self.namespace), **options)
+
+    def apply(self, *operations: Operation | Iterable[Operation], **options: Unpack[Options]) -> Written:
+        """Applies operations atomically: as one transaction if their keys are on one shard, and otherwise as an intent.
+        Operations in other namespaces go to the ledger of the first client.
+
+        After `InDoubt` or `quipu.Unsettled`, they may still be applied. After any other error they had no effect."""
+        if options.get("wait", "committed") not in ("committed", "certified"):
+            raise quipu.InvalidValue('wait must be "committed" or "certified", because a shard may refuse the keys')
+        lock_timeout = quipu._checked_seconds(options.get("lock_timeout"), "lock_timeout")
+        if not (flat := quipu._flattened(operations)):
+            raise quipu.InvalidValue("a transaction needs at least one operation")
+        return self._routes.retry(partial(self._apply_once, flat, options), lock_timeout)
+
+    def scan(self, prefix: Data = "", *, end: Data | None = None, reverse: bool = False) -> Iterator[ShardEntry]:
+        """All keys that begin with `prefix`, in order. It raises an error rather than leave out a bucket. It is no
+        snapshot: each page of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`."""
+        if not isinstance(reverse, bool):
+            raise quipu.InvalidType(f"reverse must be bool, not {type(reverse).__name__}")
+        end = None if end is None else quipu.as_bytes(end, "end")
+        return self._scan(quipu.as_bytes(prefix, "a prefix"), end, reverse)
+
+    def history(self, key: Data, *, former: bool = True) -> list[ShardChange]:
+        """The versions of a key on all shards, by block time. History stays on the ledger where it was made, so this
+        also needs the shards that were removed, unless `former` is False."""
+        stored, ring = stored_key(key), self.ring()
+        networks = ring.ledgers + (ring.former if former else ())
+        histories = [self._routes.retry(partial(self._history_on, network, stored)) for network in networks]
+        return list(heapq.merge(*histories, key=lambda change: int(change.get("time") or 0)))
+
+    def _read(self, key: Data) -> tuple[str, Value | None]:
+        stored, bucket = stored_key(key), bucket_of(key)
+
+        def attempt() -> tuple[str, Value | None]:
+            network = self._routes.table()[1][bucket]
+            return network, self._routes.client(network).get(stored, self.namespace)
+
+        return self._routes.retry(attempt)
+
+    def _split(self, operations: list[Operation]) -> dict[str, list[Operation]]:
+        """Groups operations by the shard that is believed to serve them, and adds the bucket to their keys."""
+        legs: dict[str, list[Operation]] = {}
+        for kind, (namespace, key, *rest) in operations:
+            network = self._routes.first()
+            if namespace == self.namespace:
+                if kind == "put" and len(rest[0]) > _LONGEST_VALUE:
+                    limit = f"at most {_LONGEST_VALUE} bytes, not {len(rest[0])}"
+                    raise quipu.InvalidValue(f"a value in a sharded namespace must have {limit}")
+                network, key = self._routes.table()[1][bucket_of(key)], stored_key(key)
+            legs.setdefault(network, []).append((kind, (namespace, key, *rest)))
+        return legs
+
+    def _apply_once(self, operations: list[Operation], options: Options) -> Written:
+        legs = self._split(operations)
+        if len(legs) > 1:
+            run = IntentRun(legs, self._routes.client, options.get("memo", b""))
+            return Written(self._routes.shard(run.home), run.run(self._routes.timeout), run.id)
+        [(network, stored)] = legs.items()
+        once: Options = {**options, "lock_timeout": 0}
+        try:
+            return Written(self._routes.shard(network), self._routes.client(network).submit(stored, **once), None)
+        except quipu.Failed as failed:
+            raise quipu.Failed(failed.result, operations) from None
+
+    def _scan(self, prefix: bytes, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:
+        query = {"prefix": prefix, "end": end, "reverse": "true" if reverse else None, "limit": _PAGE_SIZE}
+        after = None
+        while True:
+            missing = {bucket_of(prefix)} if tag_of(prefix) else set(range(BUCKETS))
+            pages: list[tuple[str, Any]] = []
+            self._routes.retry(partial(self._read_pages, {**query, "after": after}, missing, pages))
+            # Beyond the first key at which a page was cut off, its shard may have keys that were not read.
+            ends = [bytes.fromhex(page["next"]) for _, page in pages if page["next"] is not None]
+            last = (max if reverse else min)(ends, default=None)
+            entries: list[ShardEntry] = []
+            for network, page in pages:
+                entries += [entry | {"shard": network} for entry in page["entries"]]
+            for entry in sorted(entries, key=lambda entry: quipu.as_bytes(entry["key"]), reverse=reverse):
+                key = quipu.as_bytes(entry["key"])
+                if last is None or (key >= last if reverse else key <= last):
+                    yield entry
+            if last is None:
+                return
+            after = last.hex()
+
+    def _read_pages(self, query: dict[str, Any], missing: set[int], pages: list[tuple[str, Any]]) -> None:
+        """Adds pages for the `missing` buckets, and removes the buckets that they cover."""
+        owners = self._routes.table()[1]
+        for network in {owners[bucket] for bucket in missing}:
+            buckets = encode_buckets(bucket for bucket in missing if owners[bucket] == network)
+            page = self._routes.client(network).ask(f"{self._routes.path}/keys", buckets=buckets, **query)
+            missing -= decode_buckets(page["buckets"])
+            pages.append((network, page))
+        if missing:
+            raise quipu.Refused(409, {"code": "wrong_shard", "detail": f"{len(missing)} buckets are not served"})
+
+    def _history_on(self, network: str, stored: bytes) -> list[ShardChange]:
+        key, move = quipu._as_data(stored[2:]), ("quipu.system", f"step/move/{self.namespace}")
+        changes: list[ShardChange] = []
+        for change in self._routes.client(network).history(stored, self.namespace):
+            is_moved = any((first["namespace"], first["key"]) == move for first in (change.get("operations") or [])[:1])
+            changes.append({**change, "key": key, "shard": network, "moved": is_moved})
+        return changes

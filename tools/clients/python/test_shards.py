@@ -1,0 +1,227 @@
+"""Sharded namespaces. The Rust test that runs this starts two shards, and adds and removes one when asked."""
+
+import json
+import os
+import subprocess
+import threading
+import time
+import unittest
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import quipu
+from quipu import _intents, _ring, policies, shards
+from quipu.shards import Aborted, InDoubt, NoRoute, Ring, Shards, bucket_of, stored_key
+
+DIR = Path(os.environ.get("QUIPU_SHARDS_DIR", "."))
+NODE = os.environ.get("QUIPU_SHARDS_NODE", "")
+
+
+def client(**options: Any) -> quipu.Client:
+    return quipu.Client(NODE, key=quipu.read_key(DIR / "net/client.key"), **options)
+
+
+def during(change: str, work: Callable[[int], object]) -> None:
+    """Asks for a change of the shards, and repeats `work` until it is complete."""
+    (DIR / f"{change}.python").touch()
+    deadline = time.monotonic() + 300
+    for number in count():
+        is_done = (DIR / f"{change}.python.done").exists()
+        work(number)
+        if is_done:
+            return
+        assert time.monotonic() < deadline, f"{change} did not end"
+        time.sleep(0.05)
+
+
+def spread(router: Shards, prefix: str) -> list[str]:
+    """A key for each shard of the ring."""
+    ring = router.ring()
+    owners = ring.owners()
+    return [
+        next(key for number in count() if owners[bucket_of(key := f"{prefix}{number}")] == network)
+        for network in ring.ledgers
+    ]
+
+
+def values(router: Shards, keys: list[str]) -> list[Any]:
+    return [(router.get(key) or {"value": None})["value"] for key in keys]
+
+
+def prepare(router: Shards, keys: list[str], value: str) -> _intents.IntentRun:
+    run = _intents.IntentRun(router._split([quipu.put(key, value) for key in keys]), router._routes.client)
+    run.prepare()
+    return run
+
+
+@unittest.skipUnless(NODE, "QUIPU_SHARDS_NODE names no network")
+class Sharded(unittest.TestCase):
+    """The tests run in the order of their names, and the last one changes the shards."""
+
+    def test_buckets_and_rings_agree_with_the_ledger(self) -> None:
+        vectors = json.loads((DIR / "vectors.json").read_text())
+        for key, stored in vectors["keys"]:
+            self.assertEqual(stored_key(bytes.fromhex(key)).hex(), stored)
+        for ring in vectors["rings"]:
+            for planned, expected in zip(Ring(1, tuple(ring["ledgers"])).owners(), ring["owners"], strict=True):
+                self.assertEqual(planned, expected)
+            buckets = {bucket for bucket, owner in enumerate(ring["owners"]) if owner == ring["ledgers"][0]}
+            self.assertEqual(_ring.decode_buckets(ring["first"]), buckets)
+            self.assertEqual(_ring.encode_buckets(buckets), ring["first"])
+
+    def test_bad_input_is_refused(self) -> None:
+        router = Shards(client())
+        self.assertRaisesRegex(quipu.InvalidValue, "1 to 1022 bytes", router.get, "k" * 1023)
+        self.assertRaisesRegex(quipu.InvalidValue, "131072", router.put, "py/large", bytes(131_073))
+        self.assertRaisesRegex(quipu.InvalidValue, "wait must", router.put, "py/k", "v", wait="none")
+        many = [quipu.put(f"py/many/{number}", "") for number in range(129)]
+        self.assertRaisesRegex(quipu.InvalidValue, "128 operations.*{tag}", router.apply, many)
+        self.assertRaisesRegex(NoRoute, "not sharded", Shards(client(), "land").get, "k")
+
+    def test_keys_are_written_read_and_scanned_in_order(self) -> None:
+        router = Shards(client())
+        keys = sorted([f"py/scan/{number:02}".encode() for number in range(12)] + [b"py/scan/\xff", b"py/scan/{t}a"])
+        written = router.apply([quipu.put(key, key) for key in keys], quipu.put("py/scan0", "outside"))
+        self.assertEqual(router.get(b"py/scan/\xff")["value"], b"py/scan/\xff")
+
+        def scan(prefix: str, **options: Any) -> list[bytes]:
+            return [quipu.as_bytes(entry["key"]) for entry in router.scan(prefix, **options)]
+
+        with mock.patch.object(shards, "_PAGE_SIZE", 2):
+            self.assertEqual(scan("py/scan/"), keys)
+            self.assertEqual(scan("py/scan/", reverse=True, end=keys[9]), keys[:9][::-1])
+        self.assertEqual(scan("py/scan/{t}"), [b"py/scan/{t}a"])
+        deleted = router.delete(keys[0])
+        self.assertEqual((router.get(keys[0]), deleted.shard), (None, router.shard_of(keys[0])))
+        self.assertEqual([change["value"] for change in router.history(keys[0])], [keys[0].decode(), None])
+        for shard, result, _ in [written, deleted]:
+            proven = quipu.verify_receipt(shard.client.receipt(result["id"]), DIR / f"net/{shard.name}/genesis.toml")
+            self.assertEqual(proven.outcome[0], "applied")
+
+    def test_intents_are_atomic_under_contention(self) -> None:
+        router = Shards(client())
+        keys = spread(router, "py/pair/")
+        self.assertIsNotNone(router.apply(quipu.put(key, "0") for key in keys).intent)
+        for stale in keys:
+            with self.assertRaises(Aborted) as raised:
+                router.apply(quipu.require(stale, "absent"), [quipu.put(key, "lost") for key in keys])
+            self.assertEqual(raised.exception.detail, "condition_failed")
+        with self.assertRaisesRegex(quipu.Failed, f"require '{keys[0]}' in default"):
+            router.apply(quipu.require(keys[0], "absent"))
+
+        def increment(_: int) -> None:
+            own = Shards(client())
+            while True:
+                value = own.get(keys[0])["value"]
+                try:
+                    puts = [quipu.put(key, str(int(value) + 1)) for key in keys]
+                    own.apply([quipu.require(key, {"value": value}) for key in keys], puts)
+                    return
+                except quipu.Failed as failed:
+                    self.assertEqual(failed.detail, "condition_failed")
+
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(increment, range(3)))
+        self.assertEqual(values(router, keys), ["3", "3"])
+        # Another namespace is on the first ledger, and its policy adds a lock.
+        land = policies.OwnedKeys(client(), "land")
+        land.claim("py")
+        router.apply(quipu.put("py", "meadow", "land"), [quipu.delete(key) for key in keys])
+        self.assertEqual(client().get("py", "land")["value"], "meadow")
+
+    def test_intent_that_cannot_end_is_in_doubt_and_can_be_continued(self) -> None:
+        router = Shards(client())
+        keys = spread(router, "py/doubt/")
+        run = prepare(router, keys, "late")
+        with mock.patch.object(quipu.Client, "proof", side_effect=quipu.Busy(503, {})):
+            self.assertRaisesRegex(InDoubt, f"{run.id}.*quipu relay", run.run, 0)
+        self.assertEqual(values(router, keys), [None, None])
+        # The intent is ended by someone else, so the steps of this run fail.
+        other = _intents.IntentRun.__new__(_intents.IntentRun)
+        vars(other).update(vars(run), _statuses=dict(run._statuses), _heights=dict(run._heights))
+        decision = other.run(30)
+        self.assertEqual(run.run(30)["id"], decision["id"])
+        self.assertEqual(values(router, keys), ["late", "late"])
+
+    def test_locked_writes_are_signed_again(self) -> None:
+        router = Shards(client())
+        keys = spread(router, "py/lock/")
+        run, plain = prepare(router, keys, "intent"), router.shard_of(keys[0]).client
+        put = quipu.put(stored_key(keys[0]), "plain")
+        self.assertRaisesRegex(quipu.Failed, "lock", plain.submit, put, lock_timeout=0.02)
+        self.assertRaisesRegex(quipu.Failed, "lock", router.put, keys[1], "routed", lock_timeout=0.02)
+        waiting, wait = threading.Barrier(3), quipu._Backoff.wait
+        waited = set()
+
+        def meet(backoff: quipu._Backoff) -> bool:
+            if threading.current_thread() is not threading.main_thread() and backoff.deadline > time.monotonic():
+                if threading.get_ident() not in waited:
+                    waited.add(threading.get_ident())
+                    waiting.wait(60)
+            return wait(backoff)
+
+        with mock.patch.object(quipu._Backoff, "wait", meet), ThreadPoolExecutor(2) as pool:
+            writes = [pool.submit(plain.submit, put), pool.submit(Shards(client()).put, keys[1], "routed")]
+            waiting.wait(60)
+            run.run(30)
+            for write in writes:
+                write.result()
+        self.assertEqual(values(router, keys), ["plain", "routed"])
+
+    def test_other_shards_get_no_token_and_must_be_the_right_ledger(self) -> None:
+        router = Shards(client(token="secret"))
+        found = [router.shard(network) for network in router.ring().ledgers]
+        self.assertEqual({shard.name: bool(shard.client.headers) for shard in found}, {"shard1": True, "shard2": False})
+        other = next(shard for shard in found if shard.name == "shard2")
+        own = Shards(client(), connect=lambda link: quipu.Client(*link.urls, token=link.name))
+        self.assertEqual(own.shard(other.network).client.headers, {"Authorization": "Bearer shard2"})
+        misled = Shards(client(), urls={"shard2": NODE})
+        self.assertRaisesRegex(NoRoute, "is a node of network", list, misled.scan())
+
+    def test_shards_change_under_a_running_client(self) -> None:
+        router, idle = Shards(client()), [Shards(client()) for _ in range(3)]
+        first = router.ring()
+        expected = {f"py/move/{number:03}": "old" for number in range(60)}
+        for old in [router, *idle]:
+            old.shard_of("py")
+        router.apply(quipu.put(key, value) for key, value in expected.items())
+        keys, pair = list(expected), spread(router, "py/both/")
+
+        def check(reader: Shards) -> None:
+            self.assertEqual([(entry["key"], entry["value"]) for entry in reader.scan("py/move/")], [*expected.items()])
+
+        def work(number: int) -> None:
+            key = keys[number % len(keys)]
+            router.put(key, expected[key] + ".")
+            expected[key] += "."
+            self.assertEqual(router.get(key)["value"], expected[key])
+            router.apply(quipu.put(key, str(number)) for key in pair)
+            self.assertEqual(values(router, pair), [str(number)] * 2)
+            check(router)
+
+        during("add", work)
+        owners = router.ring().owners()
+        moved = next(key for key in keys if owners[bucket_of(key)] not in first.ledgers)
+        self.assertEqual(idle[0].put(moved, expected[moved]).shard.name, "shard3")
+        moves = [change["deleted"] for change in idle[0].history(moved) if change["moved"]]
+        self.assertEqual(moves, [True, False])
+
+        during("remove", work)
+        during("stop", lambda _: None)
+        check(idle[1])
+        self.assertEqual(values(idle[2], keys), list(expected.values()))
+        self.assertRaises(quipu.Unreachable, Shards(client(), timeout=0).history, moved)
+        self.assertEqual(router.history(moved, former=False)[-1]["value"], expected[moved])
+
+        # Each link must be advanced before it accepts a proof.
+        during("members", lambda _: None)
+        for name in ["shard1", "shard3"]:
+            member = ["member", "add", "python", quipu.public_key(quipu.generate_key())]
+            subprocess.run(["quipu", "--network", DIR / "net" / name, *member], check=True, capture_output=True)
+        pair = spread(router, "py/both/")
+        router.apply(quipu.put(key, "advanced") for key in pair)
+        self.assertEqual(values(router, pair), ["advanced"] * 2)

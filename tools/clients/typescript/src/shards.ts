@@ -1,0 +1,208 @@
+/** A client for a sharded namespace, whose keys are spread over linked ledgers. */
+
+import { Client, Failed, Refused } from "./client.js";
+import { compare, fromHex, toHex } from "./encoding.js";
+import { IntentRun } from "./intents.js";
+import type { Operation } from "./ledger.js";
+import { checkedNamespace, checkedOperations, put, remove, toBytes, toData } from "./operations.js";
+import type { Change, Data, Entry, Result } from "./responses.js";
+import { ALL_BUCKETS, type Ring, bucketOf, decodeBuckets, encodeBuckets, storedKey, tagOf } from "./ring.js";
+import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
+import type { SubmitOptions } from "./submit.js";
+
+const LONGEST_VALUE = 128 * 1024;
+const PAGE_SIZE = 1000;
+
+export type ShardOptions = RouteOptions;
+
+export interface ShardEntry extends Entry {
+  /** The network id of the ledger to which the version refers. */
+  shard: string;
+}
+
+export interface ShardChange extends Change {
+  shard: string;
+  /** Whether it is part of a move, which is a deletion on one shard and a put on the next. */
+  moved: boolean;
+}
+
+/** An applied write. For an intent, `result` is the transaction that recorded its commit on `shard`. */
+export interface Written {
+  shard: Shard;
+  result: Result;
+  /** The id of the intent, if the keys were on several shards. */
+  intent: string | null;
+}
+
+interface Page<E> {
+  entries: E[];
+  next: string | null;
+  buckets: string;
+}
+
+/** Routes the keys of one namespace. Its methods take and return keys without their bucket. */
+export class Shards {
+  readonly namespace: string;
+  readonly #routes: Routes;
+
+  /** `client` is for any one shard. The others are reached at the URLs in their links, unless `options` has others. */
+  constructor(client: Client, namespace = "default", options: ShardOptions = {}) {
+    if (!(client instanceof Client)) throw new TypeError(`client must be new Client(URL), not ${typeof client}`);
+    this.namespace = checkedNamespace(namespace);
+    this.#routes = new Routes(client, namespace, options);
+  }
+
+  /** Reads the newest ring. */
+  async ring(): Promise<Ring> {
+    await this.#routes.survey();
+    return structuredClone((await this.#routes.table()).ring);
+  }
+
+  /** The shard with this network id, such as the `shard` of an entry. */
+  shard(network: string): Promise<Shard> {
+    return this.#routes.retry(() => this.#routes.shard(network));
+  }
+
+  /** The shard that serves a key now. */
+  async shardOf(key: Data): Promise<Shard> {
+    return this.shard((await this.#read(key)).shard);
+  }
+
+  /** The value of a key and its version. Null if it has none. */
+  async get(key: Data): Promise<ShardEntry | null> {
+    const { shard, entry } = await this.#read(key);
+    return entry && { ...entry, key: toData(toBytes(key)), shard };
+  }
+
+  async put(key: Data, value: Data, options: SubmitOptions = {}): Promise<Written> {
+    return this.apply(put(key, value, this.namespace), options);
+  }
+
+  async delete(key: Data, options: SubmitOptions = {}): Promise<Written> {
+    return this.apply(remove(key, this.namespace), options);
+  }
+
+  /**
+   * Applies operations atomically: as one transaction if their keys are on one shard, and otherwise as an intent.
+   * Operations in other namespaces go to the ledger of the first client.
+   *
+   * After `InDoubt` or `Unsettled`, they may still be applied. After any other error they had no effect.
+   */
+  async apply(operations: Operation | Operation[], options: SubmitOptions = {}): Promise<Written> {
+    if (!["committed", "certified"].includes(options.wait ?? "committed")) {
+      throw new RangeError('wait must be "committed" or "certified", because a shard may refuse the keys');
+    }
+    const several = checkedOperations(operations);
+    if (several.length === 0) throw new RangeError("a transaction needs at least one operation");
+    // Checked here, because a `TypeError` in an attempt would count as a broken connection.
+    const checked = { ...options, memo: toBytes(options.memo ?? "", "a memo") };
+    if (!Number.isFinite(options.lifetimeMs ?? 0)) throw new TypeError("lifetimeMs must be a number");
+    return this.#routes.retry((table) => this.#applyOnce(several, checked, table), options.lockTimeoutMs);
+  }
+
+  /**
+   * All keys that begin with `prefix`, in order. It throws rather than leave out a bucket. It is no snapshot: each page
+   * of each shard is read at its own height. `end` and `reverse` are as in `Client.scan`.
+   */
+  async *scan(prefix: Data = "", options: { end?: Data; reverse?: boolean } = {}): AsyncGenerator<ShardEntry> {
+    const { end, reverse = false } = options;
+    if (typeof reverse !== "boolean") throw new TypeError(`reverse must be a boolean, not ${typeof reverse}`);
+    const inUrl = (data: Data) => toHex(toBytes(data)).replace(/../g, "%$&");
+    const range = `prefix=${inUrl(prefix)}${end === undefined ? "" : `&end=${inUrl(end)}`}&reverse=${reverse}`;
+    const buckets = tagOf(toBytes(prefix)) ? [bucketOf(prefix)] : ALL_BUCKETS;
+    const order = (a: Data, b: Data) => (reverse ? -1 : 1) * compare(toBytes(a), toBytes(b));
+    for (let after: string | undefined; ; ) {
+      const pages = await this.#readPages(`${this.#routes.path}/keys?${range}&limit=${PAGE_SIZE}`, after, buckets);
+      // Beyond the first key at which a page was cut off, its shard may have keys that were not read.
+      const [last] = pages.flatMap(({ next }) => (next === null ? [] : [fromHex(next)])).sort(order);
+      const keyed = pages.flatMap(({ entries }) => entries).map((entry) => ({ key: toBytes(entry.key), entry }));
+      for (const { key, entry } of keyed.sort((a, b) => order(a.key, b.key))) {
+        if (last === undefined || order(key, last) <= 0) yield entry;
+      }
+      if (last === undefined) return;
+      after = toHex(last);
+    }
+  }
+
+  /**
+   * The versions of a key on all shards, by block time. History stays on the ledger where it was made, so this also
+   * needs the shards that were removed, unless `former` is false.
+   */
+  async history(key: Data, { former = true }: { former?: boolean } = {}): Promise<ShardChange[]> {
+    const [stored, ring] = [storedKey(key), await this.ring()];
+    const read = (network: string) => this.#routes.retry(() => this.#historyOn(network, stored));
+    const histories = await Promise.all([...ring.ledgers, ...(former ? ring.former : [])].map(read));
+    return histories.flat().sort((a, b) => Number(a.time ?? 0) - Number(b.time ?? 0));
+  }
+
+  #read(key: Data): Promise<{ shard: string; entry: Entry | null }> {
+    const [stored, bucket] = [storedKey(key), bucketOf(key)];
+    return this.#routes.retry(async ({ owners }) => {
+      const shard = owners[bucket]!;
+      return { shard, entry: await (await this.#routes.client(shard)).get(stored, { namespace: this.namespace }) };
+    });
+  }
+
+  /** Groups operations by the shard that is believed to serve them, and adds the bucket to their keys. */
+  #split(operations: Operation[], { owners, first }: Table): Map<string, Operation[]> {
+    const groups = new Map<string, Operation[]>();
+    for (const [kind, fields] of operations) {
+      const isSharded = fields.namespace === this.namespace;
+      if (isSharded && kind === "put" && fields.value.length > LONGEST_VALUE) {
+        const limit = `at most ${LONGEST_VALUE} bytes, not ${fields.value.length}`;
+        throw new RangeError(`a value in a sharded namespace must have ${limit}`);
+      }
+      const [network, key] = isSharded ? [owners[bucketOf(fields.key)]!, storedKey(fields.key)] : [first, fields.key];
+      groups.set(network, [...(groups.get(network) ?? []), [kind, { ...fields, key }] as Operation]);
+    }
+    return groups;
+  }
+
+  async #applyOnce(operations: Operation[], options: SubmitOptions, table: Table): Promise<Written> {
+    const legs = [];
+    for (const [network, stored] of this.#split(operations, table)) {
+      legs.push({ network, client: await this.#routes.client(network), operations: stored });
+    }
+    if (legs.length > 1) {
+      const run = await IntentRun.sign(legs, options.memo);
+      const shard = await this.#routes.shard(run.home.network);
+      return { shard, result: await run.run(this.#routes.timeoutMs), intent: run.id };
+    }
+    const leg = legs[0]!;
+    const shard = await this.#routes.shard(leg.network);
+    try {
+      return { shard, result: await leg.client.submit(leg.operations, { ...options, lockTimeoutMs: 0 }), intent: null };
+    } catch (error) {
+      throw error instanceof Failed ? new Failed(error.result, operations) : error;
+    }
+  }
+
+  /** Pages that cover each of the buckets exactly once. It waits for buckets that are moving. */
+  async #readPages(path: string, after: string | undefined, wanted: readonly number[]): Promise<Page<ShardEntry>[]> {
+    const missing = new Set(wanted);
+    const pages: Page<ShardEntry>[] = [];
+    return this.#routes.retry(async ({ owners }) => {
+      const read = async (shard: string) => {
+        const buckets = encodeBuckets([...missing].filter((bucket) => owners[bucket] === shard));
+        const page = await (await this.#routes.client(shard)).ask<Page<Entry>>(path, { after, buckets });
+        return { ...page, entries: page.entries.map((entry) => ({ ...entry, shard })) };
+      };
+      for (const page of await Promise.all([...new Set([...missing].map((bucket) => owners[bucket]!))].map(read))) {
+        for (const bucket of decodeBuckets(page.buckets)) missing.delete(bucket);
+        pages.push(page);
+      }
+      if (missing.size === 0) return pages;
+      throw new Refused(409, { code: "wrong_shard", detail: `${missing.size} buckets are not served` });
+    });
+  }
+
+  async #historyOn(shard: string, stored: Uint8Array): Promise<ShardChange[]> {
+    const changes: ShardChange[] = [];
+    for await (const change of (await this.#routes.client(shard)).history(stored, this.namespace)) {
+      const first = change.operations?.[0];
+      const moved = first?.namespace === "quipu.system" && first.key === `step/move/${this.namespace}`;
+      changes.push({ ...change, key: toData(stored.subarray(2)), shard, moved });
+    }
+    return changes;
+  }
+}

@@ -1,0 +1,219 @@
+/** Sharded namespaces. The Rust test that runs this starts two shards, and adds and removes one when asked. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import test from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import * as quipu from "quipu-client";
+
+import { Backoff } from "../dist/backoff.js";
+import { IntentRun } from "../dist/intents.js";
+import { decodeBuckets, encodeBuckets } from "../dist/ring.js";
+
+const { Client, Shards, bucketOf, fromHex, put, remove, require, ringOwners, storedKey, toHex } = quipu;
+const { QUIPU_SHARDS_NODE: NODE, QUIPU_SHARDS_DIR: DIR } = process.env;
+const live = { skip: !NODE && "QUIPU_SHARDS_NODE names no network", timeout: 600_000 };
+const client = (options) =>
+  new Client(NODE, { key: quipu.readKey(readFileSync(join(DIR, "net/client.key"), "utf8")), ...options });
+const numbered = (prefix, length) => Array.from({ length }, (_, index) => prefix + String(index).padStart(3, "0"));
+const values = (router, keys) => Promise.all(keys.map(async (key) => (await router.get(key))?.value));
+const putAll = (keys, value) => keys.map((key) => put(key, value));
+
+async function take(items) {
+  const found = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+/** Asks for a change of the shards, and repeats `work` until it is complete. */
+async function during(change, work) {
+  writeFileSync(join(DIR, `${change}.typescript`), "");
+  for (let number = 0, isDone = false; !isDone; number += 1) {
+    isDone = existsSync(join(DIR, `${change}.typescript.done`));
+    await work(number);
+    await setTimeout(50);
+  }
+}
+
+/** A key for each shard of the ring. */
+async function spread(router, prefix) {
+  const ring = await router.ring();
+  const owners = ringOwners(ring);
+  return ring.ledgers.map((network) => numbered(prefix, 200).find((key) => owners[bucketOf(key)] === network));
+}
+
+async function prepare(router, keys, value) {
+  const leg = async (key) => ({ ...(await router.shardOf(key)), operations: [put(storedKey(key), value)] });
+  const run = await IntentRun.sign(await Promise.all(keys.map(leg)));
+  await run.prepare();
+  return run;
+}
+
+test("buckets and rings agree with the ledger", live, () => {
+  const { keys, rings } = JSON.parse(readFileSync(join(DIR, "vectors.json"), "utf8"));
+  for (const [key, stored] of keys) assert.equal(toHex(storedKey(fromHex(key))), stored);
+  for (const { ledgers, owners, first } of rings) {
+    assert.deepEqual(ringOwners({ ledgers }), owners);
+    const buckets = owners.flatMap((owner, bucket) => (owner === ledgers[0] ? [bucket] : []));
+    assert.deepEqual([decodeBuckets(first), encodeBuckets(buckets)], [buckets, first]);
+  }
+});
+
+test("bad input is refused", live, async () => {
+  const router = new Shards(client());
+  await assert.rejects(router.get("k".repeat(1023)), /1 to 1022 bytes/);
+  await assert.rejects(router.put("ts/large", new Uint8Array(131_073)), /131072/);
+  await assert.rejects(router.put("ts/k", "v", { wait: "none" }), /wait must/);
+  await assert.rejects(router.apply(putAll(numbered("ts/many/", 129), "")), /128 operations.*\{tag\}/);
+  await assert.rejects(new Shards(client(), "land").get("k"), { name: "NoRoute", message: /not sharded/ });
+});
+
+test("keys are written, read and scanned in order", live, async (t) => {
+  const router = new Shards(client());
+  const binary = Uint8Array.from([...Buffer.from("ts/scan/"), 0xff]);
+  const keys = [...numbered("ts/scan/", 12), "ts/scan/{t}a", binary];
+  const written = await router.apply([...keys.map((key) => put(key, key)), put("ts/scan0", "outside")]);
+  assert.deepEqual((await router.get(binary)).value, binary);
+
+  const real = fetch;
+  t.mock.method(globalThis, "fetch", (url, init) => real(url.replace("limit=1000", "limit=2"), init));
+  const scan = async (...range) => (await take(router.scan(...range))).map(({ key }) => key);
+  assert.deepEqual(await scan("ts/scan/"), keys);
+  assert.deepEqual(await scan("ts/scan/", { reverse: true, end: keys[9] }), keys.slice(0, 9).reverse());
+  assert.deepEqual(await scan("ts/scan/{t}"), ["ts/scan/{t}a"]);
+
+  const deleted = await router.delete(keys[0]);
+  assert.deepEqual([await router.get(keys[0]), deleted.shard.name], [null, (await router.shardOf(keys[0])).name]);
+  const history = (await router.history(keys[0])).map(({ value }) => value);
+  assert.deepEqual(history, [keys[0], null]);
+  for (const { shard, result } of [written, deleted]) {
+    const { outcome } = quipu.verifyReceipt(await shard.client.receipt(result.id), await shard.client.genesis());
+    assert.equal(outcome[0], "applied");
+  }
+});
+
+test("intents are atomic under contention", live, async () => {
+  const router = new Shards(client());
+  const keys = await spread(router, "ts/pair/");
+  assert.match((await router.apply(putAll(keys, "0"))).intent, /^[0-9a-f]{64}$/);
+  for (const stale of keys) {
+    const attempt = router.apply([require(stale, "absent"), ...putAll(keys, "lost")]);
+    await assert.rejects(attempt, { name: "Aborted", detail: "condition_failed" });
+  }
+  await assert.rejects(router.apply(require(keys[0], "absent")), new RegExp(`require "${keys[0]}" in default`));
+
+  async function increment() {
+    for (;;) {
+      const { value } = await router.get(keys[0]);
+      try {
+        return await router.apply([...keys.map((key) => require(key, { value })), ...putAll(keys, `${+value + 1}`)]);
+      } catch (error) {
+        assert.equal(error.detail, "condition_failed", error.message);
+      }
+    }
+  }
+  await Promise.all([increment(), increment(), increment()]);
+  assert.deepEqual(await values(router, keys), ["3", "3"]);
+  // Another namespace is on the first ledger, and its policy adds a lock.
+  await new quipu.OwnedKeys(client(), "land").claim("ts");
+  await router.apply([put("ts", "meadow", "land"), ...keys.map((key) => remove(key))]);
+  assert.equal((await client().get("ts", { namespace: "land" })).value, "meadow");
+});
+
+test("an intent that cannot end is in doubt, and can be continued by several relayers", live, async (t) => {
+  const router = new Shards(client());
+  const keys = await spread(router, "ts/doubt/");
+  const run = await prepare(router, keys, "late");
+  const proof = t.mock.method(Client.prototype, "proof", () => Promise.reject(new quipu.Refused(503, {})));
+  await assert.rejects(run.run(0), { name: "InDoubt", intent: run.id, message: /quipu relay/ });
+  proof.mock.restore();
+  assert.deepEqual(await values(router, keys), [undefined, undefined]);
+  const [one, other] = await Promise.all([run.run(30_000), run.run(30_000)]);
+  assert.deepEqual([one.id, await values(router, keys)], [other.id, ["late", "late"]]);
+});
+
+test("locked writes are signed again", live, async (t) => {
+  const router = new Shards(client());
+  const keys = await spread(router, "ts/lock/");
+  const [run, plain] = [await prepare(router, keys, "intent"), (await router.shardOf(keys[0])).client];
+  const writers = [
+    (options) => plain.submit(put(storedKey(keys[0]), "plain"), options),
+    (options) => router.put(keys[1], "routed", options),
+  ];
+  for (const write of writers) await assert.rejects(write({ lockTimeoutMs: 20 }), { detail: "locked" });
+  const waiting = new Set();
+  const { wait } = Backoff.prototype;
+  t.mock.method(Backoff.prototype, "wait", async function () {
+    const hasWaited = await wait.call(this);
+    if (hasWaited) waiting.add(this);
+    return hasWaited;
+  });
+  const writes = Promise.all(writers.map((write) => write()));
+  while (waiting.size < writers.length) await Promise.race([writes, setTimeout(5)]);
+  await Promise.all([run.run(30_000), writes]);
+  assert.deepEqual(await values(router, keys), ["plain", "routed"]);
+});
+
+test("other shards get no token, and must be the right ledger", live, async (t) => {
+  const { mock } = t.mock.method(globalThis, "fetch");
+  async function tokens(options) {
+    mock.resetCalls();
+    await take(new Shards(client({ token: "secret" }), "default", options).scan("ts/none"));
+    const sent = mock.calls.map(({ arguments: [url, { headers }] }) => [url.startsWith(NODE), headers.Authorization]);
+    return [...new Set(sent.map(String))].sort();
+  }
+  assert.deepEqual(await tokens(), ["false,", "true,Bearer secret"]);
+  const connect = ({ urls, name }) => new Client(urls, { token: name });
+  assert.deepEqual(await tokens({ connect }), ["false,Bearer shard2", "true,Bearer secret"]);
+  await assert.rejects(tokens({ urls: { shard2: NODE } }), { name: "NoRoute", message: /is a node of network/ });
+});
+
+test("shards change under a running client", live, async () => {
+  const [router, ...idle] = Array.from({ length: 4 }, () => new Shards(client()));
+  const [first] = await Promise.all([router, ...idle].map((old) => old.ring()));
+  const keys = numbered("ts/move/", 60);
+  const expected = new Map(keys.map((key) => [key, "old"]));
+  await router.apply(putAll(keys, "old"));
+  const pair = await spread(router, "ts/both/");
+
+  async function check(reader) {
+    const found = (await take(reader.scan("ts/move/"))).map(({ key, value }) => [key, value]);
+    assert.deepEqual(found, [...expected]);
+  }
+  async function work(number) {
+    const key = keys[number % keys.length];
+    expected.set(key, `${expected.get(key)}.`);
+    await router.put(key, expected.get(key));
+    assert.equal((await router.get(key)).value, expected.get(key));
+    await router.apply(putAll(pair, `${number}`));
+    assert.deepEqual(await values(router, pair), [`${number}`, `${number}`]);
+    await check(router);
+  }
+
+  await during("add", work);
+  const owners = ringOwners(await router.ring());
+  const moved = keys.find((key) => !first.ledgers.includes(owners[bucketOf(key)]));
+  assert.equal((await idle[0].put(moved, expected.get(moved))).shard.name, "shard3");
+  const moves = (await idle[0].history(moved)).flatMap((change) => (change.moved ? [change.deleted] : []));
+  assert.deepEqual(moves, [true, false]);
+
+  await during("remove", work);
+  await during("stop", () => {});
+  await check(idle[1]);
+  assert.deepEqual(await values(idle[2], keys), [...expected.values()]);
+  await assert.rejects(new Shards(client(), "default", { timeoutMs: 0 }).history(moved), /no response/);
+  assert.equal((await router.history(moved, { former: false })).at(-1).value, expected.get(moved));
+
+  // Each link must be advanced before it accepts a proof.
+  await during("members", () => {});
+  for (const name of ["shard1", "shard3"]) {
+    const member = ["member", "add", "typescript", quipu.publicKey(quipu.generateKey())];
+    execFileSync("quipu", ["--network", join(DIR, "net", name), ...member]);
+  }
+  const last = await spread(router, "ts/both/");
+  await router.apply(putAll(last, "advanced"));
+  assert.deepEqual(await values(router, last), ["advanced", "advanced"]);
+});
