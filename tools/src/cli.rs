@@ -17,6 +17,7 @@ use crate::args::GlobalArgs;
 use crate::commands::audit::{archive, evidence, export, import, mapreduce, proof, receipt, verify};
 use crate::commands::data::{asset, block, get, history, owner, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
+use crate::commands::linked::{intent, link, relay, shard};
 use crate::commands::ops::{backup, doctor, top};
 use crate::commands::{bench, devnet, docs};
 use crate::error::CliError;
@@ -119,6 +120,30 @@ pub(crate) enum Command {
     /// organisation. The first put of a key makes its sender the owner.
     #[command(subcommand)]
     Owner(owner::OwnerCommand),
+    /// Link this ledger with others, so that it can verify their state.
+    ///
+    /// A link holds the other ledger's voters, and is approved by this ledger's administrators. Intents across ledgers
+    /// and shards need a link in each direction.
+    #[command(subcommand)]
+    Link(link::LinkCommand),
+    /// Run atomic transactions of several signers, on one ledger or across linked ones.
+    ///
+    /// An intent has legs, each with one member's operations on one ledger. Either all legs take effect or none does.
+    /// The signers sign its file apart, and then any member sends it.
+    #[command(subcommand)]
+    Intent(intent::IntentCommand),
+    /// Finish the intents that their clients have left in doubt.
+    ///
+    /// Watches this ledger and those that it is linked to. Commits an intent if every ledger can prepare it before its
+    /// deadline, and rolls it back otherwise. Also advances the links to the ledgers' current voters. Prints one line
+    /// for each intent, and runs until it is interrupted. It needs only a member's key, and several can run at once.
+    Relay(relay::Relay),
+    /// Spread a namespace over several ledgers, and add or remove shards.
+    ///
+    /// Each key belongs to one of 4,096 buckets, and each bucket to one ledger. Commands that read or write keys find
+    /// that ledger themselves, whichever shard is given as --network.
+    #[command(subcommand)]
+    Shard(shard::ShardCommand),
     /// Get and verify receipts, which prove a transaction to third parties offline.
     ///
     /// A receipt is a file with a transaction, its outcome and the voters' signatures. A member fetches it from the
@@ -141,18 +166,20 @@ pub(crate) enum Command {
     ///
     /// Prints the latest value, or with --at the value at an earlier height. With --proof, the value is verified
     /// against the voters' signatures, so the responding node need not be trusted. Exits with code 4 if the key does
-    /// not exist.
+    /// not exist. If an intent has locked the key, a note says that it is in doubt (JSON: `in_doubt`, the intent's id).
     Get(get::Get),
     /// List the keys that start with a prefix, with their values.
     ///
     /// Prints one tab-separated key and value per line, in key order and all from the state at one height. If there are
-    /// more keys than --limit, prints the options for the next page on standard error.
+    /// more keys than --limit, prints the options for the next page on standard error. The keys of a sharded namespace
+    /// are merged from all shards, each at its own height.
     Scan(scan::Scan),
     /// List all versions of a key, oldest first.
     ///
     /// Prints one line per write or deletion, with tab-separated columns: version (HEIGHT.POSITION), transaction id,
     /// value, time, sender and operations. If there are more versions than --limit, prints the options for the next
-    /// page on standard error. Exits with code 4 if the key was never written.
+    /// page on standard error. Exits with code 4 if the key was never written. In a sharded namespace, the versions of
+    /// all shards are merged by time, without those that only moved the key, and a last column names the shard.
     History(history::History),
     /// Inspect blocks.
     ///
@@ -245,6 +272,10 @@ impl Command {
             Self::Tx(command) => command.run(global, *output),
             Self::Owner(command) => command.run(global, *output),
             Self::Asset(command) => command.run(global, *output),
+            Self::Link(command) => command.run(global, *output),
+            Self::Intent(command) => command.run(global, *output),
+            Self::Relay(command) => command.run(global, *output),
+            Self::Shard(command) => command.run(global, *output),
             Self::Receipt(command) => command.run(global, *output),
             Self::Evidence(command) => command.run(*output),
             Self::Proof(command) => command.run(*output),

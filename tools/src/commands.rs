@@ -6,4 +6,5 @@ pub(crate) mod data;
 pub(crate) mod devnet;
 pub(crate) mod docs;
 pub(crate) mod governance;
+pub(crate) mod linked;
 pub(crate) mod ops;

@@ -8,6 +8,7 @@ pub(crate) mod atomic_file;
 pub(crate) mod describe;
 pub(crate) mod format;
 pub(crate) mod instructions;
+pub(crate) mod intents;
 pub(crate) mod json;
 pub(crate) mod progress;
 pub(crate) mod table;

@@ -4,6 +4,7 @@
 //! "unavailable" and "busy" responses into a [`CliError`], and leaves all other responses to the subcommand.
 
 pub(crate) mod archive;
+pub(crate) mod ledgers;
 pub(crate) mod offline;
 pub(crate) mod passphrase;
 
@@ -179,6 +180,15 @@ pub(crate) fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
 }
 
+/// The key for a command that signs offline, and so needs no network.
+pub(crate) fn signing_key(global: &GlobalArgs, identity: &IdentityArgs) -> Result<SecretKey, CliError> {
+    match identity.key.as_ref().filter(|path| !path.as_os_str().is_empty()) {
+        Some(file) => passphrase::load_secret_key(file),
+        None if global.network.is_none() => Err(missing_key_error()),
+        None => key_of(global, identity, CLIENT_KEY_FILE)?.ok_or_else(missing_key_error),
+    }
+}
+
 pub(crate) fn missing_key_error() -> CliError {
     CliError::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
 }
@@ -225,17 +235,22 @@ pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, CliError> {
 
 /// The network of `genesis`, with the node keys that earlier commands of this user have learned.
 pub(crate) fn known_network(genesis: Block, contacts: &[SeedNode]) -> KnownNetwork {
+    let network = KnownNetwork::new(genesis).with_contacts(contacts);
+    match cache_dir() {
+        Some(cache) => network.cached_in(&cache),
+        None => network,
+    }
+}
+
+/// The directory in which commands remember the node keys that they have learned.
+fn cache_dir() -> Option<PathBuf> {
     let absolute = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)
             .filter(|dir| dir.is_absolute())
     };
     let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
-    let network = KnownNetwork::new(genesis).with_contacts(contacts);
-    match cache {
-        Some(cache) => network.cached_in(&cache.join("quipu/networks")),
-        None => network,
-    }
+    Some(cache?.join("quipu/networks"))
 }
 
 /// The client endpoints of the nodes in `membership`.

@@ -51,6 +51,7 @@ fn every_command_has_examples_that_parse_and_invoke_it() {
     for (name, command) in commands() {
         let script = examples(&name, command).replace("\\\n", "");
         let script = script.replace("\"$TX_ID\"", &"7c".repeat(32));
+        let script = script.replace("\"$INTENT_ID\"", &"9f".repeat(32));
         let lines = script.lines().map(str::trim);
         let calls: Vec<&str> = lines.filter(|line| line.starts_with(PROGRAM)).collect();
         assert!(!calls.is_empty(), "{name} has no examples");

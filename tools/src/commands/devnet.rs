@@ -9,6 +9,7 @@ mod paths;
 mod peers;
 mod ports;
 mod process;
+pub(crate) mod shards;
 mod status;
 mod up;
 
@@ -20,6 +21,7 @@ use paths::{Devnet, DevnetNode};
 use peers::DevnetPeer;
 use process::DaemonFiles;
 
+pub(crate) use self::up::start_shard;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::upgrade::Upgrade;
 use crate::error::{CliError, ExitKind};
@@ -113,7 +115,10 @@ impl NetworkCommand {
             Self::Up(up) => up.run(global, output),
             Self::Status(args) => {
                 let global = args.dir.apply_to(global);
-                status::run(&global, &args.identity, output)
+                match global.network.as_deref().map(shards::shard_dirs) {
+                    Some(dirs) if !dirs.is_empty() => status::show_shards(&dirs, output),
+                    _ => status::run(&global, &args.identity, output),
+                }
             }
             Self::Upgrade(upgrade) => upgrade.run(global, output),
             Self::Stop(args) => {
@@ -134,6 +139,11 @@ impl NetworkCommand {
                 status::show(&devnet, output)
             }
             Self::Down(args) => {
+                let dirs = shards::shard_dirs(&args.dir.path(global)?);
+                if !dirs.is_empty() {
+                    dirs.iter().try_for_each(|dir| down(&Devnet::open(dir)?, output))?;
+                    return status::show_shards(&dirs, output);
+                }
                 let devnet = args.dir.open_devnet(global)?;
                 down(&devnet, output)?;
                 status::show_after_stop(&devnet, output)
@@ -158,7 +168,14 @@ impl DevnetArgs {
     }
 
     fn open_devnet(&self, global: &GlobalArgs) -> Result<Devnet, CliError> {
-        Devnet::open(&self.path(global)?)
+        let dir = self.path(global)?;
+        if let Some(first) = shards::shard_dirs(&dir).first() {
+            return Err(
+                CliError::usage(format!("{} has several ledgers, one for each shard", dir.display()))
+                    .hint(format!("name the node's shard, such as --dir {}", first.display())),
+            );
+        }
+        Devnet::open(&dir)
     }
 }
 

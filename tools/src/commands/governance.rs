@@ -2,6 +2,7 @@
 
 pub(crate) mod genesis;
 pub(crate) mod key;
+pub(crate) mod linking;
 pub(crate) mod member;
 pub(crate) mod namespace;
 pub(crate) mod node;

@@ -7,6 +7,7 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::shard::{Bucket, plain_key};
 
 use super::instructions;
 use crate::error::rejection_text;
@@ -17,7 +18,8 @@ const MAX_SHOWN_CHARS: usize = 100;
 /// The kind, key, namespace and condition of an operation, such as `require 'a' in default to be absent`.
 /// The value of a put is left out.
 pub(crate) fn operation(operation: &Operation) -> String {
-    let target = format!("{} in {}", quoted(operation.key()), operation.namespace());
+    let (place, key) = place_and_key(operation);
+    let target = format!("{} in {place}", quoted(key));
     match operation {
         Operation::Put { .. } => format!("put {target}"),
         Operation::Delete { .. } => format!("delete {target}"),
@@ -27,6 +29,41 @@ pub(crate) fn operation(operation: &Operation) -> String {
             Condition::Version(version) => format!("require {target} to have version {version}"),
             Condition::Value(value) => format!("require {target} to have value {}", quoted(value)),
         },
+    }
+}
+
+/// An operation with its whole key and value, such as `in default, set a to 1`.
+pub(crate) fn in_full(operation: &Operation) -> String {
+    let (place, key) = place_and_key(operation);
+    let key = escape_inline(key);
+    match operation {
+        Operation::Put { namespace, value, .. } => {
+            // The namespace's policy is not known here, so this says only what the bytes are.
+            let owner = encoded_owner(namespace, value).map(|owner| format!(" (the encoded owner {owner})"));
+            let value = escape_inline(value);
+            format!("in {place}, set {key} to {value}{}", owner.unwrap_or_default())
+        }
+        Operation::Delete { .. } => format!("in {place}, delete {key}"),
+        Operation::Require { condition, .. } => {
+            let requirement = match condition {
+                Condition::Absent => "is absent".to_owned(),
+                Condition::Present => "is present".to_owned(),
+                Condition::Version(version) => format!("has version {}.{}", version.height, version.position),
+                Condition::Value(value) => format!("is {}", escape_inline(value)),
+            };
+            format!("in {place}, only if {key} {requirement}")
+        }
+    }
+}
+
+/// The namespace and the key of an operation. Text that follows its own bucket, as a sharded namespace stores it, is
+/// split into the two. The bucket is always named, because in another namespace it would be part of the key.
+fn place_and_key(operation: &Operation) -> (String, &[u8]) {
+    let (namespace, key) = (operation.namespace(), operation.key());
+    let is_text = str::from_utf8(plain_key(key)).is_ok_and(|text| !text.contains(char::is_control));
+    match is_text.then(|| Bucket::of_stored(key)).flatten() {
+        Some(bucket) => (format!("{namespace}, bucket {bucket}"), plain_key(key)),
+        None => (namespace.to_string(), key),
     }
 }
 

@@ -3,7 +3,9 @@
 use quipu_client::protocol::Entry;
 use quipu_genesis::text;
 use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::shard::{Bucket, plain_key};
 use serde_json::{Value, json};
 
 use super::format::{bytes_json, version_json, with_fields};
@@ -14,6 +16,22 @@ pub(crate) fn with_detail(object: Value, detail: Option<Detail>) -> Value {
         Some(detail) => with_fields(object, [("detail", json!(detail.code()))]),
         None => object,
     }
+}
+
+/// Operations as they were signed. One whose key has the form in which a sharded namespace stores keys also has
+/// `bucket` and `plain_key`. Its `key` stays whole, because the operation does not show that the namespace is sharded.
+pub(crate) fn operations_json(operations: &[Operation]) -> Value {
+    let Value::Array(all) = quipu_node::api::http::operations_json(operations) else {
+        return Value::Null;
+    };
+    let explain = |(json, operation): (Value, &Operation)| match Bucket::of_stored(operation.key()) {
+        Some(bucket) => {
+            let key = bytes_json(plain_key(operation.key()));
+            with_fields(json, [("bucket", json!(bucket.to_string())), ("plain_key", key)])
+        }
+        None => json,
+    };
+    all.into_iter().zip(operations).map(explain).collect()
 }
 
 /// The JSON form of a membership, shared by all subcommands.

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::linked::Ledger;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
@@ -17,6 +18,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_block_ref, read_duration, time_text, with_fields};
 use crate::rpc::recoveries;
 use crate::session::Session;
+use crate::session::offline::WRONG_GENESIS_HINT;
 
 /// Delay between polls for a certificate.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -167,6 +169,7 @@ pub(crate) fn verification_error(source: &str, kind: &str, error: &StateProofErr
             "if you know that block from a trusted source, pass it with --trust; otherwise get the {kind} \
                  again without --trust"
         ),
+        StateProofError::Certification(ReceiptError::WrongNetwork) => WRONG_GENESIS_HINT.to_owned(),
         _ => "do not rely on it; ask the nodes of another organisation".to_owned(),
     };
     CliError::new(ExitKind::Verification, code, message).hint(hint)
@@ -182,6 +185,19 @@ fn describe_error(error: &StateProofError) -> String {
         ),
         other => other.to_string(),
     }
+}
+
+/// The line that says against which genesis a receipt or a proof of `shard` verifies. It starts with a line break.
+pub(crate) fn shard_line(shard: &Ledger) -> String {
+    let (name, network) = (&shard.name, shard.network());
+    format!("\nshard         {name}; verify against its genesis, of network {network}")
+}
+
+/// The same as fields of a JSON object, if there is a shard.
+pub(crate) fn with_shard_network(object: Value, shard: Option<&Ledger>) -> Value {
+    let Some(shard) = shard else { return object };
+    let network = json!(shard.network().to_string());
+    with_fields(object, [("shard", json!(shard.name)), ("network", network)])
 }
 
 /// The certification fields in the JSON output of a verified receipt or proof.

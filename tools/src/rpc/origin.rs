@@ -2,19 +2,24 @@
 
 pub(crate) mod fetch;
 
+use std::borrow::Cow;
+
 use quipu_client::protocol::TransactionStatus;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::membership::{Member, Membership};
-use quipu_ledger::operation::Operation;
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
+use quipu_ledger::shard::{Bucket, plain_key};
+use quipu_ledger::step::Step;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::api::http::{operations_json, outlines_json};
+use quipu_node::api::http::outlines_json;
 use serde_json::{Value, json};
 
 use crate::output::format::{bytes_json, time_text, with_fields};
-use crate::output::{describe, instructions};
+use crate::output::json::operations_json;
+use crate::output::{describe, instructions, intents};
 use crate::rpc::block::status_json;
 
 /// Maximum number of items shown in a one-line list. The rest are counted.
@@ -26,6 +31,8 @@ pub(crate) struct TransactionOrigin {
     pub(crate) transaction: SignedTransaction,
     /// `None` if the sender was not a member.
     member: Option<Member>,
+    /// The namespaces that are known to be sharded. Their keys are shown without the bucket.
+    sharded: Vec<Namespace>,
 }
 
 impl TransactionOrigin {
@@ -35,11 +42,47 @@ impl TransactionOrigin {
             time: block.header().time,
             transaction: transaction.clone(),
             member: membership.member(&transaction.body().sender).cloned(),
+            sharded: Vec::new(),
         }
     }
 
-    fn operations(&self) -> &[Operation] {
-        &self.transaction.body().operations
+    pub(crate) const fn time(&self) -> TimeMs {
+        self.time
+    }
+
+    /// Whether the transaction moves keys between shards.
+    pub(crate) fn is_move(&self) -> bool {
+        matches!(self.step(), Some(Step::Move(_)))
+    }
+
+    fn step(&self) -> Option<Step> {
+        Step::of(&self.transaction.body().operations)
+    }
+
+    /// The operations, with plain keys.
+    fn operations(&self) -> Cow<'_, [Operation]> {
+        let mut operations = Cow::from(&self.transaction.body().operations);
+        for namespace in &self.sharded {
+            for operation in operations.to_mut().iter_mut().filter(|it| it.namespace() == namespace) {
+                let (Operation::Put { key, .. } | Operation::Delete { key, .. } | Operation::Require { key, .. }) =
+                    operation;
+                if Bucket::of_stored(key).is_some() {
+                    *key = plain_key(key).to_vec();
+                }
+            }
+        }
+        operations
+    }
+
+    /// Like [`Self::operations`]. For the step that commits an intent, only those of its legs on this ledger.
+    fn user_operations(&self) -> Cow<'_, [Operation]> {
+        let (operations, step) = (self.operations(), self.step().filter(Step::applies_legs));
+        let Some(intent) = step.as_ref().and_then(Step::intent) else {
+            return operations;
+        };
+        let count = intent.operations_on(self.transaction.body().network).count();
+        let legs = operations.iter().skip(operations.len().saturating_sub(count));
+        legs.cloned().collect()
     }
 
     /// The member's name and organisation, or the key of a sender that was not a member.
@@ -50,10 +93,26 @@ impl TransactionOrigin {
         }
     }
 
-    /// In one line: the instructions if there are any, or else the operation that failed if there is one, otherwise the first operations.
+    /// The transaction in one line.
     pub(crate) fn summary(&self, outcome: Outcome) -> String {
+        let Some(step) = self.step() else {
+            return Self::summarise(&self.operations(), outcome);
+        };
+        let words = intents::step_words(&step, &|network| network.to_string());
+        match outcome {
+            Outcome::Failed(_) => format!("failed: {words}"),
+            Outcome::Applied if step.applies_legs() => {
+                format!("{words}: {}", Self::summarise(&self.user_operations(), outcome))
+            }
+            Outcome::Applied => words,
+        }
+    }
+
+    /// The instructions if there are any, or else the operation that failed if there is one, otherwise the first
+    /// operations.
+    fn summarise(all: &[Operation], outcome: Outcome) -> String {
         let index = describe::failed_operation(outcome).and_then(|index| usize::try_from(index).ok());
-        let found = instructions::guarded(self.operations());
+        let found = instructions::guarded(all);
         if !found.is_empty() {
             let words = short_list(&found, ", ", ToString::to_string);
             return if outcome == Outcome::Applied {
@@ -62,11 +121,8 @@ impl TransactionOrigin {
                 format!("failed, NOT made: {words}")
             };
         }
-        let operations = || short_list(self.operations(), ", ", describe::operation);
-        match (
-            index.and_then(|index| Some((index, self.operations().get(index)?))),
-            outcome,
-        ) {
+        let operations = || short_list(all, ", ", describe::operation);
+        match (index.and_then(|index| Some((index, all.get(index)?))), outcome) {
             (Some((index, failed)), _) => format!("failed at operation {index}: {}", describe::operation(failed)),
             (None, Outcome::Failed(_)) => format!("failed: {}", operations()),
             (None, Outcome::Applied) => operations(),
@@ -92,29 +148,31 @@ impl TransactionOrigin {
         if !body.memo.is_empty() {
             text += &line("memo", &escape_inline(&body.memo));
         }
-        text + &operation_lines(&body.operations, Some(outcome))
+        text + &operation_lines(&self.operations(), Some(outcome))
     }
 
     /// An executed transaction as `tx show`, `block show` and `watch` write it. Without an origin, the fields that come
     /// from the block are null.
     pub(crate) fn transaction_json(origin: Option<&Self>, status: &TransactionStatus) -> Value {
-        let operations = origin.map(|origin| operations_json(origin.operations()));
+        let listed = origin.map(Self::operations);
+        let (operations, listed) = (listed.as_deref().map(operations_json), listed.unwrap_or_default());
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
         let json = with_fields(status_json(status), Self::fields(origin));
-        let json = instructions::add_to(
-            json,
-            origin.map(Self::operations).unwrap_or_default(),
-            Some(status.outcome),
-            None,
-        );
+        let json = instructions::add_to(json, &listed, Some(status.outcome), None);
+        let json = intents::add_step(json, &listed, Some(status.outcome));
         with_fields(json, [("operations", operations.into()), ("memo", memo.into())])
     }
 
     /// Adds the origin's fields to a history entry. Without an origin, they are null.
     pub(crate) fn add_to_entry(origin: Option<&Self>, entry: Value) -> Value {
-        let outlines = origin.map(|origin| outlines_json(origin.operations()));
-        let count = origin.map(|origin| origin.operations().len().to_string());
-        let entry = with_fields(entry, Self::fields(origin));
+        let operations = origin.map(Self::user_operations);
+        let outlines = operations.as_deref().map(outlines_json);
+        let count = operations.map(|operations| operations.len().to_string());
+        let mut entry = with_fields(entry, Self::fields(origin));
+        if let Some(step) = origin.and_then(Self::step) {
+            let intent = step.intent().map(|intent| intent.id().to_string());
+            entry = with_fields(entry, [("step", json!(step.name())), ("intent", json!(intent))]);
+        }
         with_fields(
             entry,
             [("operations", outlines.into()), ("operation_count", count.into())],
@@ -133,8 +191,11 @@ impl TransactionOrigin {
     }
 }
 
-/// The instructions in words, and then every operation. Each line starts with a line break.
+/// The step in words, or else the instructions in words and then every operation. Each line starts with a line break.
 pub(crate) fn operation_lines(operations: &[Operation], outcome: Option<Outcome>) -> String {
+    if let Some(step) = Step::of(operations) {
+        return intents::step_lines(&step, outcome, &|network| network.to_string());
+    }
     let mut text = instructions::lines(operations, outcome);
     for (index, operation) in (0..).zip(operations) {
         let mut described = describe::operation(operation);
@@ -163,7 +224,6 @@ pub(crate) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> S
 mod tests {
     use quipu_crypto::id::NetworkId;
     use quipu_crypto::key::SecretKey;
-    use quipu_ledger::operation::Namespace;
 
     use super::*;
     use crate::rpc::signer::TransactionSigner;
@@ -181,6 +241,7 @@ mod tests {
             time: TimeMs(7),
             transaction: signer.sign(vec![delete], Vec::new()).unwrap(),
             member: None,
+            sharded: Vec::new(),
         };
         assert_eq!(origin.sender_text(), format!("{sender} (not a member)"));
         assert_eq!(

@@ -112,6 +112,44 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
         Detail::UnknownPayer | Detail::UnknownPayee => "the account's owner opens it with `quipu asset open`",
         Detail::InsufficientFunds => "`quipu asset balance` shows what is available and what is held",
         Detail::RequestExpired | Detail::WrongSequence => "request the change again",
+        _ => linked_hint(detail),
+    }
+}
+
+/// What to do after a refusal that comes from links, intents or shards. Empty for any other.
+pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
+    match detail {
+        Detail::Locked => {
+            "`quipu intent list` shows the intents in doubt, and `quipu relay --once` finishes them; then write again"
+        }
+        Detail::NotRouted => {
+            "only `quipu tx put`, `delete`, `apply` and `import` route keys to their shards; use them without \
+             --offline, and without asset instructions or hand-overs in the same transaction"
+        }
+        Detail::WrongShard => {
+            "create the transaction again, so that it goes to the shard that has the key now; `quipu shard move` \
+             resumes a move that was interrupted"
+        }
+        Detail::ConditionFailed => "read the keys again, and retry if the change still applies",
+        Detail::NoGrant | Detail::UnknownSigner => {
+            "`quipu member list` and `quipu namespace list` show who may write on each ledger"
+        }
+        Detail::NoConsent => "add a leg for the owner of each key and account, so that the owner signs the intent too",
+        Detail::NotSigned => "`quipu intent show` lists the missing signatures, and `quipu intent sign` adds one",
+        Detail::IntentKnown | Detail::AlreadyDecided | Detail::NotPrepared | Detail::NotRefused => {
+            "`quipu intent show` shows how far the intent has come, and `quipu relay --once` finishes it"
+        }
+        Detail::IntentExpired | Detail::DeadlineTooFar => {
+            "check this machine's clock, and create a new intent with a deadline within the next 24 hours"
+        }
+        Detail::NotLinked | Detail::NotProven => {
+            "`quipu link list` shows the links; the ledger's administrators approve one with `quipu link add`"
+        }
+        Detail::NoProofs => "only a ledger whose genesis enables certificates and state proofs can be linked",
+        Detail::LinkInUse => "finish the intents with `quipu relay --once`, then remove the link",
+        Detail::NotSharded | Detail::NotPlanned | Detail::OutOfTurn | Detail::NotEmpty => {
+            "`quipu shard list` shows the shards, and `quipu shard move` resumes a move"
+        }
         _ => "",
     }
 }

@@ -70,6 +70,11 @@ impl TransactionSigner {
         }
     }
 
+    /// Returns a signer with the same network and lifetime for another sender.
+    pub(crate) fn for_sender(&self, key: SecretKey) -> Self {
+        Self { key, ..self.clone() }
+    }
+
     /// Creates a signer without a session.
     #[cfg(test)]
     pub(crate) const fn with(network: NetworkId, key: SecretKey, lifetime: Duration) -> Self {
@@ -93,6 +98,17 @@ impl TransactionSigner {
             operations,
             memo,
         })
+    }
+
+    /// The transaction that replaces one which has failed at a lock. `None` if another key has signed that one.
+    ///
+    /// Its nonce comes from the id of the failed one, and all else is the same. An import that is resumed therefore
+    /// arrives at the same successors as the interrupted one, and the ledger executes each of them at most once.
+    pub(crate) fn successor(&self, failed: &SignedTransaction) -> Option<SignedTransaction> {
+        let mut body = failed.body().clone();
+        body.nonce = *failed.id().0.as_bytes().first_chunk()?;
+        let is_own = body.sender == self.key.public();
+        is_own.then(|| SignedTransaction::sign(body, &self.key).ok())?
     }
 
     /// Builds and signs a transaction. Fails if it exceeds a size limit.

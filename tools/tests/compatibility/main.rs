@@ -41,6 +41,7 @@ mod fixture;
 mod forged;
 mod json;
 mod level_1;
+mod levels_2_3;
 mod payments;
 mod released;
 #[path = "../run/mod.rs"]

@@ -5,6 +5,14 @@
 mod payments;
 
 use std::fs;
+use std::thread::ScopedJoinHandle;
+use std::time::Duration;
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::codec;
+use quipu_ledger::shard::{Ring, stored_key};
+use serde_json::{Value, json};
 
 use crate::organisations::Network;
 use crate::packages::{self, POLICY_EXAMPLES, PYTHON, Project, source};
@@ -12,6 +20,9 @@ use crate::run::web::{Web, node_js_is_there, python_is_there};
 use crate::{run, rust_client};
 
 const TYPESCRIPT: &str = "clients/typescript";
+/// Compiling every time would truncate files that another test is importing.
+const COMPILE: &str =
+    "changed=$(find src example -newer dist/example/built.json) && test -z \"$changed\" || npm run prepare";
 
 #[test]
 fn clients_in_other_languages_sign_read_watch_and_verify() {
@@ -71,10 +82,7 @@ fn every_client_and_example_works_with_policies_and_assets() {
         }
         if node_js {
             scope.spawn(|| {
-                // Compiling every time would truncate files that another test is importing.
-                let changed = "find src example -newer dist/example/built.json";
-                let compile = format!("changed=$({changed}) && test -z \"$changed\" || npm run prepare");
-                test(packages::TYPESCRIPT, &compile);
+                test(packages::TYPESCRIPT, COMPILE);
                 let program = format!("node \"$CHECKOUT\"/tools/{TYPESCRIPT}/dist/example/NAME.js");
                 run_examples(&project, &program, "typescript");
                 test(packages::TYPESCRIPT, "node --test test/policies.test.js");
@@ -137,4 +145,77 @@ fn payments_output(asset: &str) -> String {
          alice has 87.50 {asset}\nbob has 12.50 {asset}\n\
          proven: payment of 12.50 {asset} from alice to bob (id {asset}-invoice-17, namespace cash, issuer mint)\n"
     )
+}
+
+/// The languages share the shards. Each asks for a change by creating the file `CHANGE.LANGUAGE`, and keeps reading and
+/// writing until `CHANGE.LANGUAGE.done` exists.
+#[test]
+fn clients_route_keys_while_shards_are_added_and_removed() {
+    let network = run::network::Network::none();
+    let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
+    network.quipu(&up).expect(0);
+    let project = Project::new(&network);
+    project.run("quipu --network net/shard1 namespace add land --policy owned --writers everyone");
+    fs::write(project.path("vectors.json"), shard_vectors().to_string()).unwrap();
+    let test = |folder: &str, command: &str| {
+        let variables = "QUIPU_SHARDS_DIR=$PWD QUIPU_SHARDS_NODE=$URL";
+        project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
+    };
+    std::thread::scope(|scope| {
+        let mut clients = Vec::new();
+        if python_is_there() {
+            let run = || test(PYTHON, "python3 -B -m unittest -v test_shards");
+            clients.push(("python", scope.spawn(run)));
+        }
+        if node_js_is_there(TYPESCRIPT) {
+            let run = || test(packages::TYPESCRIPT, &format!("{COMPILE}; node test/shards.test.js"));
+            clients.push(("typescript", scope.spawn(run)));
+        }
+        let await_request = |change: &str, (language, thread): &(&str, ScopedJoinHandle<'_, ()>)| {
+            while !project.path(&format!("{change}.{language}")).exists() && !thread.is_finished() {
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        };
+        let report = |change: &str, language: &str| {
+            fs::write(project.path(&format!("{change}.{language}.done")), "").unwrap();
+        };
+        let second = network.path("shard2");
+        let changes: [(&str, &[&str]); 3] = [
+            ("add", &["shard", "add"]),
+            ("remove", &["shard", "remove", "shard2"]),
+            ("stop", &["--network", second.to_str().unwrap(), "network", "down"]),
+        ];
+        for (change, command) in changes {
+            clients.iter().for_each(|client| await_request(change, client));
+            network.quipu(command).expect(0);
+            clients.iter().for_each(|(language, _)| report(change, language));
+        }
+        // One after the other, so that each has to advance the links itself.
+        clients.iter().for_each(|client| await_request("members", client));
+        let mut failed = Vec::new();
+        for (language, thread) in clients {
+            report("members", language);
+            failed.extend(thread.join().err().map(|_| language));
+        }
+        assert!(failed.is_empty(), "{failed:?}");
+    });
+}
+
+/// Stored keys and planned rings, as the ledger computes them.
+fn shard_vectors() -> Value {
+    let hash = |seed: u8| Hash::of(Context::Bucket, &[&[seed]]);
+    let tags = [
+        "a", "{a}", "x{a}y{b}", "{}a", "{}{a}", "a{", "}a{b", "}{a}", "{{a}}", "\n{\n}", "{é}",
+    ];
+    let random = (0..50).map(|seed| hash(seed).as_bytes().to_vec());
+    let keys = tags.map(|key| key.as_bytes().to_vec()).into_iter().chain(random);
+    let keys = keys.map(|key| [hex::encode(&key), hex::encode(stored_key(&key))]);
+    let rings = [1, 3, 9].map(|count| {
+        let ring = Ring::new((0..count).map(|seed| NetworkId(hash(seed))).collect());
+        let names = |networks: &[NetworkId]| networks.iter().map(NetworkId::to_string).collect::<Vec<_>>();
+        // The encoding begins with two bytes of length.
+        let first = hex::encode(&codec::encode(&ring.buckets_of(ring.ledgers[0]))[2..]);
+        json!({"ledgers": names(&ring.ledgers), "owners": names(&ring.owners()), "first": first})
+    });
+    json!({"keys": keys.collect::<Vec<_>>(), "rings": rings})
 }

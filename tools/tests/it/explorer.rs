@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use crate::run::network::Network;
 use crate::run::web::{Web, chromium, node_js_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
@@ -15,12 +16,19 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     let Some(chromium) = chromium().filter(|_| node_js_is_there(TYPESCRIPT) && node_js_is_there(TESTS)) else {
         return;
     };
-    let web = Web::up();
+    let shards = Network::none();
+    let web = std::thread::scope(|scope| {
+        let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
+        let shards = &shards;
+        scope.spawn(move || drop(shards.quipu(&up).expect(0)));
+        Web::up()
+    });
     // The tests write with the client.
     web.compile_client(TYPESCRIPT);
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
     let mut variables = vec![
         ("QUIPU_CHROMIUM", chromium.as_path()),
+        ("QUIPU_SHARDS", shards.dir()),
         ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu"))),
     ];
     variables.extend(quipu_testkit::by_tier(

@@ -40,6 +40,7 @@ impl Project {
         let dir = tempfile::tempdir().unwrap();
         symlink(network.dir(), dir.path().join("net")).unwrap();
         let status = network.quipu(&["network", "status"]).expect(0).json();
+        let status = status.pointer("/shards/0").unwrap_or(&status);
         Self {
             dir,
             url: text(&status["nodes"][0]["http"]),

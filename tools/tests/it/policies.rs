@@ -107,10 +107,9 @@ fn add_namespaces(network: &Network) {
     assert_eq!(added["changes"][0], "upgrades the chain to protocol level 1");
     assert_mentions(&added["warnings"], "cannot be rolled back");
     assert_eq!(run(network, 0, deeds).json()["already"], true);
-    assert_eq!(run(network, 0, "network upgrade").json()["already"], true);
     let status = said(&mut network.plain(&["network", "status"])).expect(0).out;
     assert!(
-        status.contains("protocol level 1; highest level of each node: node1 1"),
+        status.contains("protocol level 1; highest level of each node: node1 3"),
         "{status}"
     );
 

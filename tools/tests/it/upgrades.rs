@@ -72,7 +72,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         code == "nodes_not_ready" && message.contains("dune does not respond"),
         "{message}"
     );
-    assert_eq!(levels(&network), json!(["0", ["1", "1", null]]));
+    assert_eq!(levels(&network), json!(["0", ["3", "3", null]]));
     network.change(&["node", "remove", "dune"]);
     assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
 
@@ -108,13 +108,17 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         run(&network, 6, "request send deeds --key bank.key").error().0,
         "unknown_member"
     );
-    assert_eq!(levels(&network), json!(["0", ["1", "1"]]));
+    assert_eq!(levels(&network), json!(["0", ["3", "3"]]));
 
     // These leave what an interruption after the first and after the second step would.
     run(&network, 0, &format!("network upgrade {BOTH} --sign upgrade"));
     run(&network, 0, "request send upgrade");
     run(&network, 0, "request send upgrade");
-    assert_eq!(levels(&network), json!(["1", ["1", "1"]]));
+    assert_eq!(
+        run(&network, 0, &format!("network upgrade {BOTH}")).json()["already"],
+        true
+    );
+    assert_eq!(levels(&network), json!(["3", ["3", "3"]]));
     run(
         &network,
         0,
@@ -131,7 +135,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
 
     reuse_the_names_of_an_organisation(&network);
     assert_eq!(run(&network, 0, "request send deeds").json()["height"], height);
-    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "1");
+    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "3");
 }
 
 fn reuse_the_names_of_an_organisation(network: &Network) {

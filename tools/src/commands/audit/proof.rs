@@ -4,16 +4,21 @@
 //! printed.
 
 mod balance;
+mod sharded;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quipu_client::linked::Ledger;
 use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
+use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardRecord};
+use quipu_ledger::system::system_key;
 use serde_json::{Value, json};
 
 use self::balance::{BALANCE_PROOF_VERSION, MAX_BALANCE_PROOF_BYTES};
@@ -34,6 +39,7 @@ pub(crate) enum ProofCommand {
     ///
     /// Checks a file written by `quipu get`, `scan` or `asset balance` with --proof --out, using only the genesis. Prints the
     /// proven keys and values or the balance, their height, and who signed the proof. Exits with code 3 if it is invalid.
+    /// The proof of a sharded key needs the genesis of its shard, and also proves that this shard had the key's bucket.
     Verify(Verify),
 }
 
@@ -47,7 +53,7 @@ pub(crate) struct Verify {
 }
 
 /// Options for reading with a proof.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct ProofArgs {
     /// Do not trust the responding node: accept the result only with a proof signed by a majority of the voters.
     #[arg(long)]
@@ -67,9 +73,11 @@ pub(crate) struct ProofArgs {
 /// The verified result of a read, with details of its proof.
 pub(crate) struct ProvenRead {
     pub(crate) state: VerifiedState,
-    /// Where the proof was written.
+    /// The shard that has proven it, if the namespace is sharded.
+    pub(crate) shard: Option<Ledger>,
+    /// Where [`Self::save`] writes the proof.
     file: Option<PathBuf>,
-    bytes: usize,
+    bytes: Vec<u8>,
 }
 
 impl ProofCommand {
@@ -81,31 +89,56 @@ impl ProofCommand {
 
 impl Verify {
     fn run(&self, output: Output) -> Result<(), CliError> {
-        let (bytes, genesis) = self.offline.read(MAX_BALANCE_PROOF_BYTES)?;
+        let (json, text) =
+            (self.offline).verify(MAX_BALANCE_PROOF_BYTES, |bytes, genesis| self.verify(bytes, genesis))?;
+        output.data(&json, text)
+    }
+
+    /// Returns what the proof shows, as JSON and as text.
+    fn verify(&self, bytes: &[u8], genesis: &Block) -> Result<(Value, String), CliError> {
         let source = self.offline.name();
         if bytes.first() == Some(&BALANCE_PROOF_VERSION) {
-            let proven = balance::verify(&bytes, &genesis, &self.demanded.policy(), &source)?;
+            let proven = balance::verify(bytes, genesis, &self.demanded.policy(), &source)?;
             let json = with_fields(state_json(&proven.state), [("balance", proven.json())]);
-            return output.data(
-                &json,
+            return Ok((
+                json,
                 proven.text() + &certification::text_lines(&proven.state.certified),
-            );
+            ));
         }
-        let proof = StateProof::decode(&bytes).map_err(|error| {
+        if bytes.first() == Some(&SHARD_PROOF_VERSION) {
+            let proven = sharded::verify(bytes, genesis, &self.demanded.policy(), &source)?;
+            let network = genesis.header().network.to_string();
+            let text = format!(
+                "{}\nshard         network {network}, which had the bucket",
+                state_text(&proven)
+            );
+            return Ok((with_fields(state_json(&proven), [("network", json!(network))]), text));
+        }
+        let proof = StateProof::decode(bytes).map_err(|error| {
             let text = format!("{source}: not a state proof: {error}");
             CliError::new(ExitKind::Verification, "false_proof", text)
                 .hint("do not rely on it; get it again with `quipu get --proof --out`")
         })?;
         let proven = proof
-            .verify(&genesis, &self.demanded.policy())
+            .verify(genesis, &self.demanded.policy())
             .map_err(|error| verification_error(&source, "proof", &error))?;
-        output.data(&state_json(&proven), state_text(&proven))
+        let is_present_key = matches!(proven.question, StateQuery::Key(_)) && !proven.entries.is_empty();
+        if self.offline.is_directory() && !is_present_key {
+            let network = genesis.header().network;
+            let text = format!(
+                "{source}: the proof is only about network {network}, and another ledger in the directory may have \
+                 keys that it lacks"
+            );
+            return Err(CliError::new(ExitKind::Verification, "one_ledger", text)
+                .hint("if the namespace is not sharded, pass the genesis file of that ledger with --genesis"));
+        }
+        Ok((state_json(&proven), state_text(&proven)))
     }
 }
 
 impl ProofArgs {
     /// Fetches and verifies a proof for `query` at height `at`, or for the latest state. Waits for a certificate if
-    /// necessary.
+    /// necessary. The caller must save it.
     pub(crate) async fn fetch_proof(
         &self,
         (session, read_args): (&Session, &ReadArgs),
@@ -116,10 +149,36 @@ impl ProofArgs {
         let (state, bytes) = self
             .fetch_unsaved(session, read_args.consistency.into(), query, at, limit)
             .await?;
-        self.save(state, &bytes)
+        // One shard lacks most keys, so a node that hides the ring could pass off a key as absent.
+        let namespace = match query {
+            StateQuery::Key(_) if !state.entries.is_empty() => return Ok(self.unsaved(state, bytes)),
+            StateQuery::Key(_) => &read_args.namespace,
+            StateQuery::Prefix { namespace, .. } => namespace,
+        };
+        let (record, at) = (
+            StateQuery::Key(system_key(&ShardRecord::key(namespace))),
+            Some(state.height),
+        );
+        let any_age = Self {
+            max_age: None,
+            ..self.clone()
+        };
+        let (sharding, _) = any_age
+            .fetch_unsaved(session, read_args.consistency.into(), &record, at, 1)
+            .await?;
+        if sharding
+            .entries
+            .iter()
+            .any(|entry| ShardRecord::decode(&entry.value).is_ok())
+        {
+            return Err(invalid_response(
+                "the namespace is sharded, but the node did not say so",
+            ));
+        }
+        Ok(self.unsaved(state, bytes))
     }
 
-    /// Like [`Self::fetch_proof`], but returns the proof's bytes instead of writing them to the file.
+    /// Like [`Self::fetch_proof`], but returns only what is proven and the proof's bytes.
     async fn fetch_unsaved(
         &self,
         session: &Session,
@@ -156,15 +215,13 @@ impl ProofArgs {
         Ok((state, bytes))
     }
 
-    fn save(&self, state: VerifiedState, bytes: &[u8]) -> Result<ProvenRead, CliError> {
-        if let Some(path) = &self.out {
-            std::fs::write(path, bytes).map_err(|error| CliError::file(path, "write", &error))?;
-        }
-        Ok(ProvenRead {
+    fn unsaved(&self, state: VerifiedState, bytes: Vec<u8>) -> ProvenRead {
+        ProvenRead {
             state,
+            shard: None,
             file: self.out.clone(),
-            bytes: bytes.len(),
-        })
+            bytes,
+        }
     }
 
     fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<ProofResult<(VerifiedState, Vec<u8>)>, CliError> {
@@ -185,9 +242,17 @@ pub(crate) fn not_executed_error(subject: &str, last: Height) -> CliError {
 }
 
 impl ProvenRead {
+    /// Writes the proof to the file of `--out`, if that was given.
+    pub(crate) fn save(&self) -> Result<(), CliError> {
+        let write =
+            |path: &PathBuf| std::fs::write(path, &self.bytes).map_err(|error| CliError::file(path, "write", &error));
+        self.file.as_ref().map_or(Ok(()), write)
+    }
+
     /// The `proof` field in the JSON output of a read.
     pub(crate) fn json(&self) -> Value {
-        let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.to_string()});
+        let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.len().to_string()});
+        let height = certification::with_shard_network(height, self.shard.as_ref());
         let file = self.file.as_ref().map(|file| file.display().to_string());
         with_fields(
             with_fields(height, [("file", json!(file))]),
@@ -197,7 +262,8 @@ impl ProvenRead {
 
     /// The note on standard error that says what was proven.
     pub(crate) fn note(&self) -> String {
-        format!("proven        {}{}", self.state, self.file_line())
+        let shard = self.shard.as_ref().map(certification::shard_line).unwrap_or_default();
+        format!("proven        {}{}{shard}", self.state, self.file_line())
     }
 
     /// The line that names the saved proof, after a line break. Empty if it was not saved.

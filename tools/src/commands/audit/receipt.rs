@@ -5,16 +5,16 @@ mod verify;
 
 use clap::Subcommand;
 use quipu_ledger::display::escape_inline;
-use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::receipt::VerifiedReceipt;
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_node::api::http::operations_json;
+use quipu_ledger::step::Step;
 use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::format::{bytes_json, with_fields};
-use crate::output::{Output, describe, instructions};
+use crate::output::json::operations_json;
+use crate::output::{Output, describe, instructions, intents};
 use crate::rpc::certification;
 
 /// Get and verify receipts, which prove a transaction to third parties offline.
@@ -25,12 +25,18 @@ pub(crate) enum ReceiptCommand {
     /// A receipt proves that the transaction was executed, and with what outcome, to anyone who has the genesis. Waits
     /// until a majority of the voters has certified the result, verifies the receipt, and prints what it proves. Exits
     /// with code 4 if the transaction is not in the chain.
+    ///
+    /// If the ledger is a shard, the other shards are searched too. The receipt then verifies against the genesis of
+    /// the shard that is printed.
     Get(get::Get),
     /// Verify a receipt offline.
     ///
     /// Needs only the genesis. Prints the transaction, its outcome and who signed the receipt, and exits with code 3 if
     /// the receipt is invalid. A failed transaction also has a valid receipt: to require that it took effect, pass
     /// --applied.
+    ///
+    /// The receipt of an intent's decision shows the decision and all legs. A decision to abort is an applied
+    /// transaction too: to require that the intent was committed, pass --committed.
     Verify(verify::Verify),
 }
 
@@ -62,39 +68,19 @@ fn proven_json(proven: &VerifiedReceipt) -> Value {
         "memo": bytes_json(&body.memo),
     });
     let json = instructions::add_to(json, &body.operations, Some(proven.outcome), None);
+    let json = intents::add_step(json, &body.operations, Some(proven.outcome));
     with_fields(json, certification::json_fields(&proven.certified))
-}
-
-fn operation_text(operation: &Operation) -> String {
-    match operation {
-        Operation::Put { namespace, key, value } => {
-            // The receipt does not prove the namespace's policy, so this says only what the bytes are.
-            let owner = describe::encoded_owner(namespace, value).map(|owner| format!(" (the encoded owner {owner})"));
-            let (key, value) = (escape_inline(key), escape_inline(value));
-            format!("in {namespace}, set {key} to {value}{}", owner.unwrap_or_default())
-        }
-        Operation::Delete { namespace, key } => format!("in {namespace}, delete {}", escape_inline(key)),
-        Operation::Require {
-            namespace,
-            key,
-            condition,
-        } => {
-            let requirement = match condition {
-                Condition::Absent => "is absent".to_owned(),
-                Condition::Present => "is present".to_owned(),
-                Condition::Version(version) => format!("has version {}.{}", version.height, version.position),
-                Condition::Value(value) => format!("is {}", escape_inline(value)),
-            };
-            format!("in {namespace}, only if {} {requirement}", escape_inline(key))
-        }
-    }
 }
 
 fn proven_text(proven: &VerifiedReceipt) -> String {
     let body = proven.transaction.body();
-    let others = instructions::other_operations(&body.operations);
+    let step = Step::of(&body.operations);
+    let others = match step {
+        Some(_) => Vec::new(),
+        None => instructions::other_operations(&body.operations),
+    };
     let mut claim = proven.to_string();
-    if let Outcome::Failed(reason) = proven.outcome {
+    if let (Outcome::Failed(reason), None) = (proven.outcome, &step) {
         let mut causes = describe::possible_causes(reason, &body.operations);
         // If operations are left out below, the reader cannot count to the one that failed.
         if others.len() < body.operations.len() {
@@ -102,13 +88,23 @@ fn proven_text(proven: &VerifiedReceipt) -> String {
         }
         claim = claim.replacen(&reason.to_string(), &causes, 1);
     }
-    let words = instructions::lines(&body.operations, Some(proven.outcome));
-    let mut text = format!("proven        {claim}{words}\nsender        {}", body.sender);
+    let sender = body.sender;
+    let mut text = match &step {
+        // The sender only relayed the step, so it is kept apart from the signers of the legs.
+        Some(step) => {
+            let lines = intents::step_lines(step, Some(proven.outcome), &|network| network.to_string());
+            format!("proven        {claim}\nsender        {sender}{lines}")
+        }
+        None => {
+            let words = instructions::lines(&body.operations, Some(proven.outcome));
+            format!("proven        {claim}{words}\nsender        {sender}")
+        }
+    };
     if !body.memo.is_empty() {
         text.push_str(&format!("\nmemo          {}", escape_inline(&body.memo)));
     }
     for operation in others {
-        text.push_str(&format!("\noperation     {}", operation_text(operation)));
+        text.push_str(&format!("\noperation     {}", describe::in_full(operation)));
     }
     text + &certification::text_lines(&proven.certified)
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod archive;
 mod compare;
+mod intents;
 mod remote;
 mod source;
 
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::block::Block;
 use quipu_ledger::export::ExportError;
 use quipu_ledger::governance;
@@ -34,6 +35,7 @@ use crate::output::progress::Progress;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recoveries;
 use crate::session::archive::ArchiveAccess;
+use crate::session::ledgers::ledger_name;
 use crate::session::{CLIENT_KEY_FILE, missing_key_error, read_genesis};
 
 /// Verify a stopped node, a copy, an export or an archive, verify a running node's chain, or compare two of these.
@@ -50,6 +52,10 @@ pub(crate) struct Verify {
     /// nodes signed both.
     #[arg(long = "against", value_name = "DIR|FILE|NODE")]
     other: Option<String>,
+    /// A copy of another ledger and its genesis file. It is verified too, and every intent must have ended the same
+    /// way on all the ledgers. Repeat for each ledger.
+    #[arg(long, num_args = 2, value_names = ["COPY", "GENESIS"])]
+    linked: Vec<String>,
     /// Directory to write evidence to if a node has misbehaved. Anyone with the genesis can verify the evidence.
     #[arg(long, value_name = "DIR")]
     evidence: Option<PathBuf>,
@@ -60,7 +66,7 @@ pub(crate) struct Verify {
 }
 
 /// Verification options for every kind of copy.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct VerifyOptionArgs {
     #[command(flatten)]
     against: TrustArgs,
@@ -82,7 +88,7 @@ pub(crate) struct VerifyOptionArgs {
 }
 
 /// The trusted data that the blocks are verified against, whatever their source.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct TrustArgs {
     /// The genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
@@ -97,8 +103,14 @@ pub(crate) struct TrustArgs {
 
 impl Verify {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if !self.linked.is_empty() && (self.check.partial || !matches!(self.check.level, LevelArg::Replay)) {
+            return Err(
+                CliError::usage("--linked compares the ledgers' states, so it needs a replay of whole chains")
+                    .hint("omit --level and --partial"),
+            );
+        }
         let genesis = read_genesis(&self.check.against.genesis)?;
-        let remote_access = || self.remote_access(global);
+        let remote_access = || self.remote_access(&self.check, global);
         let archives = self.check.against.archives(&self.s3, &self.identity, global, output);
         let location = ChainLocation::resolve(&self.copy, &genesis, archives)?;
         if let (ChainLocation::Export(file), Some(_)) = (&location, &self.other)
@@ -122,41 +134,114 @@ impl Verify {
         let comparison =
             other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
         let comparison = comparison.transpose()?;
-        let audit = self
-            .check
-            .verify(output, |genesis, options, progress| match &location {
-                ChainLocation::Copy(dir) => Ok(verify::audit_store(dir, genesis, options, progress)?),
-                ChainLocation::Export(file) => Ok(quipu_ledger::transfer::audit_export(
-                    open_export(file)?,
-                    genesis,
-                    options,
-                    progress,
-                )?),
-                ChainLocation::Archive(backend) => archive::audit(backend, genesis, options.level, |blocks| {
-                    verify::audit_blocks(blocks, genesis, options, progress)
-                }),
-                ChainLocation::Node(_) => location.read(genesis, &remote_access, options.level, |blocks| {
-                    Ok(verify::audit_blocks(blocks, genesis, options, progress)?)
-                }),
-            })?;
-        let (json, text) = (report_json(&audit), report_text(&audit));
-        let Some(comparison) = comparison else {
-            output.data(&json, text)?;
-            return self.check.check_report(&audit.report);
-        };
-        let comparison = ComparisonReport::new(comparison, &audit.report, &genesis.block(), self.evidence.as_deref())?;
-        output.data(
-            &with_fields(json, [("against", comparison.json())]),
-            text + &comparison.text(&audit.report),
-        )?;
+        let audit = self.audit(&self.check, &location, global, output)?;
+        let linked = self.audit_linked(genesis.network_id(), global, output)?;
+        let (mut json, mut text) = (report_json(&audit), report_text(&audit));
+        let comparison = comparison.map(|comparison| {
+            ComparisonReport::new(comparison, &audit.report, &genesis.block(), self.evidence.as_deref())
+        });
+        let comparison = comparison.transpose()?;
+        if let Some(comparison) = &comparison {
+            json = with_fields(json, [("against", comparison.json())]);
+            text += &comparison.text(&audit.report);
+        }
+        let mut ledgers = vec![(
+            ledger_name(Some(&self.check.against.genesis), &genesis),
+            genesis.network_id(),
+            &audit,
+        )];
+        if !linked.is_empty() {
+            json = with_fields(
+                json,
+                [("linked", linked.iter().map(|(.., audit)| report_json(audit)).collect())],
+            );
+            text.extend(
+                linked
+                    .iter()
+                    .map(|(name, _, audit)| format!("\n\nledger        {name}\n{}", report_text(audit))),
+            );
+            text.push('\n');
+            ledgers.extend(
+                linked
+                    .iter()
+                    .map(|(name, network, audit)| (name.clone(), *network, audit)),
+            );
+        }
+        let intents = intents::IntentReport::of(&ledgers);
+        if let Some(intents) = &intents {
+            json = with_fields(json, [("intents", intents.json())]);
+            text += &intents.text();
+        }
+        output.data(&json, text)?;
         self.check.check_report(&audit.report)?;
-        comparison.check()
+        for (name, _, audit) in &linked {
+            self.check.check_report(&audit.report).map_err(|error| CliError {
+                message: format!("ledger '{name}': {}", error.message),
+                ..error
+            })?;
+        }
+        comparison.map_or(Ok(()), |comparison| comparison.check())?;
+        intents.map_or(Ok(()), |intents| intents.check())
+    }
+
+    fn audit(
+        &self,
+        check: &VerifyOptionArgs,
+        location: &ChainLocation,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<ChainAudit, CliError> {
+        let remote_access = || self.remote_access(check, global);
+        check.verify(output, |genesis, options, progress| match location {
+            ChainLocation::Copy(dir) => Ok(verify::audit_store(dir, genesis, options, progress)?),
+            ChainLocation::Export(file) => Ok(quipu_ledger::transfer::audit_export(
+                open_export(file)?,
+                genesis,
+                options,
+                progress,
+            )?),
+            ChainLocation::Archive(backend) => archive::audit(backend, genesis, options.level, |blocks| {
+                verify::audit_blocks(blocks, genesis, options, progress)
+            }),
+            ChainLocation::Node(_) => location.read(genesis, &remote_access, options.level, |blocks| {
+                Ok(verify::audit_blocks(blocks, genesis, options, progress)?)
+            }),
+        })
+    }
+
+    /// Verifies the copies of `--linked`. Returns each one's name and network id with the result.
+    fn audit_linked(
+        &self,
+        first: NetworkId,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Vec<(String, NetworkId, ChainAudit)>, CliError> {
+        let mut audits: Vec<(String, NetworkId, ChainAudit)> = Vec::new();
+        for [copy, file] in self.linked.as_chunks().0 {
+            let mut check = self.check.clone();
+            (check.against.genesis, check.against.expect, check.scratch) = (file.into(), None, None);
+            let genesis = read_genesis(&check.against.genesis)?;
+            let network = genesis.network_id();
+            if network == first || audits.iter().any(|(_, other, _)| *other == network) {
+                return Err(CliError::usage(format!("{file}: this ledger is given twice"))
+                    .hint("--against compares two copies of one ledger"));
+            }
+            let archives = check.against.archives(&self.s3, &self.identity, global, output);
+            let audit = self.audit(
+                &check,
+                &ChainLocation::resolve(copy, &genesis, archives)?,
+                global,
+                output,
+            )?;
+            audits.push((ledger_name(Some(&check.against.genesis), &genesis), network, audit));
+        }
+        Ok(audits)
     }
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
-    fn remote_access(&self, global: &GlobalArgs) -> Result<RemoteAccess, CliError> {
+    fn remote_access(&self, check: &VerifyOptionArgs, global: &GlobalArgs) -> Result<RemoteAccess, CliError> {
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-        let default_key = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
+        let default_key = check.against.genesis.with_file_name(CLIENT_KEY_FILE);
         let key = given
             .or_else(|| default_key.is_file().then_some(default_key))
             .ok_or_else(missing_key_error)?;

@@ -4,13 +4,13 @@
 //! instruction. The commands do not check ownership or funds themselves: the ledger refuses, and they explain why.
 
 mod balance;
-pub(super) mod context;
+pub(crate) mod context;
 pub(super) mod draft;
 mod explain;
 mod import;
 mod instruct;
 mod list;
-pub(super) mod plan;
+pub(crate) mod plan;
 mod reader;
 pub(super) mod repeat;
 mod statement;

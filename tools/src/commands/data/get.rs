@@ -3,18 +3,26 @@
 mod namespace;
 
 use clap::Args;
-use quipu_client::protocol::{Entry, RequestBody, ResponseBody};
+use quipu_client::ReadError;
+use quipu_client::linked::{Ledger, LinkedError, Shards};
+use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::display;
+use quipu_ledger::limits::MAX_SHARDED_KEY_BYTES;
+use quipu_ledger::policy::Detail;
 use quipu_ledger::proof::StateQuery;
+use quipu_ledger::shard::stored_key;
 use quipu_ledger::state::StateKey;
+use serde_json::json;
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::audit::proof::{ProofArgs, ProvenRead};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::output::format::{read_bytes, with_fields};
+use crate::output::format::{bytes_json, read_bytes, with_fields};
 use crate::output::json::entry_json;
+use crate::rpc::locks::LockHolder;
+use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Read the value of a key.
@@ -22,7 +30,8 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 pub(crate) struct Get {
     /// The key to read.
     key: String,
-    /// Read the state as it was after the block at this height (default: the latest state).
+    /// Read the state as it was after the block at this height (default: the latest state). In a sharded namespace, it
+    /// is a height of the shard that has the key now.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     /// Print only the value's bytes, without a trailing newline.
@@ -34,51 +43,128 @@ pub(crate) struct Get {
     reading: ReadArgs,
 }
 
+/// What a read has found.
+struct Found {
+    entry: Option<Entry>,
+    /// The height of the state that was read.
+    height: Height,
+    proven: Option<ProvenRead>,
+    holder: LockHolder,
+    shard: Option<String>,
+}
+
 impl Get {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let namespace = &self.reading.namespace;
+        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
-        let (entry, height, proven) = session.run(async {
-            let (entry, height, proven) = if self.proving.proof {
-                let query = StateQuery::Key(StateKey::new(namespace, &key));
-                let context = (&session, &self.reading);
-                let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
-                let entry = proven.state.entries.first().cloned().map(Entry::from);
-                (entry, proven.state.height, Some(proven))
-            } else {
-                let (entry, height) = self.read(&session, global, key).await?;
-                (entry, height, None)
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let found = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let found = match unless_sharded(ledgers, namespace, consistency, self.find(&session, global, &key)).await?
+            {
+                Routed::Ordinary(found) => found,
+                Routed::Sharded(shards) => self.find_on_shard(&shards, global, &key).await?,
             };
-            if entry.is_none() {
+            found.proven.iter().try_for_each(ProvenRead::save)?;
+            if found.entry.is_none() && found.shard.is_none() {
                 let checked = self.reading.require_namespace(&session, self.at).await;
-                checked.inspect_err(|_| proven.iter().for_each(|proven| output.note(proven.note())))?;
+                checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
             }
-            Ok((entry, height, proven))
+            Ok(found)
         })?;
-        let note = proven.as_ref().map(ProvenRead::note);
-        let print_note = || note.iter().for_each(|note| output.note(note));
-        let Some(entry) = entry else {
-            print_note();
+        self.print(&found, &key, output)
+    }
+
+    fn print(&self, found: &Found, key: &[u8], output: Output) -> Result<(), CliError> {
+        let namespace = &self.reading.namespace;
+        let complete = |json| found.holder.add_to(with_shard(json, found.shard.as_deref()));
+        let print_notes = || {
+            found.proven.iter().for_each(|proven| output.note(proven.note()));
+            found.holder.note(output, "the key");
+        };
+        let Some(entry) = &found.entry else {
+            print_notes();
+            let shard = found.shard.as_ref().map(|name| format!(" of {name}"));
             let text = format!(
-                "there is no key '{}' in namespace '{namespace}' at height {height}",
-                display::escape_inline(self.key.as_bytes())
+                "there is no key '{}' in namespace '{namespace}' at height {}{}",
+                display::escape_inline(self.key.as_bytes()),
+                found.height,
+                shard.unwrap_or_default()
             );
+            let is_in_doubt = found.holder.0.is_some();
+            if is_in_doubt && output.is_json() && !self.raw {
+                let json =
+                    json!({"namespace": namespace.as_str(), "key": bytes_json(key), "value": null, "version": null});
+                output.data(&complete(json), "")?;
+            }
             return Err(CliError::new(ExitKind::NotFound, "not_found", text)
-                .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted"));
+                .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted")
+                .detail(is_in_doubt.then_some(Detail::Locked)));
         };
         if self.raw {
             output.bytes(&entry.value)?;
         } else {
-            let json = entry_json(namespace.as_str(), &entry);
-            let json = match &proven {
+            let json = entry_json(namespace.as_str(), entry);
+            let json = match &found.proven {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
             };
-            output.data(&json, display::escape_multiline(&entry.value))?;
+            output.data(&complete(json), display::escape_multiline(&entry.value))?;
         }
-        print_note();
+        print_notes();
         Ok(())
+    }
+
+    /// Reads the key and its lock on the given ledger.
+    async fn find(&self, session: &Session, global: &GlobalArgs, key: &[u8]) -> Result<Found, CliError> {
+        let state_key = StateKey::new(&self.reading.namespace, key);
+        let value = async {
+            if !self.proving.proof {
+                let (entry, height) = self.read(session, global, key.to_vec()).await?;
+                return Ok::<_, CliError>((entry, height, None));
+            }
+            let (context, query) = ((session, &self.reading), StateQuery::Key(state_key.clone()));
+            let proven = self.proving.fetch_proof(context, &query, self.at, 1).await?;
+            let entry = proven.state.entries.first().cloned().map(Entry::from);
+            Ok((entry, proven.state.height, Some(proven)))
+        };
+        let (moment, timeout) = (
+            (self.at, self.reading.consistency.into()),
+            global.timeout.unwrap_or(READ_TIMEOUT),
+        );
+        let holder = async { Ok(LockHolder::read(&session.client, &state_key, moment, timeout).await) };
+        let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
+        Ok(Found {
+            entry,
+            height,
+            proven,
+            holder,
+            shard: None,
+        })
+    }
+
+    /// Reads the key and its lock on the shard that serves it.
+    async fn find_on_shard(&self, shards: &Shards, global: &GlobalArgs, key: &[u8]) -> Result<Found, CliError> {
+        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let (mut entry, mut ledger, mut height) = read_on_shard(shards, key, self.at, consistency).await?;
+        let mut proven = None;
+        if self.proving.proof {
+            let (context, query) = (
+                (shards, global, consistency),
+                StateQuery::Key(StateKey::new(namespace, key)),
+            );
+            let read = proven.insert(self.proving.fetch_shard_proof(context, &query, self.at, 1).await?);
+            (entry, height) = (read.state.entries.first().cloned().map(Entry::from), read.state.height);
+            ledger = read.shard.clone().unwrap_or(ledger);
+        }
+        let stored = StateKey::new(namespace, &stored_key(key));
+        Ok(Found {
+            entry,
+            height,
+            proven,
+            holder: LockHolder::read(&ledger.client, &stored, (Some(height), consistency), ledger.timeout).await,
+            shard: Some(ledger.name),
+        })
     }
 
     /// Reads the key without a proof. Returns its entry, if any, and the height of the state that was read.
@@ -101,6 +187,33 @@ impl Get {
             Err(failure) => Err(failure),
         }
     }
+}
+
+/// Reads a key of a sharded namespace. Also returns its shard, and the height there. `at` is a height of the shard
+/// that serves the key now.
+pub(super) async fn read_on_shard(
+    shards: &Shards,
+    key: &[u8],
+    at: Option<Height>,
+    consistency: Consistency,
+) -> Result<(Option<Entry>, Ledger, Height), CliError> {
+    if key.is_empty() || key.len() > MAX_SHARDED_KEY_BYTES {
+        return Err(LinkedError::TooLarge.into());
+    }
+    // Only a read of the latest state corrects the route.
+    let latest = shards.get(key, None, consistency).await?;
+    let Some(height) = at else { return Ok(latest) };
+    shards.get(key, at, consistency).await.map_err(|error| match error {
+        LinkedError::Read(name, ReadError::Unavailable(cause)) if cause.is_wrong_shard() => {
+            let text = format!("{name} has the key's bucket now, but did not have it at its height {height}");
+            CliError::new(ExitKind::NotFound, "not_found", text)
+                .hint("`quipu history` shows the versions of a key on all shards")
+        }
+        error => match CliError::from(error) {
+            failure if failure.code == "invalid" => future_height_error(&failure),
+            failure => failure,
+        },
+    })
 }
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.

@@ -1,6 +1,9 @@
 //! The `history` command: all versions of a key, oldest first, with the time, sender and operations of each.
 
+mod sharded;
+
 use clap::Args;
+use quipu_client::Listing;
 use quipu_client::protocol::VersionEntry;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
@@ -15,6 +18,7 @@ use crate::output::format::{bytes_json, read_bytes, read_version, version_json, 
 use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
+use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// Read all versions of a key, oldest first.
@@ -30,50 +34,116 @@ pub(crate) struct History {
     /// Return only versions after this one. To continue a read, pass its `next` here and its `height` as --at.
     #[arg(long, value_name = "HEIGHT.POSITION", value_parser = read_version)]
     after: Option<Version>,
-    /// Return only versions up to the block at this height (default: the last executed block).
+    /// Return only versions up to the block at this height (default: the last executed block). In a sharded
+    /// namespace, it is a height of the key's shard, and the key must not have moved.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]
     reading: ReadArgs,
 }
 
+/// One version, in the format of the output.
+enum Row {
+    Json(Value),
+    Line(String),
+}
+
+/// One page of a key's history.
+struct Page {
+    rows: Vec<Row>,
+    next: Option<Version>,
+    /// `None` if the versions come from several shards.
+    height: Option<Height>,
+    /// The removed shards that did not respond.
+    missing: Vec<String>,
+}
+
 impl History {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let namespace = &self.reading.namespace;
+        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let options = read_options(&self.reading, self.after, self.at, self.limit);
-        session.run(async {
-            let listing = session.client.history(namespace, &key, &options, timeout).await?;
-            let (versions, next, height) = (listing.items, listing.next, listing.height);
-            if versions.is_empty() && self.after.is_none() {
+        let page = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let page = match unless_sharded(ledgers, namespace, consistency, self.list(&session, &key)).await? {
+                Routed::Ordinary(listing) => self.render(&session, output, &key, listing, None).await?,
+                Routed::Sharded(shards) => self.read_from_shards(&shards, global, output, &key).await?,
+            };
+            if page.rows.is_empty() && self.after.is_none() {
                 self.reading.require_namespace(&session, self.at).await?;
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
                 let key = escape_inline(self.key.as_bytes());
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
                 return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
             }
-            let mut origins = OriginFetcher::new(&session, timeout);
-            if output.is_json() {
-                let entry = |version: &_, origin: Option<&_>| self.entry_json(&key, version, origin);
-                let entries = Value::Array(origins.map_versions(&versions, entry).await?);
-                let page = json!({"next": next.map(|next| next.to_string()), "height": height.to_string()});
-                return output.line(with_fields(page, [("entries", entries)]));
+            Ok(page)
+        })?;
+        let mut entries = Vec::new();
+        for row in page.rows {
+            match row {
+                Row::Json(entry) => entries.push(entry),
+                Row::Line(line) => output.line(line)?,
             }
-            let holds_owners = match describe::owned_base(namespace) {
-                Some(base) => session.client.policy(&base, timeout).await? == Some(Policy::Owned),
-                None => false,
-            };
-            let line = |version: &_, origin: Option<&_>| entry_line(version, origin, holds_owners);
-            for line in origins.map_versions(&versions, line).await? {
-                output.line(line)?;
+        }
+        let (next, height) = (page.next.map(|it| it.to_string()), page.height.map(|it| it.to_string()));
+        if output.is_json() {
+            let json = with_fields(json!({"next": next, "height": height}), [("entries", entries.into())]);
+            return output.line(sharded::with_missing(json, &page.missing));
+        }
+        if let Some(next) = next {
+            let at = height.map(|height| format!(" --at {height}")).unwrap_or_default();
+            output.note(format_args!("there is more: --after {next}{at}"));
+        }
+        Ok(())
+    }
+
+    /// Reads a page of the versions that one ledger has under the key `stored`.
+    async fn list(&self, session: &Session, stored: &[u8]) -> Result<Listing<VersionEntry, Version>, CliError> {
+        let options = read_options(&self.reading, self.after, self.at, self.limit);
+        let (namespace, timeout) = (&self.reading.namespace, session.timeout.unwrap_or(READ_TIMEOUT));
+        Ok(session.client.history(namespace, stored, &options, timeout).await?)
+    }
+
+    /// Fetches the origins of those versions.
+    async fn render(
+        &self,
+        session: &Session,
+        output: Output,
+        key: &[u8],
+        listing: Listing<VersionEntry, Version>,
+        shard: Option<&str>,
+    ) -> Result<Page, CliError> {
+        let (namespace, timeout) = (&self.reading.namespace, session.timeout.unwrap_or(READ_TIMEOUT));
+        let holds_owners = match describe::owned_base(namespace) {
+            Some(base) if !output.is_json() && !listing.items.is_empty() => {
+                session.client.policy(&base, timeout).await? == Some(Policy::Owned)
             }
-            if let Some(next) = next {
-                output.note(format_args!("there is more: --after {next} --at {height}"));
-            }
-            Ok(())
+            _ => false,
+        };
+        let sharded = Vec::from_iter(shard.map(|_| namespace.clone()));
+        let mut origins = OriginFetcher::new(session, timeout).sharded(sharded);
+        let row = |version: &_, origin: Option<&_>| self.row(output, key, (version, origin), holds_owners, shard);
+        Ok(Page {
+            rows: origins.map_versions(&listing.items, row).await?,
+            next: listing.next,
+            height: Some(listing.height),
+            missing: Vec::new(),
         })
+    }
+
+    fn row(
+        &self,
+        output: Output,
+        key: &[u8],
+        (version, origin): (&VersionEntry, Option<&TransactionOrigin>),
+        holds_owners: bool,
+        shard: Option<&str>,
+    ) -> Row {
+        if output.is_json() {
+            return Row::Json(with_shard(self.entry_json(key, version, origin), shard));
+        }
+        let shard = shard.map(|name| format!("\t{name}")).unwrap_or_default();
+        Row::Line(entry_line(version, origin, holds_owners) + &shard)
     }
 
     fn entry_json(&self, key: &[u8], version: &VersionEntry, origin: Option<&TransactionOrigin>) -> Value {

@@ -2,11 +2,12 @@
 
 use clap::{Args, Subcommand};
 use quipu_client::ReadError;
-use quipu_client::protocol::Unavailable;
+use quipu_client::protocol::{Consistency, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Owner, Policy};
+use quipu_ledger::state::StateKey;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -16,6 +17,7 @@ use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, read_namespace};
 use crate::rpc::claims::{owners_of, parse_owner};
+use crate::rpc::locks::LockHolder;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -116,7 +118,18 @@ impl OwnedKey {
 impl Show {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let (owner, membership) = session.run(self.target.read(&session, self.at))?;
+        let key = read_bytes(&self.target.key, self.target.hex)?;
+        let holder = async {
+            // An intent locks a key's owner record with the key, and also if it only hands the key over.
+            let Ok(owners) = owners_of(&self.target.namespace) else {
+                return Ok(LockHolder::default());
+            };
+            let (record, timeout) = (StateKey::new(&owners, &key), session.timeout.unwrap_or(READ_TIMEOUT));
+            Ok(LockHolder::read(&session.client, &record, (self.at, Consistency::Linearizable), timeout).await)
+        };
+        let ((owner, membership), holder) =
+            session.run(async { tokio::try_join!(self.target.read(&session, self.at), holder) })?;
+        holder.note(output, "the owner");
         let Some(owner) = owner else {
             let at = self.at.map(|height| format!(" at height {height}")).unwrap_or_default();
             let text = self.target.no_owner_text() + &at;
@@ -129,12 +142,15 @@ impl Show {
         };
         let json = json!({
             "namespace": self.target.namespace.as_str(),
-            "key": bytes_json(&read_bytes(&self.target.key, self.target.hex)?),
+            "key": bytes_json(&key),
             "owner": text,
             "kind": kind,
             "in_membership": is_listed,
         });
-        output.data(&json, quipu_ledger::display::escape_inline(text.as_bytes()))?;
+        output.data(
+            &holder.add_to(json),
+            quipu_ledger::display::escape_inline(text.as_bytes()),
+        )?;
         if !is_listed {
             output.note(format_args!("this {kind} is no longer in the network"));
         }

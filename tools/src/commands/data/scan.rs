@@ -1,5 +1,7 @@
 //! `scan`: lists a range of keys at one height, in either direction, optionally with a proof.
 
+mod sharded;
+
 use clap::Args;
 use quipu_client::protocol::Entry;
 use quipu_client::{ClientError, ReadError, ReadOptions};
@@ -17,6 +19,7 @@ use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, with_fields};
 use crate::output::json::entry_json;
+use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// List the keys that start with a prefix, in order, from the state at one height.
@@ -46,7 +49,8 @@ pub(crate) struct Scan {
     /// Cancel an earlier --max-age. Later pages of a scan prove the height of the first, not the latest state.
     #[arg(long, overrides_with = "max_age")]
     no_max_age: bool,
-    /// Read the state as it was after the block at this height (default: the latest state).
+    /// Read the state as it was after the block at this height (default: the latest state). In a sharded namespace,
+    /// this and --proof need a prefix with a {tag}, whose keys are on one shard.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]
@@ -60,8 +64,30 @@ struct ScanPage {
     entries: Vec<Entry>,
     /// The key after which the next page starts, if there are more keys.
     next: Option<Vec<u8>>,
-    height: Height,
+    /// `None` if the keys come from several shards.
+    height: Option<Height>,
     proven: Option<ProvenRead>,
+    /// The shard of each entry. Empty unless the namespace is sharded.
+    shards: Vec<String>,
+}
+
+impl ScanPage {
+    /// The proven keys that are within `range`.
+    fn proven(range: &KeyRange, proven: ProvenRead) -> Self {
+        let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
+        let entries = Vec::from_iter(entries.cloned().map(Entry::from));
+        let shards = proven
+            .shard
+            .as_ref()
+            .map(|shard| vec![shard.name.clone(); entries.len()]);
+        Self {
+            entries,
+            next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
+            height: Some(proven.state.height),
+            proven: Some(proven),
+            shards: shards.unwrap_or_default(),
+        }
+    }
 }
 
 impl Scan {
@@ -69,8 +95,15 @@ impl Scan {
         self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
-        let page = session.run(async {
-            let page = self.fetch_page(&session, global).await?;
+        let ((range, after), timeout) = (self.range()?, global.timeout.unwrap_or(READ_TIMEOUT));
+        let page = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let ordinary = self.fetch_page(&session, &range, after.clone());
+            let page =
+                match unless_sharded(ledgers, &range.namespace, self.reading.consistency.into(), ordinary).await? {
+                    Routed::Ordinary(page) => page,
+                    Routed::Sharded(shards) => self.fetch_from_shards(&shards, global, &range, after).await?,
+                };
+            page.proven.iter().try_for_each(ProvenRead::save)?;
             if page.entries.is_empty() {
                 let checked = self.reading.require_namespace(&session, self.at).await;
                 checked.inspect_err(|_| page.proven.iter().for_each(|proven| output.note(proven.note())))?;
@@ -78,9 +111,11 @@ impl Scan {
             Ok(page)
         })?;
         if output.is_json() {
-            let entries = page.entries.iter().map(|entry| entry_json(namespace, entry));
+            let mut shards = page.shards.iter().map(String::as_str);
+            let entries = (page.entries.iter()).map(|entry| with_shard(entry_json(namespace, entry), shards.next()));
+            let height = page.height.map(|height| height.to_string());
             let next = page.next.as_ref().map(|key| bytes_json(key));
-            let json = json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": page.height.to_string()});
+            let json = json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": height});
             return output.line(match page.proven {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
@@ -127,7 +162,7 @@ impl Scan {
     }
 
     /// The options that continue this scan after `next`, ready to paste into a shell.
-    fn continuation(&self, next: &[u8], height: Height) -> String {
+    fn continuation(&self, next: &[u8], height: Option<Height>) -> String {
         let is_literal = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
         let after = if !self.reading.hex && !next.starts_with(b"-") && next.iter().all(is_literal) {
             format!("--after '{}'", escape_inline(next))
@@ -135,10 +170,12 @@ impl Scan {
             format!("--after-hex {}", hex::encode(next))
         };
         let age = self.proving.max_age.map_or("", |_| " --no-max-age");
-        format!("{after} --at {height}{age}")
+        let at = height.map(|height| format!(" --at {height}")).unwrap_or_default();
+        format!("{after}{at}{age}")
     }
 
-    async fn fetch_page(&self, session: &Session, global: &GlobalArgs) -> Result<ScanPage, CliError> {
+    /// The keys to list, and the key after which to start.
+    fn range(&self) -> Result<(KeyRange, Option<Vec<u8>>), CliError> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
         let mut range = KeyRange::new(self.reading.namespace.clone(), read(&self.prefix)?);
         range.end = self.end.as_ref().map(read).transpose()?;
@@ -149,35 +186,41 @@ impl Scan {
             })?),
             None => self.after.as_ref().map(read).transpose()?,
         };
-        if !self.proving.proof {
-            return self.read(session, global, &range, after).await;
-        }
-        let query = StateQuery::Prefix {
+        Ok((range, after))
+    }
+
+    fn query(&self, range: &KeyRange, after: Option<Vec<u8>>) -> StateQuery {
+        StateQuery::Prefix {
             namespace: self.reading.namespace.clone(),
             prefix: range.prefix.clone(),
             after: after.map(ByteBuf::from),
-        };
-        let context = (session, &self.reading);
+        }
+    }
+
+    async fn fetch_page(
+        &self,
+        session: &Session,
+        range: &KeyRange,
+        after: Option<Vec<u8>>,
+    ) -> Result<ScanPage, CliError> {
+        if !self.proving.proof {
+            return self.read(session, range, after, self.at).await;
+        }
+        let (context, query) = ((session, &self.reading), self.query(range, after));
         let proven = self.proving.fetch_proof(context, &query, self.at, self.limit).await?;
-        let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
-        Ok(ScanPage {
-            entries: entries.cloned().map(Entry::from).collect(),
-            next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
-            height: proven.state.height,
-            proven: Some(proven),
-        })
+        Ok(ScanPage::proven(range, proven))
     }
 
     /// Scans without a proof.
     async fn read(
         &self,
         session: &Session,
-        global: &GlobalArgs,
         range: &KeyRange,
         after: Option<Vec<u8>>,
+        at: Option<Height>,
     ) -> Result<ScanPage, CliError> {
-        let options = read_options(&self.reading, after, self.at, self.limit);
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let options = read_options(&self.reading, after, at, self.limit);
+        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
         let scan = session.client.scan_range(range, &options, timeout).await;
         let listing = scan.map_err(|error| match error {
             ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {
@@ -188,8 +231,9 @@ impl Scan {
         Ok(ScanPage {
             entries: listing.items,
             next: listing.next,
-            height: listing.height,
+            height: Some(listing.height),
             proven: None,
+            shards: Vec::new(),
         })
     }
 }

@@ -3,8 +3,9 @@
 //! After any failure, the user can look up the transaction's outcome or resend it. Resending is idempotent, because a
 //! transaction id is executed at most once.
 
-mod apply;
+pub(crate) mod apply;
 mod delete;
+mod delivery;
 pub(crate) mod import;
 mod key_order;
 mod pipeline;
@@ -36,6 +37,9 @@ pub(crate) enum TxCommand {
     /// position in the block and outcome. The --if-* options make the write conditional (compare-and-swap). Exits with
     /// code 6 if the transaction is rejected or its condition fails, and with code 5 on a timeout, after which it may
     /// still be executed. In an owned namespace, the transaction also claims a key that has no owner.
+    ///
+    /// In a sharded namespace, it goes to the shard of the key, which is printed too. If an intent has locked the key,
+    /// the command waits for it until --timeout, and signs again.
     Put(put::Put),
     /// Delete a key. Its history is kept.
     ///
@@ -47,6 +51,10 @@ pub(crate) enum TxCommand {
     ///
     /// Either all operations take effect or none does. Waits until the transaction is executed, then prints its id,
     /// height, position in the block and outcome. If a condition fails, names that operation and exits with code 6.
+    ///
+    /// If the keys are on several shards, the operations become an intent, which is also atomic. The command then
+    /// prints the intent's id and the transaction that has decided it, whose receipt proves the commit. An intent takes
+    /// at most 128 operations and 32 KiB, and no --memo, --save or --expires-in.
     Apply(apply::Apply),
     /// Send the signed transactions in a file.
     ///
@@ -60,12 +68,15 @@ pub(crate) enum TxCommand {
     /// applied in file order. The import is not atomic: use --save, so that an interrupted one can continue with
     /// --resume. Prints how many transactions were applied and how many failed, and exits with code 6 if any failed.
     /// Here --key names a field; pass the member's key file with --identity.
+    ///
+    /// A record whose key an intent has locked waits for it, and stops the import after --timeout. In a sharded
+    /// namespace, each record goes to its shard, also while buckets move. There, --save and --resume are not available.
     Import(import::Import),
     /// Show the status of a transaction.
     ///
     /// For an executed transaction, prints its outcome, position, time, sender and operations. Otherwise exits with
     /// code 4. Given the signed transaction or --expires-at, it then also reports whether the transaction can still be
-    /// executed or has expired.
+    /// executed or has expired. If the ledger is a shard, the other shards are searched too.
     Show(show::Show),
 }
 

@@ -16,13 +16,20 @@ use quipu_node::config::staging::Staging;
 use super::ports::ReservedPort;
 use super::process;
 use crate::error::CliError;
-use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE};
+use crate::session::ledgers::DEVELOPMENT_NAME;
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, passphrase};
 
 /// The public file of a node.
 const PUBLIC_FILE: &str = "node.pub.toml";
 
 /// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
-pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<ReservedPort>, CliError> {
+/// If it is a shard, `root` is the directory whose keys it shares, and it is named like `dir`.
+pub(super) fn create(
+    dir: &Path,
+    root: Option<&Path>,
+    nodes: u32,
+    program: &Path,
+) -> Result<Vec<ReservedPort>, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
     let staging = Staging::create(dir).map_err(failed)?;
     let names = (1..=nodes)
@@ -44,10 +51,18 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Reser
         files.push(init_node(staging.path(), number, (&port, &operations), program)?);
         ports.extend([port, operations]);
     }
-    let (administrator, client) = (SecretKey::generate()?, SecretKey::generate()?);
+    let key = |file| match root {
+        Some(root) => passphrase::load_secret_key(&root.join(file)),
+        None => Ok(SecretKey::generate()?),
+    };
+    let (administrator, client) = (key(ADMINISTRATOR_KEY_FILE)?, key(CLIENT_KEY_FILE)?);
+    let name = root
+        .and(dir.file_name())
+        .and_then(OsStr::to_str)
+        .unwrap_or(DEVELOPMENT_NAME);
     key_file::write(&staging.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
     key_file::write(&staging.path().join(CLIENT_KEY_FILE), &client, None)?;
-    let document = development::genesis("development", clock::wall(), &files, &administrator, client.public())?;
+    let document = development::genesis(name, clock::wall(), &files, &administrator, client.public())?;
     for file in &files {
         document.write(&staging.path().join(&file.name).join(GENESIS_FILE))?;
     }

@@ -96,6 +96,22 @@ pub(super) fn show(devnet: &Devnet, output: Output) -> Result<(), CliError> {
         .write(output)
 }
 
+/// Prints the status of each shard of a development network.
+pub(super) fn show_shards(dirs: &[std::path::PathBuf], output: Output) -> Result<(), CliError> {
+    let (mut shards, mut texts) = (Vec::new(), Vec::new());
+    for dir in dirs {
+        let devnet = Devnet::open(dir)?;
+        let (name, mut overview) = (devnet.genesis.name(), NetworkOverview::from_devnet(&devnet)?);
+        if overview.nodes.iter().any(|node| node.pid.is_some()) {
+            overview = overview.query_membership(&devnet.session()?, output)?;
+        }
+        let (json, text) = overview.describe("");
+        shards.push(crate::output::format::with_fields(json, [("name", json!(name))]));
+        texts.push(format!("{name}\n{text}"));
+    }
+    output.data(&json!({"shards": shards}), texts.join("\n\n"))
+}
+
 /// Shows a development network after stopping nodes. If none is left running, skips the requests that would only time
 /// out.
 pub(super) fn show_after_stop(devnet: &Devnet, output: Output) -> Result<(), CliError> {
@@ -274,6 +290,11 @@ impl NetworkOverview {
     }
 
     fn write_with(&self, details: &str, output: Output) -> Result<(), CliError> {
+        let (json, text) = self.describe(details);
+        output.data(&json, text)
+    }
+
+    fn describe(&self, details: &str) -> (Value, String) {
         let connectivity = self.connectivity();
         let nodes = self.nodes.iter();
         let nodes: Vec<Value> = nodes
@@ -289,8 +310,8 @@ impl NetworkOverview {
             "recoveries": recoveries,
             "archive_peers": Vec::from_iter(self.peers.iter().map(|(peer, pid)| peer.json(*pid))),
         });
-        output.data(
-            &json,
+        (
+            json,
             self.text(&connectivity)
                 + details
                 + &peers::status_line(&self.peers)

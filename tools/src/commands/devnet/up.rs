@@ -16,7 +16,7 @@ use super::engine::{self, EngineArg};
 use super::paths::{Devnet, lock};
 use super::process::{self, SpawnedNode};
 use super::status::NetworkOverview;
-use super::{DevnetArgs, START_WAIT, create, down, peers};
+use super::{DevnetArgs, START_WAIT, create, down, peers, shards};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -51,6 +51,10 @@ pub(crate) struct Up {
     /// existing one keeps its peers). Running nodes without an archive are restarted one at a time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(MAX_PEERS_PER_MEMBER)))]
     archive_peers: Option<u8>,
+    /// Start this many linked ledgers, from 1 to 16, each with --nodes nodes in a subdirectory, and shard their
+    /// `default` namespace (default: one ledger that is not sharded).
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    shards: Option<u8>,
     /// Leave the nodes running in the background; otherwise they stop when you end this command with Ctrl-C.
     #[arg(long)]
     detach: bool,
@@ -59,14 +63,91 @@ pub(crate) struct Up {
 impl Up {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let dir = self.dir.path(global)?;
-        fs::create_dir_all(&dir).map_err(|error| CliError::file(&dir, "create", &error))?;
+        let (mut devnets, mut children) = (Vec::new(), Vec::new());
+        let mut keep = |(devnet, started): (Devnet, Vec<SpawnedNode>)| {
+            devnets.push(devnet);
+            children.extend(started);
+        };
+        let started = if self.shards.is_some() || !shards::shard_dirs(&dir).is_empty() {
+            self.bring_up_shards(&dir, keep, global, output)
+        } else {
+            self.bring_up(&dir, None, global, output).and_then(|started| {
+                let shown = super::status::show(&started.0, output);
+                keep(started);
+                shown
+            })
+        };
+        if self.detach {
+            return started;
+        }
+        let result = started.and_then(|()| {
+            output.note("the nodes are running; press Ctrl-C to stop them");
+            block_on(wait_for_signal(children, output))
+        });
+        // Shards may have been added meanwhile.
+        let added = shards::shard_dirs(&dir)
+            .into_iter()
+            .skip(devnets.len())
+            .filter(|_| result.is_ok());
+        devnets.extend(added.filter_map(|dir| Devnet::open(&dir).ok()));
+        devnets.iter().try_for_each(|devnet| down(devnet, output))?;
+        if result.is_ok() {
+            output.note("all nodes have stopped; their data is kept");
+        }
+        result
+    }
+
+    /// Creates or starts every shard in `root`, and passes each to `keep`.
+    fn bring_up_shards(
+        &self,
+        root: &Path,
+        mut keep: impl FnMut((Devnet, Vec<SpawnedNode>)),
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(), CliError> {
+        let (existing, is_new) = (shards::shard_dirs(root).len(), !root.join(GENESIS_FILE).exists());
+        let count = self.shards.map_or(existing, usize::from);
+        if count < existing || !is_new && count != existing {
+            let text = match existing {
+                0 => format!("the network in {} is not sharded", root.display()),
+                _ => format!("the network in {} has {existing} shards, not {count}", root.display()),
+            };
+            return Err(CliError::usage(text)
+                .hint("omit --shards, or choose another directory; `quipu shard add` adds a shard"));
+        }
+        if is_new && self.shards.is_none() {
+            let text = format!("the creation of the shards in {} was interrupted", root.display());
+            return Err(CliError::usage(text).hint("repeat the command with --shards"));
+        }
+        if is_new {
+            fs::create_dir_all(root).map_err(|error| CliError::file(root, "create", &error))?;
+            shards::create_keys(root)?;
+        }
+        for number in 1..=count {
+            keep(self.bring_up(&shards::shard_dir(root, number), Some(root), global, output)?);
+        }
+        if is_new {
+            shards::found(root, global, output)?;
+        }
+        super::status::show_shards(&shards::shard_dirs(root), output)
+    }
+
+    /// Creates or starts the network in `dir`, which is a shard of `root` if that is given.
+    fn bring_up(
+        &self,
+        dir: &Path,
+        root: Option<&Path>,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(Devnet, Vec<SpawnedNode>), CliError> {
+        fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
         let program = process::find_node_program()?;
         let timeout = global.timeout.unwrap_or(START_WAIT);
         let mut attempts = 0_usize;
         let (devnet, mut children, mut outdated) = loop {
             attempts = attempts.saturating_add(1);
             let is_new = !dir.join(GENESIS_FILE).exists();
-            let (devnet, mut children, outdated) = self.start(&dir, &program)?;
+            let (devnet, mut children, outdated) = self.start(dir, root, &program)?;
             let spinner = Progress::spinner(output, "starting");
             let failure = match wait_for(&devnet, timeout, (&program, &mut children), NetworkOverview::has_leader) {
                 Ok(()) => break (devnet, children, outdated),
@@ -95,15 +176,7 @@ impl Up {
             down(&devnet, output)?;
         }
         completed?;
-        super::status::show(&devnet, output)?;
-        if self.detach {
-            return Ok(());
-        }
-        output.note("the nodes are running; press Ctrl-C to stop them");
-        let result = block_on(wait_for_signal(children, output));
-        down(&devnet, output)?;
-        output.note("all nodes have stopped; their data is kept");
-        result
+        Ok((devnet, children))
     }
 
     fn node_count(&self) -> u32 {
@@ -112,13 +185,18 @@ impl Up {
 
     /// Creates the network if it does not exist, and starts the nodes that are not running. Also returns the running
     /// nodes that have just been given an archive.
-    fn start(&self, dir: &Path, program: &Path) -> Result<(Devnet, Vec<SpawnedNode>, Vec<Restart>), CliError> {
+    fn start(
+        &self,
+        dir: &Path,
+        root: Option<&Path>,
+        program: &Path,
+    ) -> Result<(Devnet, Vec<SpawnedNode>, Vec<Restart>), CliError> {
         let _lock = lock(dir)?;
         let genesis = dir.join(GENESIS_FILE);
         let ports = if genesis.exists() {
             Vec::new()
         } else {
-            create::create(dir, self.node_count(), program)?
+            create::create(dir, root, self.node_count(), program)?
         };
         let mut devnet = Devnet::open(dir)?;
         let existing = devnet.nodes.len();
@@ -145,6 +223,20 @@ impl Up {
         }
         Ok((devnet, children, outdated))
     }
+}
+
+/// Creates or starts the shard in `dir`, with as many nodes as the first shard of `root`, and leaves it running.
+pub(crate) fn start_shard(root: &Path, dir: &Path, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    let nodes = Devnet::open(&shards::shard_dir(root, 1))?.nodes.len();
+    let up = Up {
+        dir: DevnetArgs { dir: None },
+        nodes: u32::try_from(nodes).ok(),
+        engine: None,
+        archive_peers: None,
+        shards: None,
+        detach: true,
+    };
+    up.bring_up(dir, Some(root), global, output).map(drop)
 }
 
 /// Starts the archive peers that are not running, and waits for their ring.

@@ -5,6 +5,7 @@
 //! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid. An upgrade and a policy
 //! take the same path, bundled with the change that needs them.
 
+mod actions;
 mod bundle;
 mod diff;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::actions::{ActionArgs, ActionPlan, Requested};
 use self::bundle::submit_bundle;
 pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
 pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
@@ -102,7 +104,7 @@ impl ApprovalArgs {
 
 impl ChangeArgs {
     /// The options with which a development network's administrator approves a change and sends it at once.
-    pub(super) fn development(identity: &IdentityArgs) -> Self {
+    pub(crate) fn development(identity: &IdentityArgs) -> Self {
         Self {
             approving: ApprovalArgs {
                 administrators: Vec::new(),

@@ -10,7 +10,7 @@ use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
-use quipu_ledger::operation::Version;
+use quipu_ledger::operation::{Namespace, Version};
 
 use crate::error::{CliError, ExitKind};
 use crate::rpc::block::BlockWithOutcomes;
@@ -34,6 +34,7 @@ pub(crate) struct OriginFetcher<'a> {
     wait: Duration,
     /// The last membership block used. Callers work in ascending height order, so each one is fetched once.
     membership: Block,
+    sharded: Vec<Namespace>,
 }
 
 enum FetchedBlock {
@@ -48,7 +49,13 @@ impl<'a> OriginFetcher<'a> {
             client: &session.client,
             wait,
             membership: session.genesis.block(),
+            sharded: Vec::new(),
         }
+    }
+
+    /// Makes the origins show the keys of these namespaces without their buckets.
+    pub(crate) fn sharded(self, sharded: Vec<Namespace>) -> Self {
+        Self { sharded, ..self }
     }
 
     /// The origins of all transactions in a block, in order.
@@ -141,7 +148,10 @@ impl<'a> OriginFetcher<'a> {
         let membership = self.membership.membership();
         let membership = membership.ok_or_else(|| inconsistency_error(&format!("block {height} has no membership")))?;
         let transaction = block.transactions().get(position);
-        Ok(transaction.map(|transaction| TransactionOrigin::new(transaction, block, membership)))
+        Ok(transaction.map(|transaction| TransactionOrigin {
+            sharded: self.sharded.clone(),
+            ..TransactionOrigin::new(transaction, block, membership)
+        }))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A network that the released programs founded is raised to protocol level 1, under write load.
+//! A network that the released programs founded is raised to the highest protocol level, under write load.
 //!
 //! While a released node is in the membership, the upgrade is refused and a node can be rolled back. Afterwards released
 //! nodes are shut out, and released clients keep working.
@@ -26,14 +26,14 @@ use crate::wait;
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
-fn upgrade_to_level_1_in_format_1() {
-    upgrade_to_level_1(1);
+fn upgrade_to_the_highest_level_in_format_1() {
+    upgrade_to_the_highest_level(1);
 }
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
-fn upgrade_to_level_1_in_format_2() {
-    upgrade_to_level_1(2);
+fn upgrade_to_the_highest_level_in_format_2() {
+    upgrade_to_the_highest_level(2);
 }
 
 #[test]
@@ -57,17 +57,17 @@ fn current_cli_works_with_released_nodes() {
     assert_names(&refused, &NODES);
 }
 
-fn upgrade_to_level_1(format: u8) {
+fn upgrade_to_the_highest_level(format: u8) {
     let network = start_released_network(format, &["default"]);
     let mut upgraded_at = 0;
     let writes = Load::during(&network, |load| {
         refuse_with_a_released_voter(&network, load);
         let learner = refuse_with_a_released_learner(&network, load);
         current(&network, "network upgrade").expect(0);
-        let record = current(&network, "get level/1 --namespace quipu.system").expect(0);
+        let record = current(&network, "get level/3 --namespace quipu.system").expect(0);
         upgraded_at = number(&record.json()["version"]["height"]);
         write_with_leader(&network, load, "node2");
-        assert_eq!(level(&network), 1);
+        assert_eq!(level(&network), 3);
         learner.stop();
     });
     assert_state(&network, &writes);

@@ -67,7 +67,12 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "node/client/src",
         parent: &[],
-        order: &["client", "transport process_usage", "protocol change_request file_hash"],
+        order: &[
+            "linked",
+            "client",
+            "transport process_usage",
+            "protocol backoff change_request file_hash",
+        ],
     },
     Layers {
         source: "tools/src",
@@ -86,7 +91,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "tools/src",
         parent: &["commands"],
-        order: &["data ops devnet bench", "audit governance docs"],
+        order: &["linked", "data ops devnet bench", "audit governance docs"],
     },
     Layers {
         source: "ledger/src",
@@ -97,14 +102,15 @@ const LAYERS: &[Layers] = &[
             "backup prover snapshot",
             "store",
             "sync",
-            "evidence proof",
-            "journal receipt",
-            "execute export",
+            "evidence execute export",
             "recorded",
-            "asset",
             "governance",
-            "rules",
-            "policy",
+            "step",
+            "intent link shard",
+            "asset proof",
+            "journal receipt",
+            "rules system",
+            "change policy",
             // These types contain one another.
             "block+certificate+membership+quorum+recovery+voter_set range",
             "state transaction",

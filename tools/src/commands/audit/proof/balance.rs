@@ -82,7 +82,9 @@ impl ProofArgs {
             definition: definition.1,
             balance: balance.1,
         };
-        Ok((proven, self.save(balance.0, &codec::encode(&proof))?))
+        let read = self.unsaved(balance.0, codec::encode(&proof));
+        read.save()?;
+        Ok((proven, read))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::output::Output;
 use crate::output::format::{read_block_ref, read_duration, with_fields};
 use crate::rpc::certification;
 use crate::rpc::certification::ProofResult;
+use crate::rpc::shards::{Rings, run_with_ledgers};
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Fetch the receipt of a transaction and write it to a file.
@@ -49,14 +50,35 @@ impl Get {
         let session = Session::open(global, &self.identity)?;
         session.require_certificates()?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |timeout| {
-            let bytes = self.fetch_receipt(&session, timeout).await?;
-            let policy = certification::verify_policy(self.trust, self.max_age);
-            verify(bytes, TransactionId(self.id), &session.genesis.block(), &policy)
-        };
-        let (proven, bytes) = session
-            .run(certification::fetch_fresh(&session, self.max_age, timeout, fetch))?
-            .map_err(|error| certification::verification_error("the node's response", "receipt", &error))?;
+        let ((proven, bytes), shard) = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let given = ledgers.first();
+            let (fetched, rings) = tokio::join!(self.fetch_verified(&session, timeout), Rings::read(given, timeout));
+            let failure = match fetched {
+                Ok(fetched) => {
+                    return Ok((
+                        fetched,
+                        rings
+                            .ok()
+                            .and_then(|rings| rings.shard_name(given))
+                            .map(|_| given.clone()),
+                    ));
+                }
+                Err(failure) if failure.exit == ExitKind::NotFound => failure,
+                Err(failure) => return Err(failure),
+            };
+            let (rings, id) = (rings?, TransactionId(self.id));
+            let Some((shard, _)) = rings.find_transaction(ledgers, (id, None), output).await? else {
+                let others = rings
+                    .shard_name(given)
+                    .map(|name| format!(" of {name}, nor on another shard"));
+                let message = failure.message + &others.unwrap_or_default();
+                return Err(CliError { message, ..failure });
+            };
+            let fetched = self
+                .fetch_verified(&Session::of_ledger(&shard, global), timeout)
+                .await?;
+            Ok((fetched, Some(shard)))
+        })?;
         let path = self
             .out
             .clone()
@@ -64,11 +86,27 @@ impl Get {
         std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
         let (file, length) = (path.display().to_string(), bytes.len());
         let json = with_fields(
-            proven_json(&proven),
+            certification::with_shard_network(proven_json(&proven), shard.as_ref()),
             [("file", json!(file)), ("bytes", json!(length.to_string()))],
         );
-        let text = format!("receipt       {file}, {length} bytes\n{}", proven_text(&proven));
+        let shard = shard.as_ref().map(certification::shard_line).unwrap_or_default();
+        let text = format!("receipt       {file}, {length} bytes{shard}\n{}", proven_text(&proven));
         output.done(&json, text, format!("the receipt was written to {file}"))
+    }
+
+    async fn fetch_verified(
+        &self,
+        session: &Session,
+        timeout: Duration,
+    ) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
+        let fetch = async |timeout| {
+            let bytes = self.fetch_receipt(session, timeout).await?;
+            let policy = certification::verify_policy(self.trust, self.max_age);
+            verify(bytes, TransactionId(self.id), &session.genesis.block(), &policy)
+        };
+        certification::fetch_fresh(session, self.max_age, timeout, fetch)
+            .await?
+            .map_err(|error| certification::verification_error("the node's response", "receipt", &error))
     }
 
     async fn fetch_receipt(&self, session: &Session, timeout: Duration) -> Result<Vec<u8>, CliError> {

@@ -7,17 +7,20 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quipu_crypto::hash::Hash;
+use quipu_ledger::block::Block;
+use quipu_ledger::intent::{Decision, Intent, IntentId};
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::receipt::{Receipt, VerifiedReceipt};
 use quipu_ledger::result::Outcome;
+use quipu_ledger::step::Step;
 use serde_json::json;
 
 use super::{proven_json, proven_text};
 use crate::error::{CliError, ExitKind};
 use crate::input;
 use crate::output::format::{bytes_json, with_fields};
-use crate::output::{Output, describe};
+use crate::output::{Output, describe, intents};
 use crate::rpc::certification::{VerifyPolicyArgs, verification_error};
 use crate::session::offline::OfflineArgs;
 
@@ -26,9 +29,16 @@ use crate::session::offline::OfflineArgs;
 /// A failed transaction also has a valid receipt. To require that the transaction took effect, pass --applied.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// Require that the transaction took effect. Exits with 3 if it failed.
+    /// Require that the transaction took effect. Exits with 3 if it failed. For an intent, use --committed.
     #[arg(long)]
     applied: bool,
+    /// Require that the receipt proves the commit of an intent. Exits with 3 for an abort, and for any transaction that
+    /// does not commit an intent.
+    #[arg(long)]
+    committed: bool,
+    /// Require that the receipt is for a step of this intent. Exits with 3 otherwise.
+    #[arg(long, value_name = "ID")]
+    intent: Option<IntentId>,
     /// Require that the receipt is for this transaction. Exits with 3 if it is for another one.
     #[arg(long, value_name = "ID")]
     id: Option<Hash>,
@@ -44,23 +54,20 @@ pub(crate) struct Verify {
 
 impl Verify {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
-        let (bytes, genesis) = self.offline.read(MAX_RECEIPT_BYTES)?;
-        let source = self.offline.name();
-        let receipt = Receipt::decode(&bytes).map_err(|error| {
-            let text = format!("{source}: not a receipt: {error}");
-            CliError::new(ExitKind::Verification, "false_receipt", text)
-                .hint("do not rely on it; get it again with `quipu receipt get`")
-        })?;
-        let proven = receipt
-            .verify(&genesis, &self.demanded.policy())
-            .map_err(|error| verification_error(&source, "receipt", &error.into()))?;
+        let proven = (self.offline).verify(MAX_RECEIPT_BYTES, |bytes, genesis| self.verify(bytes, genesis))?;
+        let (source, step) = (self.offline.name(), Step::of(&proven.transaction.body().operations));
+        let committed = step.as_ref().and_then(|step| committed_intent(step, &proven));
         self.check_requirements(&proven)
+            .and_then(|()| self.check_intent(step.as_ref(), committed, &proven))
             .map_err(|(code, message)| CliError::new(ExitKind::Verification, code, format!("{source}: {message}")))?;
+        if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
+            output.note("warning: the step was applied, but it does not commit the intent; --committed requires that");
+        }
         let (json, text) = (proven_json(&proven), proven_text(&proven));
         match &self.document {
             None => output.data(&json, text),
             Some(path) => {
-                let (hash, namespace, key) = find_hash(&proven, path)?;
+                let (hash, namespace, key) = find_hash(&proven, committed, path)?;
                 let name = input::name(path);
                 let matched = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
                 let key = describe::quoted(key);
@@ -69,6 +76,44 @@ impl Verify {
                 output.data(&with_fields(json, [("matched", matched)]), text)
             }
         }
+    }
+
+    fn verify(&self, bytes: &[u8], genesis: &Block) -> Result<VerifiedReceipt, CliError> {
+        let source = self.offline.name();
+        let receipt = Receipt::decode(bytes).map_err(|error| {
+            let text = format!("{source}: not a receipt: {error}");
+            CliError::new(ExitKind::Verification, "false_receipt", text)
+                .hint("do not rely on it; get it again with `quipu receipt get`")
+        })?;
+        receipt
+            .verify(genesis, &self.demanded.policy())
+            .map_err(|error| verification_error(&source, "receipt", &error.into()))
+    }
+
+    /// Like [`Self::check_requirements`], for `--intent` and `--committed`.
+    fn check_intent(
+        &self,
+        step: Option<&Step>,
+        committed: Option<&Intent>,
+        proven: &VerifiedReceipt,
+    ) -> Result<(), (&'static str, String)> {
+        let (id, intent) = (proven.transaction.id(), step.and_then(Step::intent).map(Intent::id));
+        if let Some(expected) = self.intent.filter(|expected| intent != Some(*expected)) {
+            let message = format!("the receipt is valid, but transaction {id} is not a step of intent {expected}");
+            return Err(("another_intent", message));
+        }
+        if !self.committed || committed.is_some() {
+            return Ok(());
+        }
+        let problem = match (
+            intent,
+            step.and_then(|step| intents::decision_of(step, Some(proven.outcome))),
+        ) {
+            (Some(intent), Some(Decision::Abort)) => format!("intent {intent} was aborted"),
+            (Some(intent), _) => format!("it does not prove the decision on intent {intent}"),
+            (None, _) => format!("transaction {id} is not the decision on an intent"),
+        };
+        Err(("not_committed", format!("the receipt is valid, but {problem}")))
     }
 
     /// Checks a valid receipt against `--id` and `--applied`. Returns the error code and message if it does not match.
@@ -91,15 +136,34 @@ impl Verify {
     }
 }
 
+/// The intent whose commit the receipt of `step` proves.
+fn committed_intent<'s>(step: &'s Step, proven: &VerifiedReceipt) -> Option<&'s Intent> {
+    let is_unsigned = matches!(step, Step::Execute(signed) if !signed.is_complete());
+    let is_commit = intents::decision_of(step, Some(proven.outcome)) == Some(Decision::Commit);
+    step.intent().filter(|_| is_commit && !is_unsigned)
+}
+
 /// Returns the hash of the file, and the namespace and key under which the transaction stored it. Only the last write
 /// of each key counts: a value that the same transaction overwrote or deleted was never in the state.
-fn find_hash<'p>(proven: &'p VerifiedReceipt, path: &Path) -> Result<(String, &'p Namespace, &'p [u8]), CliError> {
+fn find_hash<'p>(
+    proven: &'p VerifiedReceipt,
+    committed: Option<&'p Intent>,
+    path: &Path,
+) -> Result<(String, &'p Namespace, &'p [u8]), CliError> {
     let hash = input::hash(path)?;
-    let writes = proven.transaction.body().operations.iter().filter(|it| it.writes());
-    let last_writes: BTreeMap<_, _> = writes.map(|write| ((write.namespace(), write.key()), write)).collect();
+    let body = proven.transaction.body();
+    let legs = committed.iter().flat_map(|intent| &intent.legs);
+    let writes = [(body.network, &body.operations)]
+        .into_iter()
+        .chain(legs.map(|leg| (leg.network, &leg.operations)))
+        .flat_map(|(network, operations)| operations.iter().map(move |operation| (network, operation)))
+        .filter(|(_, operation)| operation.writes());
+    let last_writes: BTreeMap<_, _> = writes
+        .map(|(network, write)| ((write.namespace(), write.key(), network), write))
+        .collect();
     let stores_hash = |write: &Operation| matches!(write, Operation::Put { value, .. } if value == hash.as_bytes());
     match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
-        Some(((namespace, key), _)) => Ok((hash, namespace, key)),
+        Some(((namespace, key, _), _)) => Ok((hash, namespace, key)),
         None => {
             let (name, id) = (input::name(path), proven.transaction.id());
             let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");

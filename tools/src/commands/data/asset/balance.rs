@@ -1,7 +1,11 @@
 //! `asset balance`: the balance of an account, now or earlier, optionally with a proof.
 
 use clap::Args;
-use quipu_ledger::policy::Name;
+use quipu_client::protocol::Consistency;
+use quipu_ledger::asset::RecordKey;
+use quipu_ledger::codec;
+use quipu_ledger::policy::{Name, Policy};
+use quipu_ledger::state::StateKey;
 use serde_json::json;
 
 use super::context::AssetContext;
@@ -12,6 +16,8 @@ use crate::commands::audit::proof::ProofArgs;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
+use crate::rpc::locks::LockHolder;
+use crate::session::READ_TIMEOUT;
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowBalance {
@@ -35,7 +41,20 @@ impl ShowBalance {
     async fn show(&self, context: &mut AssetContext<'_>, output: Output) -> Result<(), CliError> {
         let (namespace, asset, at) = (&self.reading.namespace, &self.asset, self.reading.at);
         let account = context.account(self.account.as_deref())?;
-        let decimals = context.definition(namespace, asset).await?.decimals;
+        let (session, record) = (context.session, RecordKey::Account(account.clone(), asset.clone()));
+        let holder = async {
+            let Some(balances) = Policy::Assets.companion(namespace) else {
+                return Ok(LockHolder::default());
+            };
+            let (key, timeout) = (
+                StateKey::new(&balances, &codec::encode(&record)),
+                session.timeout.unwrap_or(READ_TIMEOUT),
+            );
+            Ok(LockHolder::read(&session.client, &key, (at, Consistency::Linearizable), timeout).await)
+        };
+        let (definition, holder) = tokio::try_join!(context.definition(namespace, asset), holder)?;
+        let decimals = definition.decimals;
+        holder.note(output, "the account");
         let (found, proof) = if self.proving.proof {
             let fetched = self
                 .proving
@@ -63,7 +82,7 @@ impl ShowBalance {
             None => json,
         };
         output.data(
-            &json,
+            &holder.add_to(json),
             format!("available     {available} {asset}\nheld          {held} {asset}"),
         )
     }

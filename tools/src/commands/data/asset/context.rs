@@ -22,6 +22,8 @@ use crate::session::{READ_TIMEOUT, Session};
 pub(crate) struct AssetContext<'s> {
     pub(super) session: &'s Session,
     pub(crate) membership: Membership,
+    /// The member for whom instructions are written: by default, the one of the session's key.
+    pub(crate) sender: quipu_crypto::key::PublicKey,
     pub(super) timeout: Duration,
     output: Output,
     is_offline: bool,
@@ -44,6 +46,7 @@ impl<'s> AssetContext<'s> {
     pub(crate) fn offline(session: &'s Session, output: Output) -> Self {
         Self {
             session,
+            sender: session.key.public(),
             membership: session.genesis.membership().clone(),
             timeout: session.timeout.unwrap_or(READ_TIMEOUT),
             output,
@@ -123,7 +126,7 @@ impl<'s> AssetContext<'s> {
 
     /// The member who signs.
     pub(super) fn signer(&self) -> Result<Owner, CliError> {
-        let member = self.membership.member(&self.session.key.public()).ok_or_else(|| {
+        let member = self.membership.member(&self.sender).ok_or_else(|| {
             CliError::usage("the key is not that of a known member, so it has no default account")
                 .hint("name the account; --offline knows only the members of the genesis")
         })?;
@@ -132,7 +135,7 @@ impl<'s> AssetContext<'s> {
 
     /// Whether the signer is `owner` or belongs to it.
     pub(super) fn acts_for(&self, owner: &Owner) -> bool {
-        let member = self.membership.member(&self.session.key.public());
+        let member = self.membership.member(&self.sender);
         member.is_some_and(|member| owner.is_represented_by(member))
     }
 

@@ -277,7 +277,7 @@ impl Draft {
         hold: &Name,
     ) -> Result<Option<Account>, CliError> {
         let assets = context.assets(&self.namespace).await?;
-        let (Some(id), Some(member)) = (&self.id, context.membership.member(&context.session.key.public())) else {
+        let (Some(id), Some(member)) = (&self.id, context.membership.member(&context.sender)) else {
             return Ok(None);
         };
         let organisation = Name::new(member.organisation.as_str()).ok().map(Owner::Organisation);

@@ -8,6 +8,8 @@ use super::context::{AssetContext, shell_word};
 use super::draft::{Prepared, hold_of};
 use crate::error::CliError;
 use crate::output::format::time_text;
+use crate::rpc::locks::LockHolder;
+use crate::session::READ_TIMEOUT;
 
 /// A refused instruction.
 pub(super) struct Refusal<'p> {
@@ -93,6 +95,15 @@ impl Refusal<'_> {
                     format!("the hold {hold} is for {held}, which is less than {wanted}"),
                     hint,
                 )
+            }
+            (Detail::Locked, _) => {
+                let (client, timeout) = (&context.session.client, context.session.timeout.unwrap_or(READ_TIMEOUT));
+                let holder = LockHolder::of_operations(client, &[self.refused.to_put()], timeout).await;
+                let cause = format!(
+                    "an intent that is in doubt has locked an account{}, which `quipu relay --once` finishes",
+                    holder.suffix()
+                );
+                (cause, "nothing was paid, and the id can be used again".to_owned())
             }
             _ => return None,
         })

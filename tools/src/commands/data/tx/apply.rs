@@ -46,18 +46,23 @@ pub(crate) struct Apply {
     sending: SendArgs,
 }
 
+/// Reads a file of operations. Each step comes with its line. `namespace` is that of the steps that name none.
+pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Result<Vec<(usize, Step)>, CliError> {
+    let name = input::name(path);
+    let bytes = input::read(path, MAX_FILE_BYTES)?.ok_or_else(|| {
+        CliError::usage(format!(
+            "{name}: a file of operations has at most {MAX_FILE_BYTES} bytes"
+        ))
+        .hint("split it into several transactions, or use `quipu tx import`")
+    })?;
+    file::parse(&bytes, namespace).map_err(|problem| {
+        CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
+    })
+}
+
 impl Apply {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let name = input::name(&self.file);
-        let bytes = input::read(&self.file, MAX_FILE_BYTES)?.ok_or_else(|| {
-            CliError::usage(format!(
-                "{name}: a file of operations has at most {MAX_FILE_BYTES} bytes"
-            ))
-            .hint("split it into several transactions, or use `quipu tx import`")
-        })?;
-        let steps = file::parse(&bytes, &self.namespace).map_err(|problem| {
-            CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
-        })?;
+        let steps = read_steps(&self.file, &self.namespace)?;
         let operations = steps.iter().map(|(_, step)| match step {
             Step::Operation(operation) => Some(operation.clone()),
             _ => None,

@@ -8,9 +8,12 @@ pub(crate) mod entries;
 pub(crate) mod survey;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::linked::Shards;
+use quipu_client::protocol::Consistency;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
@@ -18,10 +21,11 @@ use quipu_ledger::transaction::SignedTransaction;
 use self::claiming::Claiming;
 use self::entries::ImportEntries;
 use self::survey::ImportReport;
+use super::delivery::ShardRouter;
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
 use super::signed_file::{SignedFileReader, SignedFileWriter};
 use super::submit::current_executed_height;
-use super::wait::WaitArgs;
+use super::wait::{Certifications, WaitArgs};
 use crate::args::{GlobalArgs, IdentityArgs, path_parser};
 use crate::error::{CliError, ExitKind, KEY_OPTION};
 use crate::output::Output;
@@ -30,6 +34,7 @@ use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::refusal::ASSETS_HINT;
+use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, Session};
 
@@ -98,17 +103,27 @@ impl Import {
         let input = RecordInput::open(&self.file)?;
         let report = self.check_input(&input, output)?;
         let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
-        let (summary, result, certification) = session.run(async {
-            let policy = session.client.policy(&self.namespace, timeout).await;
-            let owner = match policy {
-                Ok(policy) => self.check_policy(policy, &session, &input, &report, timeout).await?,
+        let (summary, result, certification) = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let (policy, shards) = tokio::join!(
+                session.client.policy(&self.namespace, timeout),
+                find_shards(ledgers, &self.namespace, Consistency::Linearizable, timeout)
+            );
+            let (policy, shards) = match shards {
+                Ok(shards) => (policy.map_err(CliError::from), shards),
+                Err(failure) => (policy.map_err(CliError::from).and(Err(failure)), None),
+            };
+            let router = shards
+                .map(|shards| self.router(shards, global, output, &input, &report))
+                .transpose()?;
+            let owner = match &policy {
+                Ok(policy) => self.check_policy(*policy, &session, &input, &report, timeout).await?,
                 Err(_) => None,
             };
             let (save, saved_count) = self.open_save_file(&session)?;
             let source = self.source(&input, &session, saved_count)?;
             let source: Source = match (policy, owner) {
                 // This ends like any other import that cannot reach the network: with totals, and ready to be resumed.
-                (Err(error), _) => Box::new(std::iter::once(Err(error.into()))),
+                (Err(error), _) => Box::new(std::iter::once(Err(error))),
                 (Ok(_), None) => source,
                 (Ok(_), Some(owner)) => {
                     let (client, namespace) = (session.client.clone(), self.namespace.clone());
@@ -124,22 +139,53 @@ impl Import {
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
                 timeout,
-                signer,
+                signer: Arc::new(signer),
+                waits_for_locks: true,
+                router: router.clone(),
                 save,
                 start_height: before,
                 progress: Progress::new(output, "importing", report.records),
             };
             let (summary, result) = submitter.run(source).await;
-            Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
+            let certification = match router {
+                Some(router) => self.wait.wait_for_shards(&router.used().await, global).await?,
+                None => Certifications::Ledger(self.wait.wait_for_all(&session, global).await?),
+            };
+            Ok((summary, result, certification))
         })?;
         output.done(
             &report.add_to(certification.add_to(summary.json())),
             certification.text(summary.text()),
             summary.text(),
         )?;
-        result.map_err(|failure| self.add_resume_hint(failure))?;
+        result.map_err(|failure| match certification {
+            Certifications::Ledger(_) => self.add_resume_hint(failure),
+            Certifications::Shards(_) => add_repeat_hint(failure),
+        })?;
         summary.check()?;
         certification.check()
+    }
+
+    /// The router for a sharded namespace. Fails if the options or the input rule that out.
+    fn router(
+        &self,
+        shards: Shards,
+        global: &GlobalArgs,
+        output: Output,
+        input: &RecordInput,
+        report: &ImportReport,
+    ) -> Result<Arc<ShardRouter>, CliError> {
+        if self.save.is_some() {
+            // A saved transaction is valid on one shard only, and its key may have moved by the time it is sent again.
+            let text = format!(
+                "--save and --resume cannot be used, because namespace '{}' is sharded",
+                self.namespace
+            );
+            return Err(CliError::usage(text)
+                .hint("nothing was sent; omit them, and repeat an interrupted import from the start"));
+        }
+        report.check_sharded_sizes(input)?;
+        Ok(Arc::new(ShardRouter::new(shards, global, output, self.expires_in)))
     }
 
     /// Fails if the namespace's policy rules the input out. For an owned namespace, returns the owner of new keys.
@@ -266,4 +312,14 @@ impl Import {
             }
         }
     }
+}
+
+/// Adds a hint on how to complete an interrupted import into a sharded namespace.
+fn add_repeat_hint(failure: CliError) -> CliError {
+    if failure.exit != ExitKind::Unavailable {
+        return failure;
+    }
+    let advice = [&failure.hint, "repeating the import writes all records again"];
+    let hint = Vec::from_iter(advice.into_iter().filter(|part| !part.is_empty())).join("; ");
+    failure.hint(hint)
 }

@@ -3,8 +3,12 @@
 //!
 //! With a save file, a transaction is synced to it before it is sent, and the file is always a prefix of the source. A
 //! failed transaction does not stop the run, but one with an unknown outcome does.
+//!
+//! So does a record of an import whose key stays locked. A resumed import sends that record again, so no later record
+//! with its key may be applied before.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quipu_client::Client;
@@ -18,6 +22,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::delivery::{Finished, ShardRouter, finish};
 use super::key_order::{KeyOrderQueue, Ticket};
 use super::signed_file::SignedFileWriter;
 use crate::error::{CliError, ExitKind};
@@ -26,7 +31,7 @@ use crate::output::format::with_fields;
 use crate::output::progress::Progress;
 use crate::rpc::refusal;
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::submit::FinalStatus;
 
 /// Maximum number of transactions sent and awaiting a response.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -82,44 +87,28 @@ pub(super) struct BulkSubmitter {
     pub(super) client: Client,
     /// The timeout of each transaction.
     pub(super) timeout: Duration,
-    pub(super) signer: TransactionSigner,
+    pub(super) signer: Arc<TransactionSigner>,
+    /// Whether a transaction that fails at a lock is replaced by a new one.
+    pub(super) waits_for_locks: bool,
+    /// For a sharded namespace. It signs each transaction when it is sent, so none is saved.
+    pub(super) router: Option<Arc<ShardRouter>>,
     pub(super) save: Option<SignedFileWriter>,
     /// Transactions executed at or below this height were executed before this run.
     pub(super) start_height: Option<Height>,
     pub(super) progress: Progress,
 }
 
-/// A transaction's label, the transaction, and whether it was signed in this run.
-type LabelledTransaction = (String, SignedTransaction, bool);
+/// A transaction, and whether it was signed in this run.
+type LabelledTransaction = (BulkItem, bool);
 type Key = (Namespace, Vec<u8>);
 
-/// A transaction whose status is final.
-struct Finished {
-    status: FinalStatus,
-    detail: Option<Detail>,
-    /// Whether it was refused only because the ledger already holds what it writes.
-    is_repeat: bool,
-}
-
-/// Sends a transaction until its status is final, and finds out why a policy refused it.
-async fn finish(
-    client: &Client,
-    transaction: &SignedTransaction,
-    timeout: Duration,
-    is_new: bool,
-) -> Result<Finished, CliError> {
-    let status = submit_until_final_with(client, transaction, timeout, is_new).await?;
-    let detail = match &status {
-        FinalStatus::Executed(status) => refusal::read_detail(client, status, timeout).await,
-        FinalStatus::Rejected(_) | FinalStatus::Expired => None,
-    };
-    let is_repeat = matches!(detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
-        && refusal::is_repeat(client, &transaction.body().operations, timeout).await?;
-    Ok(Finished {
-        status,
-        detail,
-        is_repeat,
-    })
+impl BulkPayload {
+    fn operations(&self) -> &[Operation] {
+        match self {
+            Self::Unsigned(operations) => operations,
+            Self::Signed(transaction) => &transaction.body().operations,
+        }
+    }
 }
 
 /// The state of a running bulk submission.
@@ -197,16 +186,14 @@ impl BulkRun<'_> {
                 Err(failure) => source_error = Some(failure),
                 Ok(BulkItem {
                     label,
-                    content: BulkPayload::Signed(transaction),
-                }) => signed.push((label, transaction, false)),
-                Ok(BulkItem {
-                    label,
                     content: BulkPayload::Unsigned(operations),
-                }) => {
+                }) if self.submitter.router.is_none() => {
                     let transaction = self.submitter.signer.sign(operations, Vec::new())?;
                     newly_signed.push(transaction.clone());
-                    signed.push((label, transaction, true));
+                    let content = BulkPayload::Signed(transaction);
+                    signed.push((BulkItem { label, content }, true));
                 }
+                Ok(item) => signed.push((item, false)),
             }
         }
         if let Some(writer) = &mut self.submitter.save
@@ -214,12 +201,12 @@ impl BulkRun<'_> {
         {
             writer.append(&newly_signed)?;
         }
-        for (label, transaction, is_new) in signed {
-            let operations = transaction.body().operations.iter();
+        for (item, is_new) in signed {
+            let operations = item.content.operations().iter();
             let keys = operations
                 .map(|operation| (operation.namespace().clone(), operation.key().to_vec()))
                 .collect();
-            self.order.push(keys, (label, transaction, is_new));
+            self.order.push(keys, (item, is_new));
         }
         source_error.map_or(Ok(()), Err)
     }
@@ -227,14 +214,26 @@ impl BulkRun<'_> {
     /// Sends the transactions that are not blocked by an earlier one, up to [`MAX_IN_FLIGHT`].
     fn send_ready(&mut self) {
         while self.failure.is_none() && self.in_flight.len() < MAX_IN_FLIGHT {
-            let Some((ticket, (label, transaction, is_new))) = self.order.pop() else {
+            let Some((ticket, (item, is_new))) = self.order.pop() else {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
+            let signer = Some(Arc::clone(&self.submitter.signer)).filter(|_| self.submitter.waits_for_locks);
+            let router = self.submitter.router.clone();
             self.in_flight.spawn(async move {
-                let final_status = finish(&client, &transaction, timeout, is_new).await;
-                (ticket, (label, transaction, is_new), final_status)
+                let final_status = match (&item.content, router) {
+                    (BulkPayload::Signed(signed), _) => {
+                        finish(&client, signed, signer.as_deref(), timeout, is_new).await
+                    }
+                    (BulkPayload::Unsigned(operations), Some(router)) => {
+                        Box::pin(router.finish(operations, timeout)).await
+                    }
+                    (BulkPayload::Unsigned(_), None) => {
+                        Err(CliError::general("internal", "a transaction was not signed"))
+                    }
+                };
+                (ticket, (item, is_new), final_status)
             });
         }
     }
@@ -243,7 +242,7 @@ impl BulkRun<'_> {
         &mut self,
         joined: Result<(Ticket, LabelledTransaction, Result<Finished, CliError>), tokio::task::JoinError>,
     ) {
-        let (ticket, (label, transaction, _), final_status) = match joined {
+        let (ticket, (BulkItem { label, content }, _), final_status) = match joined {
             Ok(joined) => joined,
             Err(error) => {
                 let failure = CliError::general("internal", format!("an internal task failed: {error}"));
@@ -253,7 +252,14 @@ impl BulkRun<'_> {
         };
         match final_status {
             Ok(final_status) => {
-                self.record_outcome(&label, &transaction.body().operations, &final_status);
+                self.record_outcome(&label, content.operations(), &final_status);
+                if self.submitter.waits_for_locks && final_status.detail == Some(Detail::Locked) {
+                    let text = format!("stopped at {label}: {}{}", Detail::Locked, final_status.holder.suffix());
+                    let hint = "`quipu relay --once` finishes the intent; then repeat the import, with --resume if it \
+                                has --save";
+                    self.failure
+                        .get_or_insert(CliError::refused(Detail::Locked, text).hint(hint));
+                }
                 self.order.done(ticket);
                 self.submitter.progress.advance(1);
             }
@@ -272,6 +278,14 @@ impl BulkRun<'_> {
                 summary.last_is_repeat = finished.is_repeat;
                 match status.outcome {
                     _ if finished.is_repeat => (&mut summary.already_executed, None),
+                    Outcome::Failed(reason)
+                        if finished.detail == Some(Detail::Locked) && self.submitter.waits_for_locks =>
+                    {
+                        (
+                            &mut summary.failed,
+                            Some(refusal::reason_text(reason, finished.detail, operations)),
+                        )
+                    }
                     _ if self
                         .submitter
                         .start_height
@@ -310,7 +324,9 @@ impl BulkRun<'_> {
         if let Some(reason) = reason
             && summary.reasons.len() < MAX_REPORTED_FAILURES
         {
-            summary.reasons.push(format!("{label}: {reason}"));
+            summary
+                .reasons
+                .push(format!("{label}: {reason}{}", finished.holder.suffix()));
         }
     }
 }
@@ -354,6 +370,8 @@ impl BulkSummary {
             "{} of {} transactions had no effect; the first failures:\n  {shown}",
             self.failed, self.submitted
         );
-        Err(CliError::new(ExitKind::Rejected, "transactions_failed", text).detail(self.first_detail))
+        let hint = self.first_detail.map_or("", refusal::linked_hint);
+        let failure = CliError::new(ExitKind::Rejected, "transactions_failed", text);
+        Err(failure.hint(hint).detail(self.first_detail))
     }
 }

@@ -1,9 +1,12 @@
 //! Signs one transaction, and either sends it and reports its outcome or, offline, only saves it.
 
+mod routing;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -23,6 +26,8 @@ use crate::output::json::with_detail;
 use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::{ClaimArgs, Claimed};
+use crate::rpc::locks::{self, LockHolder};
+use crate::rpc::shards::with_shard;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, submit_until_final_with};
 use crate::rpc::{chain_time, refusal};
@@ -43,7 +48,7 @@ pub(crate) struct SendArgs {
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Only sign and save the transaction, without contacting any node. Needs just the genesis file (--network) and
-    /// the key. Send the saved file with `tx submit`.
+    /// the key. Send the saved file with `tx submit`. It does not work for a sharded namespace.
     #[arg(long, requires = "save", conflicts_with = "level")]
     offline: bool,
     #[command(flatten)]
@@ -59,6 +64,24 @@ pub(crate) struct Executed {
     pub(crate) detail: Option<Detail>,
     pub(crate) claimed: Claimed,
     pub(crate) certification: CertificationStatus,
+    /// The intent at whose lock it has failed.
+    holder: LockHolder,
+    /// The name of its ledger, if it was routed to a shard.
+    shard: Option<String>,
+}
+
+/// A transaction that is ready to be signed, after the lookups that it needs.
+struct Draft {
+    signer: TransactionSigner,
+    claimed: Claimed,
+    /// When the lookups began. The timeout counts from then.
+    started: Instant,
+}
+
+/// The part of a transaction's timeout that a lookup before signing may take.
+pub(super) fn lookup_timeout(timeout: Duration) -> Duration {
+    let quarter = timeout.checked_div(4).unwrap_or_default();
+    quarter.min(chain_time::CHAIN_TIME_TIMEOUT)
 }
 
 impl SendArgs {
@@ -68,9 +91,7 @@ impl SendArgs {
         if let Some(path) = self.offline_file() {
             return self.sign_offline(&session, output, operations, path);
         }
-        session
-            .run(self.execute(&session, global, output, operations, None))?
-            .report(output)
+        self.route(&session, global, output, operations, None)
     }
 
     /// Like [`Self::run`], with claims for the new keys of owned namespaces. Offline, only keys in `namespace` are
@@ -88,9 +109,7 @@ impl SendArgs {
             let claimed = claims.add_claims_offline(&session, namespace, operations)?;
             return self.sign_offline(&session, output, &claimed.operations, path);
         }
-        session
-            .run(self.execute(&session, global, output, operations, Some(claims)))?
-            .report(output)
+        self.route(&session, global, output, operations, Some(claims))
     }
 
     /// Opens the session. This only reads files: the session connects on its first request.
@@ -114,23 +133,49 @@ impl SendArgs {
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<Executed, CliError> {
-        let attempt = async || {
-            let (status, claimed) = self.send(session, global, output, operations, claims).await?;
-            let detail = refusal::read_detail(&session.client, &status, global.timeout.unwrap_or(READ_TIMEOUT)).await;
-            let certification = CertificationStatus::NotRequested;
-            Ok::<_, CliError>(Executed {
+        let draft = self.draft(session, global, operations, claims).await?;
+        self.execute_draft(session, global, output, draft, claims).await
+    }
+
+    /// Sends the transaction. Signs a new one if it fails at a lock, and once if its claims were wrong. That is safe,
+    /// because it has then failed for good.
+    async fn execute_draft(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        output: Output,
+        mut draft: Draft,
+        claims: Option<&ClaimArgs>,
+    ) -> Result<Executed, CliError> {
+        let (client, read_timeout) = (&session.client, global.timeout.unwrap_or(READ_TIMEOUT));
+        let mut backoff = Backoff::new(global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let (mut may_claim_again, mut has_waited) = (claims.is_some(), false);
+        let mut executed = loop {
+            let (status, claimed) = self.send(session, global, output, draft).await?;
+            let mut executed = Executed {
                 status,
-                detail,
+                detail: refusal::read_detail(client, &status, read_timeout).await,
                 claimed,
-                certification,
-            })
-        };
-        let mut executed = attempt().await?;
-        // The transaction has failed for good, so a new one is safe.
-        if claims.is_some() && executed.has_wrong_claims() {
+                certification: CertificationStatus::NotRequested,
+                holder: LockHolder::default(),
+                shard: None,
+            };
+            let sent = &executed.claimed.operations;
+            if executed.detail == Some(Detail::Locked) {
+                if !std::mem::replace(&mut has_waited, true) {
+                    output.note("waiting for an intent that has locked a key");
+                }
+                if !locks::await_release(client, &status, sent, &mut backoff).await {
+                    executed.holder = LockHolder::of_failure(client, &status, sent, read_timeout).await;
+                    break executed;
+                }
+            } else if !(executed.has_wrong_claims() && std::mem::take(&mut may_claim_again)) {
+                break executed;
+            }
             self.remove_saved()?;
-            executed = attempt().await?;
-        }
+            let given = sent.get(executed.claimed.added..).unwrap_or_default();
+            draft = self.draft(session, global, given, claims).await?;
+        };
         executed.certification = self
             .wait
             .wait_for_block(session, global, executed.status.version.height)
@@ -195,25 +240,16 @@ impl SendArgs {
         Ok(())
     }
 
-    /// Signs, saves and sends the transaction.
-    ///
-    /// It is signed a second time only if the first can never be executed, because a certified block is past its
-    /// expiry. A transaction that is rejected for expiring too far ahead becomes valid later, so signing it again could
-    /// apply the operations twice. To avoid that rejection, the maximum lifetime is looked up before signing.
-    async fn send(
+    /// Looks up the network's maximum lifetime, and the keys to claim.
+    async fn draft(
         &self,
         session: &Session,
         global: &GlobalArgs,
-        output: Output,
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
-    ) -> Result<(TransactionStatus, Claimed), CliError> {
-        let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+    ) -> Result<Draft, CliError> {
+        let (started, lookup_timeout) = (Instant::now(), lookup_timeout(global.timeout.unwrap_or(SUBMIT_TIMEOUT)));
         let mut signer = TransactionSigner::new(session, self.expires_in);
-        let lookup_timeout = timeout
-            .checked_div(4)
-            .unwrap_or_default()
-            .min(chain_time::CHAIN_TIME_TIMEOUT);
         let add_claims = async {
             let Some(claims) = claims else {
                 return Ok(Claimed::none(operations));
@@ -226,8 +262,28 @@ impl SendArgs {
             }
         };
         let ((), claimed) = tokio::join!(signer.follow_max_lifetime(session, lookup_timeout), add_claims);
-        let claimed = claimed?;
-        let remaining = timeout.saturating_sub(started.elapsed());
+        Ok(Draft {
+            signer,
+            claimed: claimed?,
+            started,
+        })
+    }
+
+    /// Signs, saves and sends the transaction.
+    ///
+    /// It is signed a second time only if the first can never be executed, because a certified block is past its
+    /// expiry. A transaction that is rejected for expiring too far ahead becomes valid later, so signing it again could
+    /// apply the operations twice. To avoid that rejection, the maximum lifetime is looked up before signing.
+    async fn send(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        output: Output,
+        draft: Draft,
+    ) -> Result<(TransactionStatus, Claimed), CliError> {
+        let (mut signer, claimed) = (draft.signer, draft.claimed);
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let remaining = timeout.saturating_sub(draft.started.elapsed());
         let send = async |signer: &TransactionSigner| {
             let transaction = self.sign(session, signer, &claimed.operations)?;
             let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
@@ -262,13 +318,15 @@ impl Executed {
     /// late.
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
         let (status, Claimed { operations, added }) = (&self.status, &self.claimed);
-        let mut json = with_detail(status_json(status), self.detail);
+        let mut json = with_shard(with_detail(status_json(status), self.detail), self.shard.as_deref());
         if *added > 0 {
             json = with_fields(json, [("added_operations", json!(added.to_string()))]);
         }
+        let shard = self.shard.as_ref().map(|name| format!("  on {name}"));
+        let text = outcome_text(status, self.detail, operations) + &shard.unwrap_or_default();
         output.done(
             &self.certification.add_to(json),
-            self.certification.text(outcome_text(status, self.detail, operations)),
+            self.certification.text(text),
             status_sentence(status),
         )?;
         refusal::require_applied(status, self.detail, operations).map_err(|mut failure| {
@@ -278,6 +336,7 @@ impl Executed {
                 let note = format!("; this is operation {given} as given, after {added} that were added to claim keys");
                 failure.message.push_str(&note);
             }
+            failure.message.push_str(&self.holder.suffix());
             failure
         })?;
         self.certification.check()

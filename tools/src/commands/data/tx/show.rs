@@ -6,24 +6,26 @@
 use std::path::Path;
 
 use clap::Args;
+use quipu_client::linked::Ledgers;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::api::http::operations_json;
 use serde_json::json;
 
 use super::outcome_text;
 use super::signed_file::SignedFileReader;
+use super::submit::shard_of_file;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::format::{time_text, with_fields};
-use crate::output::json::with_detail;
-use crate::output::{Output, instructions};
+use crate::output::json::{operations_json, with_detail};
+use crate::output::{Output, instructions, intents};
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::origin::{TransactionOrigin, operation_lines};
 use crate::rpc::refusal::read_detail;
+use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
 use crate::session::{READ_TIMEOUT, Session, genesis_of, unexpected_response};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
@@ -52,28 +54,43 @@ impl Show {
             return show_unexecuted(json, &signed, output);
         }
         let session = Session::open(global, &self.identity)?;
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        run_with_ledgers(&session, global, timeout, async |ledgers| {
+            self.look_up(ledgers, global, output).await
+        })
+    }
+
+    async fn look_up(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let mut ledger = ledgers.first().clone();
         let (id, expires_at, signed) = match self.transaction.parse::<Hash>() {
             Ok(id) => (TransactionId(id), self.expires_at, None),
             Err(_) => {
-                let signed = self.read_file(session.genesis.network_id())?;
+                ledger = (shard_of_file(ledgers, Path::new(&self.transaction)).await?).unwrap_or(ledger);
+                let signed = self.read_file(ledger.network())?;
                 (signed.id(), Some(signed.body().expires_at), Some(signed))
             }
         };
-        let request = RequestBody::Lookup { id, expires_at };
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let (response, (origin, detail)) = session.run(async {
-            let response = session.call(request, timeout).await?;
-            let origin = match &response {
-                ResponseBody::Executed(status) => (
-                    OriginFetcher::new(&session, timeout).of_status(status).await?,
-                    read_detail(&session.client, status, timeout).await,
-                ),
-                _ => (None, None),
-            };
-            Ok((response, origin))
-        })?;
+        let (session, timeout) = (Session::of_ledger(&ledger, global), ledger.timeout);
+        let (mut response, rings) =
+            tokio::try_join!(session.call(RequestBody::Lookup { id, expires_at }, timeout), async {
+                Ok(Rings::read(&ledger, timeout).await)
+            })?;
+        let is_executed = matches!(response, ResponseBody::Executed(_));
+        let rings = if is_executed { rings.unwrap_or_default() } else { rings? };
+        if signed.is_none()
+            && !is_executed
+            && let Some(found) = rings.find_transaction(ledgers, (id, expires_at), output).await?
+        {
+            (ledger, response) = found;
+        }
+        let (session, shard) = (Session::of_ledger(&ledger, global), rings.shard_name(&ledger));
         let (code, text) = match response {
-            ResponseBody::Executed(status) => return show_executed(&status, detail, origin.as_ref(), output),
+            ResponseBody::Executed(status) => {
+                let mut origins = OriginFetcher::new(&session, timeout).sharded(rings.namespaces());
+                let origin = origins.of_status(&status).await?;
+                let detail = read_detail(&session.client, &status, timeout).await;
+                return show_executed(&status, detail, origin.as_ref(), shard.as_deref(), output);
+            }
             ResponseBody::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
@@ -103,7 +120,10 @@ impl Show {
             "never" => "create a new transaction if you still want the change",
             _ => "to find out whether it can still be executed, pass the file written by --save, or --expires-at",
         };
-        Err(CliError::new(ExitKind::NotFound, code, format!("transaction {id} {text}")).hint(hint))
+        let others = shard.filter(|_| signed.is_none());
+        let others = others.map(|name| format!("; that height is of {name}, and no other shard has it either"));
+        let text = format!("transaction {id} {text}{}", others.unwrap_or_default());
+        Err(CliError::new(ExitKind::NotFound, code, text).hint(hint))
     }
 
     fn read_file(&self, network: NetworkId) -> Result<SignedTransaction, CliError> {
@@ -138,6 +158,7 @@ fn show_unexecuted(json: serde_json::Value, signed: &SignedTransaction, output: 
         ("operations", operations_json(&body.operations)),
     ];
     let json = instructions::add_to(with_fields(json, fields), &body.operations, None, None);
+    let json = intents::add_step(json, &body.operations, None);
     let (id, expires_at, lines) = (
         signed.id(),
         time_text(body.expires_at),
@@ -156,12 +177,17 @@ fn show_executed(
     status: &TransactionStatus,
     detail: Option<Detail>,
     origin: Option<&TransactionOrigin>,
+    shard: Option<&str>,
     output: Output,
 ) -> Result<(), CliError> {
     let details = origin.map(|origin| origin.lines(status.outcome)).unwrap_or_default();
+    let place = shard.map(|name| format!("  on {name}")).unwrap_or_default();
     output.data(
-        &with_detail(TransactionOrigin::transaction_json(origin, status), detail),
-        outcome_text(status, detail, &[]) + &details,
+        &with_shard(
+            with_detail(TransactionOrigin::transaction_json(origin, status), detail),
+            shard,
+        ),
+        outcome_text(status, detail, &[]) + &place + &details,
     )?;
     if origin.is_none() {
         output.note(format_args!(

@@ -116,17 +116,27 @@ pub(super) struct SignedFileReader {
 }
 
 impl SignedFileReader {
-    /// Opens `path` and checks that its header is for `network`.
-    pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, CliError> {
+    /// The network that the header of a regular file names. `None` for anything that [`Self::open`] has to explain.
+    pub(super) fn network_of(path: &Path) -> Option<NetworkId> {
+        let header = path.is_file().then(|| Self::at_start(path))?.ok()?.next_line().ok()??;
+        header.split(' ').nth(2)?.parse().ok().map(NetworkId)
+    }
+
+    fn at_start(path: &Path) -> Result<Self, CliError> {
         let file = File::open(path).map_err(|error| CliError::file(path, "read", &error))?;
-        let mut reader = Self {
+        Ok(Self {
             lines: BufReader::new(file),
             path: path.to_owned(),
             line: 0,
             bytes: 0,
             lacks_newline: false,
             torn: false,
-        };
+        })
+    }
+
+    /// Opens `path` and checks that its header is for `network`.
+    pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, CliError> {
+        let mut reader = Self::at_start(path)?;
         let header = reader.next_line()?.unwrap_or_default();
         let words: Vec<&str> = header.split(' ').collect();
         match words.as_slice() {

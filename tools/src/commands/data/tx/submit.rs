@@ -1,16 +1,20 @@
 //! `tx submit`: sends the signed transactions in a file. Sending them again is safe.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::linked::{Ledger, Ledgers};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
+use quipu_ledger::system::system_namespace;
 
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter, BulkSummary};
+use super::send::lookup_timeout;
 use super::signed_file::SignedFileReader;
 use super::wait::WaitArgs;
 use super::{outcome_text, status_sentence};
@@ -23,6 +27,7 @@ use crate::output::progress::Progress;
 use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::refusal::require_applied;
+use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
 use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
 
@@ -41,6 +46,23 @@ impl Submit {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let Some(shard) = shard_of_file(ledgers, &self.file).await? else {
+                return self.submit(&session, global, output, None).await;
+            };
+            let session = Session::of_ledger(&shard, global);
+            self.submit(&session, global, output, Some(&shard.name)).await
+        })
+    }
+
+    async fn submit(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        output: Output,
+        shard: Option<&str>,
+    ) -> Result<(), CliError> {
         let network = session.genesis.network_id();
         // Read the whole file first, so that a corrupt file is reported before anything is sent.
         let (mut count, mut last) = (0_u64, None);
@@ -59,23 +81,25 @@ impl Submit {
         };
         let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
         let operations = last.body().operations.as_slice();
-        let (summary, result, repeat, certification) = session.run(async {
-            let before = current_executed_height(&session, global.timeout).await?;
-            let mut submitter = BulkSubmitter {
-                client: session.client.clone(),
-                timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
-                signer: TransactionSigner::new(&session, None),
-                save: None,
-                start_height: Some(before),
-                progress: Progress::new(output, "submitting", count),
-            };
-            let (summary, result) = submitter.run(source).await;
-            let repeat = match repeated_instruction(&summary, operations).filter(|_| count == 1) {
-                Some(put) => Some(Repeat::of_put(&session, put, global.timeout.unwrap_or(READ_TIMEOUT)).await),
-                None => None,
-            };
-            Ok((summary, result, repeat, self.wait.wait_for_all(&session, global).await?))
-        })?;
+        let before = current_executed_height(session, global.timeout).await?;
+        let mut submitter = BulkSubmitter {
+            client: session.client.clone(),
+            timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
+            signer: Arc::new(TransactionSigner::new(session, None)),
+            waits_for_locks: false,
+            router: None,
+            save: None,
+            start_height: Some(before),
+            progress: Progress::new(output, "submitting", count),
+        };
+        let (summary, result) = submitter.run(source).await;
+        let repeat = match repeated_instruction(&summary, operations).filter(|_| count == 1) {
+            Some(put) => Some(Repeat::of_put(session, put, global.timeout.unwrap_or(READ_TIMEOUT)).await),
+            None => None,
+        };
+        let certification = self.wait.wait_for_all(session, global).await?;
+        // This clears the progress bar.
+        drop(submitter);
         if let Some(repeat) = repeat {
             let (json, first_line, rest) = repeat.report(None);
             let text = certification.text(first_line) + &rest;
@@ -84,7 +108,7 @@ impl Submit {
         }
         if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
             let json = with_fields(
-                with_detail(status_json(&status), summary.last_detail),
+                with_shard(with_detail(status_json(&status), summary.last_detail), shard),
                 [("already", (summary.already_executed == 1).into())],
             );
             let json = instructions::add_to(json, operations, Some(status.outcome), None);
@@ -112,6 +136,18 @@ impl Submit {
     }
 }
 
+/// The shard for which the transactions in `path` were signed, if that is another ledger than the one that was given.
+pub(super) async fn shard_of_file(ledgers: &Ledgers, path: &Path) -> Result<Option<Ledger>, CliError> {
+    let given = ledgers.first();
+    let Some(network) = SignedFileReader::network_of(path).filter(|network| *network != given.network()) else {
+        return Ok(None);
+    };
+    match Rings::read(given, lookup_timeout(given.timeout)).await {
+        Ok(rings) if rings.networks().contains(&network) => Ok(Some(ledgers.get(network).await?)),
+        _ => Ok(None),
+    }
+}
+
 /// The instruction whose id was already used, if the last transaction only repeated what the ledger holds.
 fn repeated_instruction<'o>(summary: &BulkSummary, operations: &'o [Operation]) -> Option<&'o Operation> {
     let is_repeat = summary.last_is_repeat && summary.last_detail == Some(Detail::IdUsed);
@@ -129,10 +165,9 @@ fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> Bul
 /// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and
 /// every transaction first sent later is above it.
 pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, CliError> {
-    // The key is arbitrary: only the height in the response is used.
-    let namespace = Namespace::new("default")?;
+    // The key is arbitrary: only the height in the response is used. The system namespace is never sharded.
     let request = RequestBody::Get {
-        namespace,
+        namespace: system_namespace(),
         key: vec![0],
         at: None,
         consistency: Consistency::Linearizable,

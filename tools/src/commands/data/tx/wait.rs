@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use quipu_client::linked::Ledger;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use serde_json::{Value, json};
@@ -50,6 +51,13 @@ pub(crate) enum CertificationStatus {
     },
     /// This height is committed, but was not certified in time.
     TimedOut(Height),
+}
+
+/// The result of waiting for the certificates of an import.
+pub(super) enum Certifications {
+    Ledger(CertificationStatus),
+    /// For each shard that was written to, by name.
+    Shards(Vec<(String, CertificationStatus)>),
 }
 
 impl WaitArgs {
@@ -106,6 +114,20 @@ impl WaitArgs {
         let last = current_executed_height(session, global.timeout).await?;
         self.wait_for_block(session, global, last).await
     }
+
+    /// Like [`Self::wait_for_all`], on each of `shards`.
+    pub(super) async fn wait_for_shards(
+        self,
+        shards: &[Ledger],
+        global: &GlobalArgs,
+    ) -> Result<Certifications, CliError> {
+        let mut statuses = Vec::new();
+        for shard in shards {
+            let status = self.wait_for_all(&Session::of_ledger(shard, global), global).await?;
+            statuses.push((shard.name.clone(), status));
+        }
+        Ok(Certifications::Shards(statuses))
+    }
 }
 
 /// The height of the last forced recovery up to the block at `height`.
@@ -159,6 +181,38 @@ impl CertificationStatus {
             "it stays committed, so there is no need to resend it; `quipu network status` shows each node's \
                  certified height",
         ))
+    }
+}
+
+impl Certifications {
+    /// Like [`CertificationStatus::add_to`]. Shards are listed under `shards`.
+    pub(super) fn add_to(&self, object: Value) -> Value {
+        match self {
+            Self::Ledger(status) => status.add_to(object),
+            Self::Shards(shards) => {
+                let shards = shards.iter().map(|(name, status)| status.add_to(json!({"name": name})));
+                with_fields(object, [("shards", shards.collect())])
+            }
+        }
+    }
+
+    /// Like [`CertificationStatus::text`], with a line for each certified shard.
+    pub(super) fn text(&self, line: String) -> String {
+        match self {
+            Self::Ledger(status) => status.text(line),
+            Self::Shards(shards) => shards
+                .iter()
+                .filter(|(_, status)| matches!(status, CertificationStatus::Certified { .. }))
+                .fold(line, |text, (name, status)| status.text(format!("{text}\n{name}"))),
+        }
+    }
+
+    /// Fails with exit code 5 if a certificate did not arrive in time.
+    pub(super) fn check(&self) -> Result<(), CliError> {
+        match self {
+            Self::Ledger(status) => status.check(),
+            Self::Shards(shards) => shards.iter().try_for_each(|(_, status)| status.check()),
+        }
     }
 }
 

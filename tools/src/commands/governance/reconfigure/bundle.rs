@@ -41,7 +41,7 @@ pub(super) async fn submit_bundle(
     }
     let current = await_stable_membership(&session.client, timeout).await?;
     let governance = read_governance(&session.client, &current, timeout).await?;
-    let pending = goal::pending(bundle, &governance);
+    let pending = goal::pending(&session.client, bundle, &governance, timeout).await?;
     let needs_transactions = pending.upgrade.is_some() || pending.policy.is_some();
     if let Some(change) = &pending.change
         && change.expected() != (current.block.header().height, current.block.hash())
@@ -66,7 +66,7 @@ pub(super) async fn submit_bundle(
         let checked = node_levels::require_level(&client, &current.membership, level, timeout).await;
         client.close().await;
         checked?;
-        height = submit_put(session, upgrade.to_put(), output, timeout, async || {
+        height = submit_put(session, vec![upgrade.to_put()], output, timeout, async || {
             Ok(session.client.governance(timeout).await?.level >= level)
         })
         .await?;
@@ -74,8 +74,10 @@ pub(super) async fn submit_bundle(
     let is_upgraded_now = pending.upgrade.is_some();
     let rest = async {
         if let Some(policy) = &pending.policy {
-            height = submit_put(session, policy.to_put(), output, timeout, async || {
-                Ok(goal::pending(bundle, &session.client.governance(timeout).await?)
+            height = submit_put(session, policy.operations(), output, timeout, async || {
+                let governance = session.client.governance(timeout).await?;
+                Ok(goal::pending(&session.client, bundle, &governance, timeout)
+                    .await?
                     .policy
                     .is_none())
             })
@@ -167,18 +169,18 @@ fn check_change(before: &Membership, change: &SignedRequest) -> Result<(), CliEr
     validate(before, &change.request.membership)
 }
 
-/// Sends a put into the system namespace, and returns the height from which it is in effect. A refusal is not an error
+/// Sends the transaction of a request, and returns the height from which it is in effect. A refusal is not an error
 /// if `is_in_force`, because the transaction of an interrupted command can arrive first.
 async fn submit_put(
     session: &Session,
-    put: Operation,
+    operations: Vec<Operation>,
     output: Output,
     timeout: Duration,
     is_in_force: impl AsyncFnOnce() -> Result<bool, CliError>,
 ) -> Result<Option<Height>, CliError> {
     let mut signer = TransactionSigner::new(session, None);
     signer.follow_chain_time(session, output).await;
-    let transaction = signer.sign(vec![put], Vec::new())?;
+    let transaction = signer.sign(operations, Vec::new())?;
     let failure = match submit_until_final_with(&session.client, &transaction, timeout, true).await {
         Ok(FinalStatus::Executed(status)) => {
             let detail = refusal::read_detail(&session.client, &status, timeout).await;

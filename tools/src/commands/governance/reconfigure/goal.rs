@@ -73,8 +73,8 @@ impl Goal {
     }
 }
 
-/// The namespace and the policy of a request. `None` for an action that this program does not know.
-pub(super) fn requested_policy(request: &GovernanceRequest) -> Option<(&Namespace, Policy)> {
+/// The namespace and the policy of a request. `None` for any other action.
+fn requested_policy(request: &GovernanceRequest) -> Option<(&Namespace, Policy)> {
     match &request.action {
         GovernanceAction::SetPolicy(namespace, policy) => Some((namespace, *policy)),
         _ => None,
@@ -82,15 +82,39 @@ pub(super) fn requested_policy(request: &GovernanceRequest) -> Option<(&Namespac
 }
 
 /// The requests of `bundle` that are not in force yet.
-pub(super) fn pending(bundle: &RequestBundle, governance: &ChainGovernance) -> RequestBundle {
+pub(super) async fn pending(
+    client: &Client,
+    bundle: &RequestBundle,
+    governance: &ChainGovernance,
+    timeout: Duration,
+) -> Result<RequestBundle, CliError> {
     let mut pending = bundle.clone();
     pending
         .upgrade
         .take_if(|upgrade| upgrade.request.level <= governance.level);
-    pending.policy.take_if(|approved| {
-        requested_policy(&approved.request).is_some_and(|(name, policy)| governance.policy(name) == Some(policy))
-    });
-    pending
+    let Some(Approved { request, .. }) = &bundle.policy else {
+        return Ok(pending);
+    };
+    let is_in_force = match requested_policy(request) {
+        Some((name, policy)) => governance.policy(name) == Some(policy),
+        None if request.sequence >= governance.next_sequence => false,
+        None => {
+            let (system, key) = (
+                quipu_ledger::system::system_namespace(),
+                GovernanceRequest::key(request.sequence),
+            );
+            let records = client
+                .scan(&system, &key, &ReadOptions::default(), timeout)
+                .await?
+                .items;
+            let mut applied = records
+                .iter()
+                .filter_map(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
+            applied.any(|applied| applied.request.action == request.action)
+        }
+    };
+    pending.policy.take_if(|_| is_in_force);
+    Ok(pending)
 }
 
 /// Fails if the chain's state would make it refuse the upgrade or the policy of `pending`.
@@ -109,10 +133,18 @@ pub(super) async fn check(
         return Ok(());
     };
     let Some((namespace, policy)) = requested_policy(request) else {
-        return Err(CliError::refused(
-            Detail::Malformed,
-            "this program does not know the request",
-        ));
+        let (text, hint) = match request.sequence.cmp(&governance.next_sequence) {
+            std::cmp::Ordering::Equal => return Ok(()),
+            std::cmp::Ordering::Less => (
+                "another request was applied after this one was written",
+                "request the change again",
+            ),
+            std::cmp::Ordering::Greater => (
+                "an earlier request has not been sent yet",
+                "send the request files in order",
+            ),
+        };
+        return Err(CliError::refused(Detail::WrongSequence, text).hint(hint));
     };
     require_policy_name(namespace)?;
     if let Some(other) = governance.policy(namespace) {
@@ -123,7 +155,7 @@ pub(super) async fn check(
         return Err(CliError::refused(Detail::PolicyExists, text).hint("choose another name"));
     }
     if request.sequence != governance.next_sequence {
-        let text = "another policy was set after this request was written";
+        let text = "another request was applied after this one was written";
         return Err(CliError::refused(Detail::WrongSequence, text).hint("request the change again"));
     }
     for name in [namespace.clone()].into_iter().chain(policy.companion(namespace)) {

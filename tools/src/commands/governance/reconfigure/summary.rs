@@ -5,14 +5,13 @@
 
 use quipu_client::change_request::{AdminRequest as _, RequestBundle, RequestFile};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::TimeMs;
+use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::signature::{self, Signature};
-use quipu_ledger::governance::{Approved, Level};
+use quipu_ledger::governance::{Approved, GovernanceAction, Level};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::{Value, json};
 
-use super::goal::requested_policy;
 use super::names::reuse_text;
 use super::warnings::warnings;
 use super::{diff_memberships, printable};
@@ -54,7 +53,7 @@ pub(crate) trait DescribeRequest {
 
 /// What every command prints about a request.
 pub(crate) struct RequestSummary {
-    changes: Vec<String>,
+    pub(super) changes: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -100,6 +99,59 @@ pub(super) fn invalid_approvals<'a>(
     invalid.map(|(name, _)| printable(name))
 }
 
+/// What a governance request of the ledger `network` does.
+fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
+    let ring_text = |ring: &quipu_ledger::shard::Ring| {
+        let ledgers = Vec::from_iter(ring.ledgers.iter().map(ToString::to_string)).join(", ");
+        let former = ring
+            .former
+            .iter()
+            .map(|ledger| format!(", and accepts buckets from {ledger}"));
+        format!("over the ledgers {ledgers}{}", String::from_iter(former))
+    };
+    match action {
+        GovernanceAction::SetPolicy(namespace, policy) => {
+            format!("gives namespace {namespace} the policy {}, for ever", policy.name())
+        }
+        GovernanceAction::Link(link, contact) => {
+            let voters = link.voters.voters.iter().chain(&link.voters.outgoing);
+            let voters = Vec::from_iter(voters.map(|voter| format!("{} {}", printable(&voter.name), voter.key)));
+            let urls = contact
+                .urls
+                .iter()
+                .map(|url| format!("; clients may use {}", printable(url)));
+            let (name, other, height) = (&contact.name, link.network, link.membership.height);
+            format!(
+                "links ledger '{name}' ({other}), trusting the voters of its block {height}: {}{}",
+                voters.join(", "),
+                String::from_iter(urls)
+            )
+        }
+        GovernanceAction::Unlink(other) => format!("removes the link to ledger {other}"),
+        GovernanceAction::EndIntent(id, decision) => {
+            format!(
+                "decides to {} intent {id} without its home ledger, which can break its atomicity",
+                decision.name()
+            )
+        }
+        GovernanceAction::Shard(namespace, ring, serving) => {
+            let is_planned = serving.is_empty() || *serving == ring.buckets_of(network);
+            let note = if is_planned {
+                ""
+            } else {
+                ", which are NOT those that the ring gives it"
+            };
+            format!(
+                "shards namespace {namespace} {}, for ever; this ledger starts with {} buckets{note}",
+                ring_text(ring),
+                serving.len()
+            )
+        }
+        GovernanceAction::SetRing(namespace, ring) => format!("spreads namespace {namespace} {}", ring_text(ring)),
+        _ => printable(&format!("performs {action:?}")),
+    }
+}
+
 impl DescribeRequest for RequestBundle {
     fn changes(&self, before: &Membership) -> Vec<String> {
         let mut lines = Vec::new();
@@ -107,11 +159,8 @@ impl DescribeRequest for RequestBundle {
             lines.push(format!("upgrades the chain to protocol level {}", request.level));
         }
         if let Some(Approved { request, .. }) = &self.policy {
-            let action = match requested_policy(request) {
-                Some((namespace, policy)) => format!("gives namespace {namespace} the policy {}", policy.name()),
-                None => printable(&format!("performs {:?}", request.action)),
-            };
-            lines.push(format!("{action}, for ever (governance request {})", request.sequence));
+            let action = action_text(&request.action, request.network);
+            lines.push(format!("{action} (governance request {})", request.sequence));
         }
         if let Some(change) = &self.change {
             lines.extend(diff_memberships(before, &change.request.membership));

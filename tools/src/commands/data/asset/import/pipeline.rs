@@ -5,6 +5,7 @@
 //! waits until nothing is in flight for its payer, and later payments of or to that account wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quipu_client::Assets;
 use quipu_crypto::id::Height;
@@ -19,9 +20,9 @@ use crate::commands::data::asset::explain::Refusal;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::refusal::read_detail;
+use crate::rpc::locks::submit_past_locks;
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::submit::FinalStatus;
 use crate::session::BULK_TIMEOUT;
 
 /// Maximum number of payments that await a response.
@@ -100,6 +101,7 @@ impl<'s> Importer<'s> {
         let session = self.context.session;
         let mut signer = TransactionSigner::new(session, None);
         signer.follow_chain_time(session, self.output).await;
+        let signer = Arc::new(signer);
         let mut accounts = self.read_funds(rows).await?;
         let progress = Progress::new(self.output, "paying", rows.len() as u64);
         let (mut waiting, mut in_flight) = (rows.iter().enumerate().peekable(), JoinSet::<Response>::new());
@@ -111,13 +113,10 @@ impl<'s> Importer<'s> {
             {
                 let transaction = signer.sign(row.prepared.operations()?, Vec::new())?;
                 let (client, timeout) = (session.client.clone(), session.timeout.unwrap_or(BULK_TIMEOUT));
+                let signer = Arc::clone(&signer);
                 in_flight.spawn(async move {
-                    let status = submit_until_final_with(&client, &transaction, timeout, true).await;
-                    let detail = match &status {
-                        Ok(FinalStatus::Executed(status)) => read_detail(&client, status, timeout).await,
-                        _ => None,
-                    };
-                    (index, status.map(|status| (status, detail)))
+                    let response = submit_past_locks(&client, &transaction, Some(&signer), timeout, true).await;
+                    (index, response)
                 });
             }
             let Some(joined) = in_flight.join_next().await else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
+use quipu_ledger::limits::{MAX_SHARDED_KEY_BYTES, MAX_SHARDED_VALUE_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Owner;
 use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
@@ -36,6 +36,8 @@ pub(crate) struct ImportReport {
     pub(super) first_conflict: Option<String>,
     /// The entry whose transaction would be the largest with a claim.
     largest: Option<ImportEntry>,
+    /// The line of the first record that is too large for a sharded namespace.
+    first_unshardable: Option<u64>,
     first: Vec<ImportEntry>,
     last: VecDeque<ImportEntry>,
     detected: Vec<(&'static str, Value)>,
@@ -54,6 +56,7 @@ impl ImportReport {
         let (hasher, mut keys) = (RandomState::new(), HashMap::new());
         let (mut first_repeat, mut first_rounded) = (None, None);
         let (mut first_conflict, mut largest) = (None, None::<ImportEntry>);
+        let mut first_unshardable = None;
         // A claim repeats the key twice.
         let size = |entry: &ImportEntry| entry.key.len().saturating_mul(3).saturating_add(entry.value.len());
         for entry in entries.by_ref() {
@@ -76,6 +79,9 @@ impl ImportReport {
             }
             if largest.as_ref().is_none_or(|largest| size(largest) < size(&entry)) {
                 largest = Some(entry.clone());
+            }
+            if entry.key.len() > MAX_SHARDED_KEY_BYTES || entry.value.len() > MAX_SHARDED_VALUE_BYTES {
+                first_unshardable.get_or_insert(entry.line);
             }
             if looks_rounded(&entry.key) {
                 first_rounded.get_or_insert_with(example);
@@ -110,6 +116,7 @@ impl ImportReport {
             distinct_keys,
             first_conflict,
             largest,
+            first_unshardable,
             first,
             last,
             detected: entries.rows.detected(),
@@ -127,6 +134,19 @@ impl ImportReport {
         let Some(entry) = &self.largest else { return Ok(()) };
         let claim = owner.claim(&owners_of(namespace)?, &entry.key);
         check_size(entry, namespace, &claim).map_err(|problem| input.to_cli_error(problem))
+    }
+
+    /// Fails if a record is too large for a sharded namespace.
+    pub(super) fn check_sharded_sizes(&self, input: &RecordInput) -> Result<(), CliError> {
+        let Some(line) = self.first_unshardable else {
+            return Ok(());
+        };
+        let text = format!(
+            "is too large for a sharded namespace, whose keys have at most {MAX_SHARDED_KEY_BYTES} bytes and values \
+             at most {MAX_SHARDED_VALUE_BYTES}"
+        );
+        let problem = InputError::at(line, text).with_hint("shorten the record, or store one field with --value");
+        Err(input.to_cli_error(problem))
     }
 
     /// Adds the counts and findings to a JSON object.

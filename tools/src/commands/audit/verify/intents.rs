@@ -1,0 +1,123 @@
+//! The part of a verification report that compares the intents of several ledgers.
+
+use std::collections::BTreeMap;
+
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::intent::{Decision, IntentAudit};
+use quipu_ledger::verify::ChainAudit;
+use serde_json::{Value, json};
+
+use crate::error::{CliError, ExitKind};
+
+/// A ledger's name and network id, and what verifying it has found.
+pub(super) type VerifiedLedger<'a> = (String, NetworkId, &'a ChainAudit);
+
+pub(super) struct IntentReport {
+    audit: IntentAudit,
+    names: BTreeMap<NetworkId, String>,
+}
+
+impl IntentReport {
+    /// `None` if there is one ledger, and it has no intents.
+    pub(super) fn of(ledgers: &[VerifiedLedger<'_>]) -> Option<Self> {
+        if matches!(ledgers, [(.., audit)] if audit.intents.is_empty()) {
+            return None;
+        }
+        let records = ledgers.iter().map(|(_, network, audit)| (*network, &audit.intents));
+        Some(Self {
+            audit: IntentAudit::of(&records.collect()),
+            names: ledgers
+                .iter()
+                .map(|(name, network, _)| (*network, name.clone()))
+                .collect(),
+        })
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let ids = |networks: &[NetworkId]| Vec::from_iter(networks.iter().map(ToString::to_string));
+        let open = self.audit.open.iter().map(|open| {
+            json!({
+                "id": open.id.to_string(),
+                "decision": open.decision.map(Decision::name),
+                "prepared": ids(&open.prepared),
+                "unknown": ids(&open.unknown),
+            })
+        });
+        let conflicts = self.audit.conflicts.iter().map(|(id, committed, aborted)| {
+            json!({"id": id.to_string(), "committed": committed.to_string(), "aborted": aborted.to_string()})
+        });
+        json!({
+            "committed": self.audit.committed.to_string(),
+            "aborted": self.audit.aborted.to_string(),
+            "open": Vec::from_iter(open),
+            "conflicts": Vec::from_iter(conflicts),
+            "not_given": ids(&Vec::from_iter(self.audit.missing.iter().copied())),
+        })
+    }
+
+    /// Lines that follow the report, each with a line feed before it.
+    pub(super) fn text(&self) -> String {
+        let IntentAudit {
+            committed,
+            aborted,
+            open,
+            conflicts,
+            missing,
+            ..
+        } = &self.audit;
+        let counts = format!(
+            "{committed} committed, {aborted} aborted, {} open, {} in conflict",
+            open.len(),
+            conflicts.len()
+        );
+        let mut text = format!("\nintents       {counts}");
+        for intent in open {
+            let decision = intent.decision.map_or("no decision is known".to_owned(), |it| {
+                format!("the decision is {}", it.name())
+            });
+            text += &format!("\nopen          {}: {decision}", intent.id);
+            text.extend(
+                intent
+                    .prepared
+                    .iter()
+                    .map(|network| format!("; it is in doubt on {}", self.name(*network))),
+            );
+            text.extend(
+                intent
+                    .unknown
+                    .iter()
+                    .map(|network| format!("; the copy of {} lacks it", self.name(*network))),
+            );
+        }
+        text.extend(self.conflicts().map(|conflict| format!("\nconflict      {conflict}")));
+        text.extend(
+            missing
+                .iter()
+                .map(|network| format!("\nnot compared  ledger {network}; pass a copy with --linked")),
+        );
+        text
+    }
+
+    /// Fails if an intent has ended differently on two ledgers.
+    pub(super) fn check(&self) -> Result<(), CliError> {
+        self.conflicts().next().map_or(Ok(()), |conflict| {
+            Err(CliError::new(ExitKind::Verification, "not_atomic", format!("verification failed: intent {conflict}"))
+                .hint("look for a forced recovery or a `quipu intent end` on these ledgers; otherwise their voters have forged a proof"))
+        })
+    }
+
+    fn conflicts(&self) -> impl Iterator<Item = String> {
+        let conflicts = self.audit.conflicts.iter();
+        conflicts.map(|(id, yes, no)| {
+            format!(
+                "{id} is committed on {}, but not on {}",
+                self.name(*yes),
+                self.name(*no)
+            )
+        })
+    }
+
+    fn name(&self, network: NetworkId) -> String {
+        self.names.get(&network).cloned().unwrap_or_else(|| network.to_string())
+    }
+}

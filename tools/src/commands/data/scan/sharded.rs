@@ -1,0 +1,79 @@
+//! Scans of a sharded namespace. The keys of a prefix with a `{tag}` are on one shard, and are read at one height. Any
+//! other scan merges the pages of all shards, which have no common height.
+
+use quipu_client::linked::Shards;
+use quipu_client::protocol::Entry;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::{Bucket, plain_key};
+
+use super::{Scan, ScanPage};
+use crate::args::GlobalArgs;
+use crate::commands::data::get::read_on_shard;
+use crate::error::CliError;
+use crate::session::Session;
+
+impl Scan {
+    pub(super) async fn fetch_from_shards(
+        &self,
+        shards: &Shards,
+        global: &GlobalArgs,
+        range: &KeyRange,
+        after: Option<Vec<u8>>,
+    ) -> Result<ScanPage, CliError> {
+        let (bucket, consistency) = (Bucket::of_prefix(&range.prefix), self.reading.consistency.into());
+        if self.proving.proof {
+            if bucket.is_some() && self.at.is_some() {
+                read_on_shard(shards, &range.prefix, self.at, consistency).await?;
+            }
+            let (context, query) = ((shards, global, consistency), self.query(range, after));
+            let proven = self.proving.fetch_shard_proof(context, &query, self.at, self.limit);
+            return Ok(ScanPage::proven(range, proven.await?));
+        }
+        if let Some(bucket) = bucket {
+            return self.read_bucket(shards, global, (bucket, range), after).await;
+        }
+        if self.at.is_some() {
+            return Err(CliError::usage(
+                "--at needs a prefix with a {tag} here: the namespace is sharded, and each shard has its own heights",
+            )
+            .hint("omit --at; to continue a scan, --after is enough"));
+        }
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        let listing = shards.scan(range, after.as_deref(), limit, consistency).await?;
+        let (networks, entries): (Vec<_>, _) = listing.items.into_iter().unzip();
+        Ok(ScanPage {
+            entries,
+            shards: networks.into_iter().map(|it| shards.ledgers().name(it)).collect(),
+            next: listing.next,
+            height: None,
+            proven: None,
+        })
+    }
+
+    /// Scans the stored keys of one bucket, at a height at which its shard served it.
+    async fn read_bucket(
+        &self,
+        shards: &Shards,
+        global: &GlobalArgs,
+        (bucket, range): (Bucket, &KeyRange),
+        after: Option<Vec<u8>>,
+    ) -> Result<ScanPage, CliError> {
+        let (_, ledger, height) =
+            read_on_shard(shards, &range.prefix, self.at, self.reading.consistency.into()).await?;
+        let in_bucket = |key: &[u8]| [&bucket.prefix(), key].concat();
+        let mut stored = range.clone();
+        (stored.prefix, stored.end) = (in_bucket(&range.prefix), range.end.as_deref().map(in_bucket));
+        let (session, after) = (Session::of_ledger(&ledger, global), after.as_deref().map(in_bucket));
+        let page = self.read(&session, &stored, after, Some(height)).await?;
+        let plain = |entry: Entry| Entry {
+            key: plain_key(&entry.key).to_vec(),
+            ..entry
+        };
+        Ok(ScanPage {
+            shards: vec![ledger.name; page.entries.len()],
+            entries: page.entries.into_iter().map(plain).collect(),
+            next: page.next.map(|next| plain_key(&next).to_vec()),
+            ..page
+        })
+    }
+}

@@ -1,0 +1,238 @@
+//! Sends the operations of `tx put`, `delete` and `apply` where they belong: to the given ledger, to one shard, or to
+//! several shards as an intent.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_client::linked::{Backoff, Ledger, Ledgers, LinkedError, Shards, Written};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_crypto::id::TransactionId;
+use quipu_ledger::intent::IntentId;
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Detail;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::{Executed, SendArgs, lookup_timeout};
+use crate::args::GlobalArgs;
+use crate::commands::data::tx::status_text;
+use crate::commands::data::tx::wait::CertificationStatus;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::with_fields;
+use crate::rpc::block::status_json;
+use crate::rpc::claims::{ClaimArgs, Claimed};
+use crate::rpc::locks::LockHolder;
+use crate::rpc::refusal::linked_hint;
+use crate::rpc::shards::{find_shards, run_with_ledgers};
+use crate::session::{SUBMIT_TIMEOUT, Session};
+
+/// What became of the operations.
+enum Sent {
+    Transaction(Executed),
+    Spanning(Spanning),
+}
+
+/// Operations that were routed to several shards, and have been applied.
+struct Spanning {
+    /// The shard that has decided the intent, or that has applied the transaction.
+    shard: String,
+    /// `None` if all keys turned out to be on one shard, after a move.
+    intent: Option<IntentId>,
+    /// The deciding transaction, unless it could not be read.
+    status: Option<TransactionStatus>,
+    certification: CertificationStatus,
+}
+
+impl SendArgs {
+    /// Sends `operations`, and reports the outcome.
+    pub(super) fn route(
+        &self,
+        session: &Session,
+        global: &GlobalArgs,
+        output: Output,
+        operations: &[Operation],
+        claims: Option<&ClaimArgs>,
+    ) -> Result<(), CliError> {
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let sent = run_with_ledgers(session, global, timeout, async |ledgers| {
+            let (shards, draft) = tokio::join!(
+                shards_of(ledgers, operations, Consistency::Local, lookup_timeout(timeout)),
+                self.draft(session, global, operations, claims)
+            );
+            let draft = draft?;
+            if let Some(shards) = shards? {
+                return self.send_to_shards(&shards, global, output, draft.claimed).await;
+            }
+            let executed = self.execute_draft(session, global, output, draft, claims).await?;
+            // The first lookup has failed, or its node was behind.
+            if matches!(executed.detail, Some(Detail::NotRouted | Detail::WrongShard))
+                && let Some(shards) = shards_of(ledgers, operations, Consistency::Linearizable, timeout).await?
+            {
+                self.remove_saved()?;
+                return self.send_to_shards(&shards, global, output, executed.claimed).await;
+            }
+            Ok(Sent::Transaction(executed))
+        })?;
+        match sent {
+            Sent::Transaction(executed) => executed.report(output),
+            Sent::Spanning(spanning) => spanning.report(output),
+        }
+    }
+
+    async fn send_to_shards(
+        &self,
+        shards: &Shards,
+        global: &GlobalArgs,
+        output: Output,
+        claimed: Claimed,
+    ) -> Result<Sent, CliError> {
+        let mut backoff = Backoff::new(shards.ledgers().first().timeout);
+        loop {
+            let groups = shards.split(&claimed.operations)?;
+            let [(network, stored)] = groups.as_slice() else {
+                let spanning = self.apply_on_shards(shards, global, &claimed.operations).await?;
+                return Ok(Sent::Spanning(spanning));
+            };
+            let ledger = shards.ledgers().get(*network).await?;
+            let session = Session::of_ledger(&ledger, global);
+            let executed = self.execute(&session, global, output, stored, None).await;
+            let executed = executed.map_err(|failure| CliError {
+                message: format!("on {}: {}", ledger.name, failure.message),
+                ..failure
+            })?;
+            if executed.detail != Some(Detail::WrongShard) {
+                return Ok(Sent::Transaction(Executed {
+                    claimed,
+                    shard: Some(ledger.name),
+                    ..executed
+                }));
+            }
+            // The transaction has failed for good, so a new one is safe.
+            self.remove_saved()?;
+            shards.correct(&mut backoff).await?;
+        }
+    }
+
+    /// Applies operations that span several shards.
+    async fn apply_on_shards(
+        &self,
+        shards: &Shards,
+        global: &GlobalArgs,
+        operations: &[Operation],
+    ) -> Result<Spanning, CliError> {
+        let unusable = [
+            ("--memo", !self.memo.is_empty()),
+            ("--save", self.save.is_some()),
+            ("--expires-in", self.expires_in.is_some()),
+        ];
+        if let Some((option, _)) = unusable.iter().find(|(_, is_given)| *is_given) {
+            let text = format!("{option} cannot be used here: the keys are on several shards, so they need an intent");
+            return Err(CliError::usage(text).hint(format!(
+                "nothing was changed; omit {option}, or give the keys a common {{tag}} to keep them on one shard"
+            )));
+        }
+        let (ledger, intent, id) = match shards.apply(operations).await {
+            Ok(Written::Transaction(ledger, applied)) => (ledger, None, applied.id),
+            Ok(Written::Intent(home, intent)) => {
+                let id = home.deciding_transaction(intent).await.ok().flatten();
+                (home, Some(intent), id)
+            }
+            Ok(_) => {
+                return Err(CliError::general(
+                    "internal",
+                    "the operations were applied in an unknown way",
+                ));
+            }
+            Err(error) => return Err(explain(shards, operations, error).await),
+        };
+        // The operations have been applied, so a failed read must not look like a failed write.
+        let status = read_status(&ledger, id).await;
+        let session = Session::of_ledger(&ledger, global);
+        let certification = match status {
+            Some(status) => (self.wait.wait_for_block(&session, global, status.version.height)).await?,
+            None => CertificationStatus::NotRequested,
+        };
+        Ok(Spanning {
+            shard: ledger.name,
+            intent,
+            status,
+            certification,
+        })
+    }
+}
+
+/// The client for the sharded namespace among those of `operations`. A namespace whose ring cannot be read counts as
+/// not sharded, which is safe because a shard refuses a key that was not routed.
+async fn shards_of(
+    ledgers: &Ledgers,
+    operations: &[Operation],
+    consistency: Consistency,
+    timeout: Duration,
+) -> Result<Option<Shards>, CliError> {
+    let mut lookups = JoinSet::new();
+    for namespace in BTreeSet::from_iter(operations.iter().map(Operation::namespace)) {
+        let (ledgers, namespace) = (ledgers.clone(), namespace.clone());
+        lookups.spawn(async move { find_shards(&ledgers, &namespace, consistency, timeout).await });
+    }
+    let mut found = lookups.join_all().await.into_iter().flatten().flatten();
+    match (found.next(), found.next()) {
+        (Some(first), Some(second)) => Err(CliError::usage(format!(
+            "a transaction can use only one sharded namespace, but '{}' and '{}' are both sharded",
+            first.namespace(),
+            second.namespace()
+        ))
+        .hint("send one transaction for each of them")),
+        (shards, _) => Ok(shards),
+    }
+}
+
+async fn read_status(ledger: &Ledger, id: Option<TransactionId>) -> Option<TransactionStatus> {
+    let (id, expires_at) = (id?, None);
+    let request = RequestBody::Lookup { id, expires_at };
+    match ledger.client.call(request, ledger.timeout).await {
+        Ok(ResponseBody::Executed(status)) => Some(status),
+        _ => None,
+    }
+}
+
+/// The error for operations that span shards. A refusal has the code that it would have on one ledger.
+async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) -> CliError {
+    let Some(detail) = error.detail() else {
+        return error.into();
+    };
+    let mut holder = LockHolder::default();
+    for (network, stored) in shards.split(operations).unwrap_or_default() {
+        if detail == Detail::Locked
+            && holder.0.is_none()
+            && let Ok(ledger) = shards.ledgers().get(network).await
+        {
+            holder = LockHolder::of_operations(&ledger.client, &stored, ledger.timeout).await;
+        }
+    }
+    let failure = CliError::refused(detail, format!("{error}{}", holder.suffix())).hint(linked_hint(detail));
+    match detail {
+        Detail::NoGrant => CliError {
+            code: "not_permitted".into(),
+            ..failure
+        },
+        _ => failure,
+    }
+}
+
+impl Spanning {
+    fn report(&self, output: Output) -> Result<(), CliError> {
+        let (json, line) = match &self.status {
+            Some(status) => (status_json(status), status_text(status)),
+            None => (json!({"id": null, "status": "applied"}), "applied".to_owned()),
+        };
+        let intent = self.intent.map(|id| id.to_string());
+        let mut text = self.certification.text(format!("{line}  on {}", self.shard));
+        if let Some(id) = &intent {
+            text += &format!("\nintent        {id}, committed on all its shards");
+        }
+        let json = with_fields(json, [("shard", json!(self.shard)), ("intent", json!(intent))]);
+        output.done(&self.certification.add_to(json), text, "the operations were applied")?;
+        self.certification.check()
+    }
+}

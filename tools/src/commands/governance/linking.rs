@@ -1,0 +1,214 @@
+//! The governance actions that link ledgers and give them a ring. Each plan has only what is not in force yet, so an
+//! interrupted command can be repeated.
+
+use std::collections::BTreeMap;
+
+use quipu_client::linked::{Ledger, Ledgers};
+use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
+use quipu_crypto::id::NetworkId;
+use quipu_genesis::GenesisDocument;
+use quipu_ledger::block::Block;
+use quipu_ledger::codec;
+use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::limits::{MAX_NODES, MAX_RECEIPT_BYTES};
+use quipu_ledger::link::{Contact, Link};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Name, Policy};
+use quipu_ledger::receipt::Certification;
+use quipu_ledger::shard::{BucketSet, Ring};
+
+use super::reconfigure::{ActionPlan, has_keys};
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::rpc::certification::request_certified;
+use crate::session::{Session, unexpected_response};
+
+/// A larger genesis is left out of a contact, whose transaction has it twice.
+const MAX_CONTACT_GENESIS_BYTES: usize = 64 * 1024;
+
+/// The base URLs of each ledger's HTTP API, as far as they are known.
+pub(crate) type Urls = BTreeMap<NetworkId, Vec<String>>;
+
+/// The link to `ledger` and its contact. Its current voters are verified from its genesis.
+pub(crate) async fn describe(
+    ledger: &Ledger,
+    urls: &[String],
+    global: &GlobalArgs,
+    output: Output,
+) -> Result<(Link, Contact), CliError> {
+    let (session, name) = (Session::of_ledger(ledger, global), &ledger.name);
+    session.require_state_proofs().map_err(|error| CliError {
+        message: format!("ledger '{name}' cannot be linked: {}", error.message),
+        ..error
+    })?;
+    let block = certified_membership(&session, ledger, output).await?;
+    let nodes = block
+        .membership()
+        .iter()
+        .flat_map(|membership| &membership.nodes)
+        .map(|node| (node.key, node.address.clone()))
+        .collect();
+    let genesis =
+        Some(GenesisDocument::of(&ledger.genesis).to_toml()).filter(|text| text.len() <= MAX_CONTACT_GENESIS_BYTES);
+    if genesis.is_none() {
+        output.note(format_args!(
+            "warning: the genesis of '{name}' is too large for a link, so clients need --ledger"
+        ));
+    }
+    let contact = Contact {
+        name: Name::new(name.as_str()).map_err(|error| CliError::usage(format!("'{name}': {error}")))?,
+        genesis: genesis.unwrap_or_default(),
+        nodes,
+        urls: urls.iter().take(MAX_NODES).cloned().collect(),
+    };
+    Ok((Link::to(&block), contact))
+}
+
+async fn certified_membership(session: &Session, ledger: &Ledger, output: Output) -> Result<Block, CliError> {
+    let invalid = |what: &dyn std::fmt::Display| {
+        let text = format!("ledger '{}' has not proven its voters: {what}", ledger.name);
+        CliError::new(ExitKind::Verification, "false_proof", text).hint("check that its genesis file is the right one")
+    };
+    let request = RequestBody::Prove {
+        id: MEMBERSHIP_PROOF,
+        newest: true,
+        since: None,
+    };
+    let proof = match request_certified(session, request, ledger.timeout, "the membership").await? {
+        ResponseBody::Proof { receipt } => codec::decode::<Certification>(&receipt, MAX_RECEIPT_BYTES),
+        other => return Err(unexpected_response(&other)),
+    };
+    let certified = proof
+        .map_err(|error| invalid(&error))?
+        .verify(&ledger.genesis.block(), None);
+    let certified = certified.map_err(|error| invalid(&error))?;
+    if !certified.recoveries.is_empty() {
+        let name = &ledger.name;
+        output.note(format_args!(
+            "warning: '{name}' has had a forced recovery, which may have dropped certified blocks"
+        ));
+    }
+    let height = Some(certified.in_force.height);
+    let block = match session.call(RequestBody::Block { height }, ledger.timeout).await? {
+        ResponseBody::Block { block, .. } => block.and_then(|bytes| Block::decode(&bytes).ok()),
+        other => return Err(unexpected_response(&other)),
+    };
+    let block = block.filter(|block| block.id() == certified.in_force);
+    block.ok_or_else(|| invalid(&"it sent another membership block"))
+}
+
+/// Fails if `ledger` has a link of this name to another network.
+pub(crate) fn require_free_name(
+    ledger: &Ledger,
+    contacts: &[(NetworkId, Contact)],
+    (link, contact): &(Link, Contact),
+) -> Result<(), CliError> {
+    let is_taken = contacts
+        .iter()
+        .any(|(network, other)| other.name == contact.name && *network != link.network);
+    if is_taken {
+        let text = format!(
+            "ledger '{}' has a link named '{}' to another ledger",
+            ledger.name, contact.name
+        );
+        return Err(CliError::general("exists", text).hint("choose another name with `quipu link add --name`"));
+    }
+    Ok(())
+}
+
+/// What `members` need to be linked with each other, and to have `ring` for `namespace`. If the ring is the first one,
+/// they start with its buckets. Otherwise a new member starts with none.
+pub(crate) async fn plan_ring(
+    (ledgers, members): (&Ledgers, &[NetworkId]),
+    (namespace, ring): (&Namespace, &Ring),
+    mut urls: Urls,
+    global: &GlobalArgs,
+    output: Output,
+) -> Result<ActionPlan, CliError> {
+    let (mut states, mut policies) = (Vec::new(), Vec::new());
+    for network in members {
+        let ledger = ledgers.get(*network).await?;
+        let (contacts, current) = tokio::try_join!(ledger.contacts(), ledger.ring(namespace))?;
+        for (network, contact) in &contacts {
+            urls.entry(*network).or_insert_with(|| contact.urls.clone());
+        }
+        policies.push(ledger.governance().await?.policy(namespace));
+        check_joinable(&ledger, namespace, ring, current.as_ref(), &policies).await?;
+        states.push((ledger, contacts, current));
+    }
+    let (mut described, mut plan) = (BTreeMap::new(), ActionPlan::new());
+    for (ledger, contacts, current) in &states {
+        let mut actions = Vec::new();
+        for (other, ..) in &states {
+            let network = other.network();
+            if network == ledger.network() || contacts.iter().any(|(linked, _)| *linked == network) {
+                continue;
+            }
+            let link = match described.get(&network) {
+                Some(link) => Clone::clone(link),
+                None => describe(other, urls.get(&network).map_or(&[], Vec::as_slice), global, output).await?,
+            };
+            require_free_name(ledger, contacts, &link)?;
+            described.insert(network, link.clone());
+            actions.push(GovernanceAction::Link(link.0, Box::new(link.1)));
+        }
+        let (namespace, next) = (namespace.clone(), ring.clone());
+        match current {
+            Some(current) if current == ring => {}
+            Some(_) => actions.push(GovernanceAction::SetRing(namespace, next)),
+            None if ring.epoch == 1 => actions.push(GovernanceAction::Shard(
+                namespace,
+                next,
+                ring.buckets_of(ledger.network()),
+            )),
+            None => actions.push(GovernanceAction::Shard(namespace, next, BucketSet::default())),
+        }
+        plan.push((ledger.clone(), actions));
+    }
+    // A new shard comes first, so that no ring ever names a ledger that knows nothing of it.
+    plan.sort_by_key(|(_, actions)| !matches!(actions.last(), Some(GovernanceAction::Shard(..))));
+    Ok(plan)
+}
+
+/// Fails if `ledger` cannot take `ring`. `policies` are those that the namespace has on the ledgers so far.
+async fn check_joinable(
+    ledger: &Ledger,
+    namespace: &Namespace,
+    ring: &Ring,
+    current: Option<&Ring>,
+    policies: &[Option<Policy>],
+) -> Result<(), CliError> {
+    let policy = policies.last().copied().flatten();
+    let is_unrelated = |current: &Ring| {
+        let is_earlier = current.epoch < ring.epoch
+            && current
+                .all_ledgers()
+                .all(|old| ring.all_ledgers().any(|new| new == old));
+        // A ring with one more ledger may forget the oldest former one.
+        current != ring && !is_earlier && ring.former.len() < quipu_ledger::limits::MAX_SHARDS
+    };
+    let problem = if policy.is_some_and(|policy| policy != Policy::WriteOnce) {
+        "has a policy with owners, whose names are local to a ledger"
+    } else if policies.iter().any(|other| *other != policy) {
+        "does not have the same policy as on the other shards"
+    } else if current.is_some_and(is_unrelated) {
+        "is already sharded with another ring"
+    } else if current.is_none() && has_keys(&ledger.client, namespace, ledger.timeout).await? {
+        "already has keys"
+    } else if ledger
+        .client
+        .membership(ledger.timeout)
+        .await?
+        .rights(namespace)
+        .is_none()
+    {
+        "does not exist"
+    } else {
+        return Ok(());
+    };
+    let text = format!("on ledger '{}', namespace '{namespace}' {problem}", ledger.name);
+    Err(CliError::refused(Detail::NamespaceInUse, text).hint(
+        "nothing was changed; a new shard needs the namespace empty, with the writers and the policy of the others",
+    ))
+}

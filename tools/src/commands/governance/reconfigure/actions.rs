@@ -1,0 +1,199 @@
+//! Governance requests for links and shards. One command can need several, on several ledgers.
+//!
+//! They are approved and sent in order, or written to request files for other administrators.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_client::linked::Ledger;
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest};
+use serde_json::{Value, json};
+
+use super::bundle::submit_bundle;
+use super::summary::RequestSummary;
+use super::{Goal, await_stable_membership, request_file_header};
+use crate::args::GlobalArgs;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::read_duration;
+use crate::rpc::chain_time;
+use crate::rpc::levels::read_governance;
+use crate::rpc::membership::FetchedMembership;
+use crate::session::{ADMINISTRATOR_KEY_FILE, Session, passphrase};
+
+/// The actions that each ledger needs, in the order in which they are sent.
+pub(crate) type ActionPlan = Vec<(Ledger, Vec<GovernanceAction>)>;
+
+/// Options for approving the requests of an [`ActionPlan`].
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ActionArgs {
+    /// Key file of an approving administrator, of any of the ledgers; repeat for each one (default for development
+    /// networks: their administrator.key).
+    #[arg(long = "administrator", value_name = "FILE")]
+    administrators: Vec<PathBuf>,
+    /// Write the request to this file instead of sending it or, if there are several, to this new directory. Other
+    /// administrators approve them with `quipu request sign`; then send them in order with `quipu request send`.
+    #[arg(long, value_name = "PATH")]
+    sign: Option<PathBuf>,
+    /// Time after which the requests expire, such as 30min or 1h.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
+    expires_in: Duration,
+}
+
+/// What became of a plan.
+#[derive(Default)]
+pub(crate) struct Requested {
+    /// One object for each request.
+    pub(crate) json: Vec<Value>,
+    /// What the requests do, and where they were written.
+    pub(crate) lines: Vec<String>,
+}
+
+/// A request that is ready to be sent.
+struct Prepared {
+    ledger: Ledger,
+    before: FetchedMembership,
+    bundle: RequestBundle,
+}
+
+impl ActionArgs {
+    /// The options with which the administrator of a development network approves and sends at once.
+    pub(crate) const fn development() -> Self {
+        Self {
+            administrators: Vec::new(),
+            sign: None,
+            expires_in: Duration::from_secs(3_600),
+        }
+    }
+
+    /// Whether the requests are only written to files.
+    pub(crate) const fn is_offline(&self) -> bool {
+        self.sign.is_some()
+    }
+
+    /// Approves the requests of `plan`, and sends or writes them. Nothing is sent unless every ledger has an approver.
+    /// `dirs` are those of the development networks involved.
+    pub(crate) async fn request(
+        &self,
+        plan: ActionPlan,
+        dirs: &[PathBuf],
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Requested, CliError> {
+        let (keys, mut prepared) = (self.keys(dirs)?, Vec::new());
+        for (ledger, actions) in plan.into_iter().filter(|(_, actions)| !actions.is_empty()) {
+            prepared.extend(self.prepare(ledger, actions, &keys, global, output).await?);
+        }
+        let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
+        for (Prepared { ledger, before, bundle }, number) in prepared.into_iter().zip(1_u32..) {
+            let (name, summary) = (&ledger.name, RequestSummary::of(&bundle, &before.membership));
+            let (mut file, mut height) = (None, None);
+            if let Some(path) = &self.sign {
+                let path = if is_single {
+                    path.clone()
+                } else {
+                    numbered_file(path, number, name)?
+                };
+                write_file(&path, before, bundle)?;
+                file = Some(path);
+            } else {
+                let session = Session::of_ledger(&ledger, global);
+                let sent = submit_bundle(&session, &bundle, output, ledger.timeout).await;
+                height = sent.map_err(|error| CliError {
+                    message: format!("ledger '{name}': {}", error.message),
+                    ..error
+                })?;
+            }
+            requested
+                .lines
+                .extend(summary.changes.iter().map(|change| format!("{name}: {change}")));
+            let written = |path: &PathBuf| format!("{name}: written to {}; nothing was sent", path.display());
+            requested.lines.extend(file.as_ref().map(written));
+            requested.json.push(json!({
+                "ledger": name,
+                "network": ledger.network().to_string(),
+                "changes": summary.changes,
+                "warnings": summary.warnings,
+                "file": file,
+                "height": height.map(|height| height.to_string()),
+            }));
+        }
+        Ok(requested)
+    }
+
+    fn keys(&self, dirs: &[PathBuf]) -> Result<Vec<SecretKey>, CliError> {
+        let defaults = dirs.iter().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
+        let defaults = defaults.filter(|file| self.administrators.is_empty() && file.is_file());
+        let files = self.administrators.iter().cloned().chain(defaults);
+        files.map(|file| passphrase::load_secret_key(&file)).collect()
+    }
+
+    /// One approved request for each action. The first also has the upgrade that they need.
+    async fn prepare(
+        &self,
+        ledger: Ledger,
+        actions: Vec<GovernanceAction>,
+        keys: &[SecretKey],
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Vec<Prepared>, CliError> {
+        let (session, network) = (Session::of_ledger(&ledger, global), ledger.network());
+        let before = await_stable_membership(&ledger.client, ledger.timeout).await?;
+        let governance = read_governance(&ledger.client, &before, ledger.timeout).await?;
+        let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
+        let organisations = before.membership.organisations.iter();
+        let approvers = organisations
+            .filter_map(|listed| Some((&listed.name, keys.iter().find(|key| key.public() == listed.key)?)));
+        let approvers = Vec::from_iter(approvers);
+        // A request file can be signed later, by administrators whose keys are elsewhere.
+        if approvers.is_empty() && !self.is_offline() {
+            let text = format!("ledger '{}' needs the approval of its administrators", ledger.name);
+            return Err(
+                CliError::usage(text).hint("pass their key files with --administrator, or write requests with --sign")
+            );
+        }
+        let level = actions
+            .iter()
+            .map(GovernanceAction::level)
+            .max()
+            .unwrap_or(governance.level);
+        let mut first = Some(Goal::Level(level).requests(&governance, network, expires_at));
+        let prepare = |(action, sequence)| {
+            let mut bundle = first.take().unwrap_or_default();
+            let request = GovernanceRequest {
+                network,
+                sequence,
+                expires_at,
+                action,
+            };
+            let approvals = Vec::new();
+            bundle.policy = Some(Approved { request, approvals });
+            approvers
+                .iter()
+                .for_each(|(organisation, key)| bundle.approve(organisation, key));
+            let (ledger, before) = (ledger.clone(), before.clone());
+            Prepared { ledger, before, bundle }
+        };
+        Ok(actions
+            .into_iter()
+            .zip(governance.next_sequence..)
+            .map(prepare)
+            .collect())
+    }
+}
+
+/// The path of a request in `dir`, which is created if it is missing.
+fn numbered_file(dir: &Path, number: u32, ledger: &str) -> Result<PathBuf, CliError> {
+    std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
+    let name = ledger.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+    Ok(dir.join(format!("{number:04}-{name}.request")))
+}
+
+fn write_file(path: &Path, before: FetchedMembership, bundle: RequestBundle) -> Result<(), CliError> {
+    let file = RequestFile::new_bundle(before.block, bundle);
+    let file = file.ok_or_else(|| CliError::general("protocol", "the node sent the membership of another network"))?;
+    Ok(file.create_bundle(path, &request_file_header(&file))?)
+}

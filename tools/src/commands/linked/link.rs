@@ -1,0 +1,254 @@
+//! `link`: adds, lists and removes the links with which one ledger verifies another.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quipu_client::ReadOptions;
+use quipu_client::linked::{Ledger, Ledgers};
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::shard::{RING_PREFIX, Ring};
+use quipu_ledger::system::system_namespace;
+use serde_json::json;
+
+use crate::args::GlobalArgs;
+use crate::commands::devnet::shards::http_urls;
+use crate::commands::governance::linking::{describe, require_free_name};
+use crate::commands::governance::reconfigure::{ActionArgs, Requested};
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::table::table;
+use crate::session::ledgers::LedgerArgs;
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
+
+/// The subcommands of `link`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LinkCommand {
+    /// Link another ledger to this one.
+    ///
+    /// Reads the other ledger's voters, verifies them from its genesis, and asks this ledger's administrators to trust
+    /// them. Includes the upgrade to protocol level 2. Intents need a link in each direction: run the command on both
+    /// ledgers, or pass --both. Repeat it to update a link's addresses, or to approve it again after a forced recovery.
+    Add(Add),
+    /// List this ledger's links.
+    ///
+    /// Prints each linked ledger's name and network id, the voters that this ledger trusts, and how many intents that
+    /// it decides are in doubt here.
+    List(List),
+    /// Remove a link.
+    ///
+    /// The ledger refuses this while an intent that the other ledger decides is in doubt. The other ledger's link to
+    /// this one stays until its administrators remove it.
+    Remove(Remove),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The other ledger: its genesis file, from a trusted source, or a directory of `network up`.
+    #[arg(value_name = "DIR|FILE")]
+    other: PathBuf,
+    /// What commands call the other ledger (default: the name in its genesis, or that of a development network's
+    /// directory).
+    #[arg(long)]
+    name: Option<String>,
+    /// A base URL of the other ledger's HTTP API, for the Python and TypeScript clients. Can be repeated.
+    #[arg(long = "url", value_name = "URL", value_parser = read_url)]
+    urls: Vec<String>,
+    /// Also link this ledger to the other one, with the approval of that ledger's administrators.
+    #[arg(long)]
+    both: bool,
+    #[command(flatten)]
+    approval: ActionArgs,
+    #[command(flatten)]
+    ledgers: LedgerArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    #[command(flatten)]
+    identity: crate::args::IdentityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Remove {
+    /// The link's name, or the other ledger's network id.
+    name: String,
+    #[command(flatten)]
+    approval: ActionArgs,
+    #[command(flatten)]
+    identity: crate::args::IdentityArgs,
+}
+
+/// Accepts an HTTP or HTTPS URL of at most 256 bytes.
+pub(super) fn read_url(text: &str) -> Result<String, &'static str> {
+    let is_http = text.starts_with("http://") || text.starts_with("https://");
+    let is_valid = is_http && text.len() <= 256 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("a URL begins with http:// or https://, and has at most 256 ASCII characters")
+}
+
+impl LinkCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Add(add) => add.run(global, output),
+            Self::List(List { identity }) => {
+                LedgerArgs::from(identity.clone()).run(global, READ_TIMEOUT, async |ledgers| {
+                    list(ledgers.first(), output).await
+                })
+            }
+            Self::Remove(remove) => {
+                let opened = LedgerArgs::from(remove.identity.clone());
+                opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+                    remove.run(ledgers, global, output).await
+                })
+            }
+        }
+    }
+}
+
+impl Add {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let network = genesis_of(&global.for_ledger(&self.other))?.network_id();
+        let opened = self.ledgers.clone().with_ledgers(std::slice::from_ref(&self.other));
+        let dirs = opened.paths(global);
+        let mut urls = http_urls(&dirs);
+        if !self.urls.is_empty() {
+            urls.insert(network, self.urls.clone());
+        }
+        opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+            let (own, mut other) = (ledgers.first(), ledgers.get(network).await?);
+            if network == own.network() {
+                return Err(CliError::usage("a ledger cannot be linked to itself")
+                    .hint("an intent on one ledger needs no link"));
+            }
+            other.name = self.name.clone().unwrap_or(other.name);
+            let mut plan = Vec::new();
+            for (from, to) in [(own, &other), (&other, own)]
+                .into_iter()
+                .take(if self.both { 2 } else { 1 })
+            {
+                let wanted = describe(to, urls.get(&to.network()).map_or(&[], Vec::as_slice), global, output).await?;
+                let (contacts, link) = tokio::try_join!(from.contacts(), from.link(to.network()))?;
+                require_free_name(from, &contacts, &wanted)?;
+                if link.as_ref() != Some(&wanted.0) || contacts.iter().all(|(_, contact)| *contact != wanted.1) {
+                    plan.push((from.clone(), vec![GovernanceAction::Link(wanted.0, Box::new(wanted.1))]));
+                }
+            }
+            let requested = self.approval.request(plan, &dirs, global, output).await?;
+            report(&requested, &format!("'{}' is already linked", other.name), output)?;
+            if !self.both && other.link(own.network()).await?.is_none() {
+                output.note(format_args!(
+                    "intents also need the administrators of '{}' to link this ledger",
+                    other.name
+                ));
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Remove {
+    async fn run(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (own, name) = (ledgers.first(), escape_inline(self.name.as_bytes()));
+        let contacts = own.contacts().await?;
+        let found = contacts
+            .iter()
+            .find(|(network, contact)| contact.name.as_str() == self.name || network.to_string() == self.name);
+        let Some((network, _)) = found else {
+            let text = format!("there is no link '{name}'");
+            return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu link list` shows the links"));
+        };
+        if count_in_doubt(own, *network).await? > 0 {
+            let text = format!("intents that '{name}' decides are in doubt");
+            return Err(CliError::refused(Detail::LinkInUse, text).hint("finish them with `quipu relay --once`"));
+        }
+        if is_needed_by_shards(own, *network).await? {
+            let text = format!("'{name}' is a shard of a namespace of this ledger");
+            return Err(CliError::refused(Detail::LinkInUse, text).hint("first complete `quipu shard remove` for it"));
+        }
+        let plan = vec![(own.clone(), vec![GovernanceAction::Unlink(*network)])];
+        let requested = self
+            .approval
+            .request(plan, global.network.as_slice(), global, output)
+            .await?;
+        report(&requested, "", output)
+    }
+}
+
+/// Prints what was requested, or `unchanged` if nothing was.
+pub(super) fn report(requested: &Requested, unchanged: &str, output: Output) -> Result<(), CliError> {
+    let text = if requested.lines.is_empty() {
+        unchanged.to_owned()
+    } else {
+        requested.lines.join("\n")
+    };
+    output.done(&json!({"requests": requested.json}), text, "the requests were made")
+}
+
+/// Whether both ledgers are shards of a namespace, or were and `own` still has buckets to hand over or to receive.
+async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, CliError> {
+    let (system, all) = (system_namespace(), ReadOptions::default());
+    for entry in own
+        .client
+        .scan(&system, RING_PREFIX.as_bytes(), &all, own.timeout)
+        .await?
+        .items
+    {
+        let name = String::from_utf8_lossy(entry.key.get(RING_PREFIX.len()..).unwrap_or_default());
+        let (ring, record) = (
+            Ring::decode(&entry.value)?,
+            own.shard_record(&Namespace::new(name)?).await?,
+        );
+        let is_settled =
+            record.is_none_or(|record| record.outgoing.is_none() && record.serving == ring.buckets_of(own.network()));
+        let are_shards = ring.ledgers.contains(&other) && ring.ledgers.contains(&own.network());
+        if are_shards || !is_settled && ring.all_ledgers().any(|ledger| ledger == other) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn count_in_doubt(ledger: &Ledger, home: NetworkId) -> Result<usize, CliError> {
+    Ok(ledger
+        .open_intents()
+        .await?
+        .iter()
+        .filter(|(signed, _)| signed.intent.home == home)
+        .count())
+}
+
+async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {
+    let (mut rows, mut links) = (
+        table(&["name", "network", "membership", "voters", "in doubt"]),
+        Vec::new(),
+    );
+    for (network, contact) in own.contacts().await? {
+        let Some(link) = own.link(network).await? else { continue };
+        let voters = Vec::from_iter(link.voters.voters.iter().map(|voter| voter.name.as_str()));
+        let (height, in_doubt) = (
+            link.membership.height.to_string(),
+            count_in_doubt(own, network).await?.to_string(),
+        );
+        links.push(json!({
+            "name": contact.name.as_str(),
+            "network": network.to_string(),
+            "membership": height,
+            "voters": voters,
+            "urls": contact.urls,
+            "in_doubt": in_doubt,
+        }));
+        let voters = escape_inline(voters.join(",").as_bytes());
+        rows.add_row([contact.name.to_string(), network.to_string(), height, voters, in_doubt]);
+    }
+    let text = if links.is_empty() {
+        "this ledger has no links".to_owned()
+    } else {
+        rows.trim_fmt()
+    };
+    output.data(&json!({"links": links}), text)
+}

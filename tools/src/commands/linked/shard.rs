@@ -1,0 +1,353 @@
+//! `shard`: spreads a namespace over linked ledgers, and changes which ledgers those are.
+//!
+//! A change has two parts, and each can be repeated: the administrators of every shard approve the new ring, and then
+//! any member moves the buckets.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quipu_client::linked::{Ledgers, ShardState, Shards};
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::limits::MAX_SHARDS;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::shard::Ring;
+use serde_json::json;
+
+use super::link::{read_url, report};
+use super::shard_list;
+use crate::args::GlobalArgs;
+use crate::commands::devnet::shards::{http_urls, shard_dir, shard_dirs};
+use crate::commands::devnet::start_shard;
+use crate::commands::governance::linking::plan_ring;
+use crate::commands::governance::reconfigure::ActionArgs;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::read_namespace;
+use crate::output::progress::Progress;
+use crate::session::ledgers::{LedgerArgs, find_ledger};
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
+
+/// The subcommands of `shard`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ShardCommand {
+    /// Spread an empty namespace over this ledger and others.
+    ///
+    /// Links the ledgers with each other, and gives each its share of the 4,096 buckets. Includes the upgrade to
+    /// protocol level 3. The namespace must exist on every ledger, without keys and without owners. `quipu network up
+    /// --shards` does all this for a development network.
+    Init(Init),
+    /// List the shards, with the buckets and the keys that each has.
+    ///
+    /// Also shows buckets that are frozen or still have to move. Counting reads every key of the namespace.
+    List(NamespaceArgs),
+    /// Add a shard, and move its share of the buckets to it.
+    ///
+    /// Keys move only to the new shard, and writes go on: those to the few buckets that are moving wait. If it is
+    /// interrupted, repeat the command. On a sharded development network, it also creates and starts the new ledger.
+    Add(Add),
+    /// Move a shard's buckets to the other shards.
+    ///
+    /// Writes go on meanwhile. If it is interrupted, repeat the command. The ledger keeps running, because it still has
+    /// the history of its keys.
+    Remove(Remove),
+    /// Move buckets until every shard has those that the approved ring gives it.
+    ///
+    /// Needs no administrator. Use it after the requests of `shard add --sign` or `shard remove --sign` have been sent,
+    /// or to resume a move that was interrupted.
+    Move(NamespaceArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NamespaceArgs {
+    /// The sharded namespace.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    #[command(flatten)]
+    ledgers: LedgerArgs,
+}
+
+/// Options of the subcommands that change the ring.
+#[derive(Args, Debug)]
+struct RingArgs {
+    /// A base URL of the HTTP API of the ledger with this name, for the Python and TypeScript clients. Can be repeated.
+    #[arg(long = "url", value_name = "NAME=URL", value_parser = read_named_url)]
+    urls: Vec<(String, String)>,
+    #[command(flatten)]
+    approval: ActionArgs,
+    #[command(flatten)]
+    target: NamespaceArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Init {
+    /// The other ledgers: their genesis files, or directories of `network up`.
+    #[arg(value_name = "DIR|FILE")]
+    shards: Vec<PathBuf>,
+    #[command(flatten)]
+    ring: RingArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The new ledger, which must be running: its genesis file, or a directory of `network up` (default for a sharded
+    /// development network: a new one).
+    #[arg(value_name = "DIR|FILE")]
+    shard: Option<PathBuf>,
+    #[command(flatten)]
+    ring: RingArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Remove {
+    /// The shard's name, or its network id.
+    name: String,
+    #[command(flatten)]
+    ring: RingArgs,
+}
+
+fn read_named_url(text: &str) -> Result<(String, String), &'static str> {
+    let (name, url) = text.split_once('=').ok_or("write the ledger's name, `=` and the URL")?;
+    Ok((name.to_owned(), read_url(url)?))
+}
+
+impl ShardCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Init(init) => init.run(global, output),
+            Self::List(target) => target.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
+                shard_list::print(&target.open(ledgers).await?, output).await
+            }),
+            Self::Add(add) => add.run(global, output),
+            Self::Remove(remove) => remove.run(global, output),
+            Self::Move(target) => target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+                move_buckets(&target.open(ledgers).await?, output).await
+            }),
+        }
+    }
+}
+
+impl NamespaceArgs {
+    /// The namespace's shards, with the newest ring that any of them has.
+    async fn open(&self, ledgers: &Ledgers) -> Result<Shards, CliError> {
+        let shards = ledgers.shards(&self.namespace).await?.ok_or_else(|| {
+            CliError::refused(
+                Detail::NotSharded,
+                format!("namespace '{}' is not sharded", self.namespace),
+            )
+            .hint("shard an empty namespace with `quipu shard init`, or start with `quipu network up --shards N`")
+        })?;
+        shards.survey().await;
+        Ok(shards)
+    }
+}
+
+impl RingArgs {
+    /// Has `members` approve `ring`. Returns whether it is in force, rather than written to request files.
+    async fn approve(
+        &self,
+        (ledgers, members): (&Ledgers, &[NetworkId]),
+        ring: &Ring,
+        given: &[PathBuf],
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<bool, CliError> {
+        if ring.ledgers.len() > MAX_SHARDS {
+            return Err(CliError::usage(format!("a namespace has at most {MAX_SHARDS} shards")));
+        }
+        let mut dirs = self.target.ledgers.clone().with_ledgers(given).paths(global);
+        dirs.extend(global.network.iter().flat_map(|root| shard_dirs(root)));
+        let mut urls = http_urls(&dirs);
+        for (name, url) in &self.urls {
+            urls.entry(find_ledger(ledgers, name).await?.network())
+                .or_default()
+                .push(url.clone());
+        }
+        let plan = plan_ring((ledgers, members), (&self.target.namespace, ring), urls, global, output).await?;
+        let requested = self.approval.request(plan, &dirs, global, output).await?;
+        let is_written = self.approval.is_offline() && !requested.json.is_empty();
+        if is_written {
+            report(&requested, "", output)?;
+        }
+        Ok(!is_written)
+    }
+
+    /// Has the shards approve `ring`, which differs from the last settled one by `changed`, and moves the buckets.
+    async fn change(
+        &self,
+        shards: &Shards,
+        (ring, changed): (Ring, NetworkId),
+        given: &[PathBuf],
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(), CliError> {
+        if ring != shards.ring() && !is_settled(shards).await? {
+            return Err(incomplete_change_error());
+        }
+        let mut members = ring.ledgers.clone();
+        members.extend(Some(changed).filter(|changed| !ring.ledgers.contains(changed)));
+        if !self
+            .approve((shards.ledgers(), &members), &ring, given, global, output)
+            .await?
+        {
+            output.note("once these requests have been sent, run `quipu shard move`");
+            return Ok(());
+        }
+        move_buckets(
+            &Shards::new(shards.ledgers().clone(), shards.namespace().clone(), ring),
+            output,
+        )
+        .await
+    }
+}
+
+fn incomplete_change_error() -> CliError {
+    CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete")
+        .hint("repeat the command that began it, or run `quipu shard move`")
+}
+
+/// Whether every shard has the newest ring, and exactly the buckets that it gives them.
+async fn is_settled(shards: &Shards) -> Result<bool, CliError> {
+    let (states, ring) = (shards.survey().await, shards.ring());
+    let mut is_settled = true;
+    for (network, state) in states.into_iter().filter(|(network, _)| ring.ledgers.contains(network)) {
+        let ShardState { part, .. } = state?;
+        is_settled &= part.is_some_and(|(own, record)| {
+            own == ring && record.outgoing.is_none() && record.serving == ring.buckets_of(network)
+        });
+    }
+    Ok(is_settled)
+}
+
+async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
+    let (bar, mut noted) = (Progress::new(output, "buckets", 0), 0);
+    let show = |progress: quipu_client::linked::MoveProgress| {
+        let (done, total) = (progress.buckets, progress.buckets.saturating_add(progress.remaining));
+        bar.set(
+            done.try_into().unwrap_or(u64::MAX),
+            total.try_into().unwrap_or(u64::MAX),
+        );
+        // Without a terminal there is no bar, so report each quarter.
+        let quarter = done.saturating_mul(4).checked_div(total).unwrap_or_default();
+        if !output.is_interactive() && std::mem::replace(&mut noted, quarter) < quarter {
+            output.note(format_args!("moved {done} of {total} buckets"));
+        }
+    };
+    let moved = shards
+        .rebalance(shards.ledgers().first().timeout, show)
+        .await
+        .map_err(|error| {
+            let is_permanent = error.is_permanent();
+            let error = CliError::from(error);
+            if is_permanent {
+                error
+            } else {
+                error.hint("no key is lost, but frozen buckets wait; resume with `quipu shard move`")
+            }
+        })?;
+    drop(bar);
+    let (buckets, keys) = (moved.buckets, moved.keys);
+    let (json, table) = shard_list::describe(shards).await?;
+    let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
+    let json = crate::output::format::with_fields(json, [("moved", moved)]);
+    output.done(
+        &json,
+        format!("moved {buckets} buckets with {keys} keys\n{table}"),
+        "the buckets were moved",
+    )
+}
+
+impl Init {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let given = self
+            .shards
+            .iter()
+            .map(|path| global.for_ledger(path))
+            .chain([global.clone()]);
+        let networks = given.map(|ledger| Ok(genesis_of(&ledger)?.network_id()));
+        let ring = Ring::new(networks.collect::<Result<_, CliError>>()?);
+        let opened = self.ring.target.ledgers.clone().with_ledgers(&self.shards);
+        opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+            if self
+                .ring
+                .approve((ledgers, &ring.ledgers), &ring, &self.shards, global, output)
+                .await?
+            {
+                shard_list::print(&self.ring.target.open(ledgers).await?, output).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Add {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let path = match &self.shard {
+            Some(path) => path.clone(),
+            None => self.start_development_shard(global, output)?,
+        };
+        let (network, given) = (genesis_of(&global.for_ledger(&path))?.network_id(), [path]);
+        let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
+        opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+            let shards = self.ring.target.open(ledgers).await?;
+            let ring = Some(shards.ring()).filter(|ring| ring.ledgers.contains(&network));
+            let ring = ring.unwrap_or_else(|| shards.ring().with(network));
+            self.ring.change(&shards, (ring, network), &given, global, output).await
+        })
+    }
+
+    /// Starts the next shard of a development network, or the last one again if adding it was interrupted.
+    fn start_development_shard(&self, global: &GlobalArgs, output: Output) -> Result<PathBuf, CliError> {
+        let root = global.network.clone().unwrap_or_default();
+        let dirs = shard_dirs(&root);
+        let Some(last) = dirs.last().filter(|_| global.network.is_some()) else {
+            return Err(CliError::usage("the new shard's ledger was not given")
+                .hint("pass its genesis file; only a network of `quipu network up --shards` can create one"));
+        };
+        let network = genesis_of(&global.for_ledger(last))?.network_id();
+        let is_added = self.ring.target.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
+            let shards = self.ring.target.open(ledgers).await?;
+            let (states, ring) = (shards.survey().await, shards.ring());
+            let is_leaving =
+                |state: &ShardState| ring.former.contains(&state.ledger.network()) && state.holds_buckets();
+            if states.iter().any(|(_, state)| state.as_ref().is_ok_and(is_leaving)) {
+                return Err(incomplete_change_error());
+            }
+            Ok(ring.former.contains(&network) || ring.ledgers.contains(&network) && is_settled(&shards).await?)
+        })?;
+        let dir = if is_added {
+            shard_dir(&root, dirs.len().saturating_add(1))
+        } else {
+            last.clone()
+        };
+        start_shard(&root, &dir, global, output)?;
+        Ok(dir)
+    }
+}
+
+impl Remove {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
+            let shards = self.ring.target.open(ledgers).await?;
+            let (ledger, ring) = (find_ledger(ledgers, &self.name).await?, shards.ring());
+            let network = ledger.network();
+            if network == ledgers.first().network() && ring.ledgers.len() > 1 {
+                output.note("this shard is the --network; commands need another shard for that once it is stopped");
+            }
+            let problem = match ring.ledgers.as_slice() {
+                [only] if *only == network => "is the only shard",
+                current if current.contains(&network) => {
+                    return self
+                        .ring
+                        .change(&shards, (ring.without(network), network), &[], global, output)
+                        .await;
+                }
+                _ if ring.former.contains(&network) => {
+                    return self.ring.change(&shards, (ring, network), &[], global, output).await;
+                }
+                _ => "is not a shard of this namespace",
+            };
+            Err(CliError::usage(format!("'{}' {problem}", ledger.name)).hint("`quipu shard list` shows the shards"))
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! The table of a namespace's shards.
+
+use futures_util::future::try_join_all;
+use quipu_client::linked::{ShardState, Shards};
+use serde_json::{Value, json};
+
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::table::table;
+
+pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliError> {
+    let (json, text) = describe(shards).await?;
+    output.data(&json, text)
+}
+
+/// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets.
+pub(super) async fn describe(shards: &Shards) -> Result<(Value, String), CliError> {
+    let (surveyed, ring) = (shards.survey().await, shards.ring());
+    let mut states = Vec::new();
+    for (network, state) in surveyed {
+        if ring.ledgers.contains(&network) || state.as_ref().is_ok_and(ShardState::holds_buckets) {
+            states.push(state?);
+        }
+    }
+    // Shorter names first, so that shard10 follows shard9.
+    states.sort_by_key(|state| (state.ledger.name.len(), state.ledger.name.clone()));
+    let keys = try_join_all(states.iter().map(|state| shards.count_keys(&state.ledger))).await?;
+    let (mut rows, mut listed) = (
+        table(&["name", "buckets", "keys", "frozen", "to move", "network"]),
+        Vec::new(),
+    );
+    for (ShardState { ledger, part, .. }, keys) in states.into_iter().zip(keys) {
+        let (network, record) = (ledger.network(), part.map(|(_, record)| record));
+        let frozen = record
+            .as_ref()
+            .and_then(|record| record.outgoing.as_ref())
+            .map_or(0, |outgoing| outgoing.buckets.len());
+        let (serving, planned) = (
+            record.map(|record| record.serving).unwrap_or_default(),
+            ring.buckets_of(network),
+        );
+        let leaving = serving.iter().filter(|bucket| !planned.contains(*bucket)).count();
+        let [buckets, frozen, leaving] = [serving.len(), frozen, leaving].map(|count| count.to_string());
+        let (keys, network) = (keys.to_string(), network.to_string());
+        listed.push(json!({
+            "name": ledger.name,
+            "network": network,
+            "buckets": buckets,
+            "keys": keys,
+            "frozen": frozen,
+            "to_move": leaving,
+        }));
+        rows.add_row([ledger.name, buckets, keys, frozen, leaving, network]);
+    }
+    let json = json!({"namespace": shards.namespace().as_str(), "epoch": ring.epoch.to_string(), "shards": listed});
+    Ok((json, rows.trim_fmt()))
+}

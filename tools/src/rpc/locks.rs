@@ -1,0 +1,170 @@
+//! Keys that an intent has locked: which intent that is, and how a write waits for it.
+
+use std::time::Duration;
+
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::{Client, ReadError};
+use quipu_crypto::id::{Height, NetworkId, TimeMs};
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::intent::{Intent, IntentId, Leg, lock_key};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::state::StateKey;
+use quipu_ledger::system::system_namespace;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::{codec, limits};
+use serde_json::{Value, json};
+
+use crate::error::CliError;
+use crate::output::format::with_fields;
+use crate::output::{Output, describe};
+use crate::rpc::signer::TransactionSigner;
+use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+
+/// The intent that has locked a key, if any. The key is then in doubt.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LockHolder(pub(crate) Option<IntentId>);
+
+impl LockHolder {
+    /// Reads the lock on `key`, now or after the block `at`. A failed read counts as no lock, so that the command's own
+    /// request reports the error.
+    pub(crate) async fn read(
+        client: &Client,
+        key: &StateKey,
+        (at, consistency): (Option<Height>, Consistency),
+        timeout: Duration,
+    ) -> Self {
+        let request = RequestBody::Get {
+            namespace: system_namespace(),
+            key: lock_key(key),
+            at,
+            consistency,
+        };
+        Self(match client.call(request, timeout).await {
+            Ok(ResponseBody::Value { entry: Some(lock), .. }) => codec::decode(&lock.value, limits::MAX_KEY_BYTES).ok(),
+            _ => None,
+        })
+    }
+
+    /// Reads the locks on the keys of `operations`, and on the balances that they change, until it finds one.
+    pub(crate) async fn of_operations(client: &Client, operations: &[Operation], timeout: Duration) -> Self {
+        Self::of_keys(client, &keys_of(client, operations, timeout).await, timeout).await
+    }
+
+    /// The intent whose lock made a transaction with these operations fail.
+    pub(crate) async fn of_failure(
+        client: &Client,
+        status: &TransactionStatus,
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Self {
+        Self::of_operations(client, failed_operation(status, operations), timeout).await
+    }
+
+    async fn of_keys(client: &Client, keys: &[StateKey], timeout: Duration) -> Self {
+        for key in keys {
+            let holder = Self::read(client, key, (None, Consistency::Linearizable), timeout).await;
+            if holder.0.is_some() {
+                return holder;
+            }
+        }
+        Self(None)
+    }
+
+    /// Adds the field `in_doubt`, with the intent's id, to the JSON output of a read.
+    pub(crate) fn add_to(self, object: Value) -> Value {
+        match self.0 {
+            Some(id) => with_fields(object, [("in_doubt", json!(id.to_string()))]),
+            None => object,
+        }
+    }
+
+    /// Notes that what a read has found is in doubt. `subject` is, for example, "the key".
+    pub(crate) fn note(self, output: Output, subject: &str) {
+        if let Some(id) = self.0 {
+            output.note(format_args!(
+                "{subject} is in doubt: intent {id} has locked it, and may change it; `quipu relay --once` finishes \
+                 the intent"
+            ));
+        }
+    }
+
+    /// The end of the message of a write that has failed at the lock.
+    pub(crate) fn suffix(self) -> String {
+        self.0.map(|id| format!("; it is intent {id}")).unwrap_or_default()
+    }
+}
+
+/// Waits until the lock at which a transaction has failed is released. Returns false once `backoff` has timed out. It
+/// polls with reads, because each further attempt would add a failed transaction to the chain.
+pub(crate) async fn await_release(
+    client: &Client,
+    status: &TransactionStatus,
+    operations: &[Operation],
+    backoff: &mut Backoff,
+) -> bool {
+    let keys = keys_of(client, failed_operation(status, operations), backoff.remaining()).await;
+    while backoff.wait().await {
+        let holder = LockHolder::of_keys(client, &keys, backoff.remaining()).await;
+        if holder.0.is_none() {
+            return !backoff.remaining().is_zero();
+        }
+    }
+    false
+}
+
+/// Like [`submit_until_final_with`], and also returns the cause of a refusal. If a key is locked and `signer` has
+/// signed the transaction, waits for at most `timeout`, and continues with [`TransactionSigner::successor`].
+pub(crate) async fn submit_past_locks(
+    client: &Client,
+    transaction: &SignedTransaction,
+    signer: Option<&TransactionSigner>,
+    timeout: Duration,
+    is_new: bool,
+) -> Result<(FinalStatus, Option<Detail>), CliError> {
+    let (mut successor, mut backoff) = (None, Backoff::new(timeout));
+    loop {
+        let current = successor.as_ref().unwrap_or(transaction);
+        let status = match submit_until_final_with(client, current, timeout, is_new).await? {
+            FinalStatus::Executed(status) => status,
+            other => return Ok((other, None)),
+        };
+        let detail = match client.detail(&status, timeout).await {
+            Ok(detail) => detail,
+            // Without the cause, a record that only met a lock would count as refused for good.
+            Err(ReadError::Client(error)) if signer.is_some() => return Err(error.into()),
+            Err(_) => None,
+        };
+        successor = signer
+            .filter(|_| detail == Some(Detail::Locked))
+            .and_then(|signer| signer.successor(current));
+        if successor.is_none() || !await_release(client, &status, &transaction.body().operations, &mut backoff).await {
+            return Ok((FinalStatus::Executed(status), detail));
+        }
+    }
+}
+
+/// The operation that has failed, or nothing.
+fn failed_operation<'o>(status: &TransactionStatus, operations: &'o [Operation]) -> &'o [Operation] {
+    let index = describe::failed_operation(status.outcome).and_then(|index| usize::try_from(index).ok());
+    let failed = index.and_then(|index| operations.get(index..=index));
+    failed.unwrap_or_default()
+}
+
+/// The keys whose locks can stop `operations`. They are those that an intent with these operations would lock.
+async fn keys_of(client: &Client, operations: &[Operation], timeout: Duration) -> Vec<StateKey> {
+    let (governance, network) = (client.governance(timeout).await.ok(), NetworkId::default());
+    let intent = Intent {
+        nonce: Default::default(),
+        deadline: TimeMs::ZERO,
+        home: network,
+        legs: vec![Leg {
+            network,
+            signer: PublicKey::from_bytes(Default::default()),
+            operations: operations.to_vec(),
+        }],
+    };
+    let keys = intent.locked_keys(network, &|namespace| governance.as_ref()?.policy(namespace));
+    keys.into_iter().collect()
+}

@@ -1,0 +1,186 @@
+//! Finds out whether a namespace is sharded, and which shard has a transaction.
+//!
+//! A command makes these reads at the same time as its first request, so they do not delay it on an ordinary ledger.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_client::ReadOptions;
+use quipu_client::linked::{Ledger, Ledgers, LinkedError, Shards};
+use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
+use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::shard::{RING_PREFIX, Ring};
+use quipu_ledger::system::system_namespace;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::format::with_fields;
+use crate::session::{Session, block_on, unexpected_response};
+
+/// The most sharded namespaces whose shards are searched for a transaction.
+const MAX_RINGS: usize = 1000;
+
+/// The result of a read that was started before it was known whether its namespace is sharded.
+pub(crate) enum Routed<T> {
+    /// The namespace is not sharded, and this is what the read returned.
+    Ordinary(T),
+    /// The read was cancelled, and must be made on the shards.
+    Sharded(Box<Shards>),
+}
+
+/// The sharded namespaces of a ledger, with their rings.
+#[derive(Default)]
+pub(crate) struct Rings(Vec<(Namespace, Ring)>);
+
+/// Like [`Session::run`], for work that may also connect to other shards. `timeout` is that of each request to them.
+pub(crate) fn run_with_ledgers<T>(
+    session: &Session,
+    global: &GlobalArgs,
+    timeout: Duration,
+    work: impl AsyncFnOnce(&Ledgers) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let ledgers = session.ledgers(global, timeout);
+    block_on(async {
+        let result = work(&ledgers).await;
+        ledgers.close().await;
+        result
+    })
+}
+
+/// Adds the field `shard` to a JSON object, if there is a shard.
+pub(crate) fn with_shard(object: Value, shard: Option<&str>) -> Value {
+    match shard {
+        Some(name) => with_fields(object, [("shard", json!(name))]),
+        None => object,
+    }
+}
+
+/// The client for `namespace`, if that is sharded on the first ledger.
+pub(crate) async fn find_shards(
+    ledgers: &Ledgers,
+    namespace: &Namespace,
+    consistency: Consistency,
+    timeout: Duration,
+) -> Result<Option<Shards>, CliError> {
+    let request = RequestBody::Get {
+        namespace: system_namespace(),
+        key: Ring::key(namespace),
+        at: None,
+        consistency,
+    };
+    let ring = match ledgers.first().client.call(request, timeout).await? {
+        ResponseBody::Value { entry, .. } => entry.and_then(|entry| decode_ring(&entry, ledgers.first())),
+        ResponseBody::Unavailable(cause) => return Err(cause.into()),
+        other => return Err(unexpected_response(&other)),
+    };
+    Ok(ring.map(|ring| Shards::new(ledgers.clone(), namespace.clone(), ring)))
+}
+
+/// `None` for any other data, which the system namespace can hold at level 0 if the membership lists it.
+fn decode_ring(entry: &Entry, ledger: &Ledger) -> Option<Ring> {
+    let ring = Ring::decode(&entry.value).ok()?;
+    let is_listed = ring.all_ledgers().any(|network| network == ledger.network());
+    is_listed.then_some(ring)
+}
+
+/// Runs `ordinary`, which must have no side effects, and cancels it if `namespace` is sharded. On a shard it could
+/// return a part of the data, so its result counts only once the namespace is known not to be sharded.
+pub(crate) async fn unless_sharded<T>(
+    ledgers: &Ledgers,
+    namespace: &Namespace,
+    consistency: Consistency,
+    ordinary: impl Future<Output = Result<T, CliError>>,
+) -> Result<Routed<T>, CliError> {
+    // An `Err` of either future is the final result, and ends the other one.
+    let lookup = async {
+        match find_shards(ledgers, namespace, consistency, ledgers.first().timeout).await {
+            Ok(Some(shards)) => Err(Ok(Routed::Sharded(Box::new(shards)))),
+            other => Ok(other),
+        }
+    };
+    let ordinary = async {
+        match ordinary.await {
+            Err(failure) if failure.exit == ExitKind::Usage => Err(Err(failure)),
+            result => Ok(result),
+        }
+    };
+    match tokio::try_join!(lookup, ordinary) {
+        Ok((lookup, result)) => result.and_then(|value| lookup.map(|_| Routed::Ordinary(value))),
+        Err(result) => result,
+    }
+}
+
+impl Rings {
+    /// Reads the rings from the local state of one of the ledger's nodes.
+    pub(crate) async fn read(ledger: &Ledger, timeout: Duration) -> Result<Self, CliError> {
+        let (system, mut options) = (system_namespace(), ReadOptions::default());
+        (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
+        let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, timeout);
+        let decode = |entry: &Entry| {
+            let name = str::from_utf8(&entry.key).ok()?.strip_prefix(RING_PREFIX)?;
+            Some((Namespace::new(name).ok()?, decode_ring(entry, ledger)?))
+        };
+        Ok(Self(listing.await?.items.iter().filter_map(decode).collect()))
+    }
+
+    pub(crate) fn namespaces(&self) -> Vec<Namespace> {
+        self.0.iter().map(|(namespace, _)| namespace.clone()).collect()
+    }
+
+    /// The ledgers that are or were shards.
+    pub(crate) fn networks(&self) -> BTreeSet<NetworkId> {
+        self.0.iter().flat_map(|(_, ring)| ring.all_ledgers()).collect()
+    }
+
+    /// The name of `ledger`, if it is or was a shard.
+    pub(crate) fn shard_name(&self, ledger: &Ledger) -> Option<String> {
+        self.networks().contains(&ledger.network()).then(|| ledger.name.clone())
+    }
+
+    /// Looks a transaction up on every shard but the first ledger. Returns the shard that has executed it or, failing
+    /// that, one that still can, with its response.
+    ///
+    /// Fails if no shard has executed it and one does not respond. A removed shard may have been shut down, so it gets
+    /// only a warning, unless the caller asks with `expires_at` whether the transaction can never be executed.
+    pub(crate) async fn find_transaction(
+        &self,
+        ledgers: &Ledgers,
+        (id, expires_at): (TransactionId, Option<TimeMs>),
+        output: Output,
+    ) -> Result<Option<(Ledger, ResponseBody)>, CliError> {
+        let (mut lookups, first) = (JoinSet::new(), ledgers.first().network());
+        for network in self.networks().into_iter().filter(|network| *network != first) {
+            let (ledgers, request) = (ledgers.clone(), RequestBody::Lookup { id, expires_at });
+            lookups.spawn(async move { (network, call(&ledgers, network, request).await) });
+        }
+        let is_current = |network| self.0.iter().any(|(_, ring)| ring.ledgers.contains(&network));
+        let (mut possible, mut failure) = (None, None);
+        while let Some(joined) = lookups.join_next().await {
+            match joined.map_err(|error| CliError::general("internal", error))? {
+                (_, Ok(found @ (_, ResponseBody::Executed(_)))) => return Ok(Some(found)),
+                (_, Ok(found @ (_, ResponseBody::Possible { .. }))) => possible = Some(found),
+                (_, Ok(_)) => {}
+                (network, Err(error)) if expires_at.is_some() || is_current(network) => failure = Some(error),
+                (_, Err(error)) => output.note(format_args!("warning: a removed shard was not searched: {error}")),
+            }
+        }
+        failure.map_or(Ok(possible), |error| Err(error.into()))
+    }
+}
+
+async fn call(
+    ledgers: &Ledgers,
+    network: NetworkId,
+    request: RequestBody,
+) -> Result<(Ledger, ResponseBody), LinkedError> {
+    let ledger = ledgers.get(network).await?;
+    match ledger.client.call(request, ledger.timeout).await {
+        Ok(ResponseBody::Unavailable(cause)) => Err(LinkedError::Read(ledger.name, cause.into())),
+        Ok(response) => Ok((ledger, response)),
+        Err(error) => Err(LinkedError::Read(ledger.name, error.into())),
+    }
+}

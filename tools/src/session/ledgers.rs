@@ -1,0 +1,266 @@
+//! A subcommand's connections to several ledgers: the one of `--network`, those of `--ledger`, and those that their
+//! links lead to.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use quipu_client::linked::{Ledger, Ledgers, LinkedError};
+use quipu_client::{ClientError, ReadError, WriteError};
+use quipu_crypto::id::NetworkId;
+use quipu_genesis::Genesis;
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::policy::Detail;
+
+use super::{CLIENT_KEY_FILE, Session, block_on, cache_dir, genesis_of, key_of, passphrase};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
+
+/// The name in the genesis of a development network, unless that is a shard.
+pub(crate) const DEVELOPMENT_NAME: &str = "development";
+
+/// Options of the commands that work on several ledgers.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LedgerArgs {
+    /// Another ledger: a directory of `network up`, whose client.key is then used for it, or a genesis file. Can be
+    /// repeated. Ledgers that are not given are reached through the links of those that are.
+    #[arg(long = "ledger", value_name = "DIR|FILE")]
+    others: Vec<PathBuf>,
+    /// The key file with which to connect to the ledger of this name, if it is not that of --key. Can be repeated.
+    #[arg(long = "ledger-key", value_name = "NAME=FILE", value_parser = read_named_path)]
+    keys: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    pub(crate) identity: IdentityArgs,
+}
+
+fn read_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
+    let (name, path) = text
+        .split_once('=')
+        .ok_or("write the ledger's name, `=` and the key file")?;
+    Ok((name.to_owned(), path.into()))
+}
+
+impl From<IdentityArgs> for LedgerArgs {
+    fn from(identity: IdentityArgs) -> Self {
+        let (others, keys) = (Vec::new(), Vec::new());
+        Self { others, keys, identity }
+    }
+}
+
+impl LedgerArgs {
+    /// These options, as if `paths` had been given with `--ledger`.
+    pub(crate) fn with_ledgers(mut self, paths: &[PathBuf]) -> Self {
+        self.others.extend_from_slice(paths);
+        self
+    }
+
+    /// The paths of `--network` and of `--ledger`.
+    pub(crate) fn paths(&self, global: &GlobalArgs) -> Vec<PathBuf> {
+        global.network.iter().chain(&self.others).cloned().collect()
+    }
+
+    /// The names of the ledgers at those paths. This contacts no node.
+    pub(crate) fn names(&self, global: &GlobalArgs) -> Result<BTreeMap<NetworkId, String>, CliError> {
+        let name = |path: PathBuf| {
+            let genesis = genesis_of(&global.for_ledger(&path))?;
+            Ok((genesis.network_id(), ledger_name(Some(&path), &genesis)))
+        };
+        self.paths(global).into_iter().map(name).collect()
+    }
+
+    /// Opens the ledgers, runs `work` on a new runtime, and closes them. `timeout` is that of each request, unless
+    /// `--timeout` is given.
+    pub(crate) fn run<T>(
+        &self,
+        global: &GlobalArgs,
+        timeout: Duration,
+        work: impl AsyncFnOnce(&Ledgers) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let ledgers = self.open(global, global.timeout.unwrap_or(timeout))?;
+        block_on(async {
+            let result = work(&ledgers).await;
+            ledgers.close().await;
+            let known = Vec::from_iter(ledgers.known().into_iter().map(|ledger| ledger.name));
+            match (result, self.keys.iter().find(|(name, _)| !known.contains(name))) {
+                (Err(error), Some((name, _))) if error.code == "stranger" => Err(error.hint(format!(
+                    "--ledger-key names '{}', but the ledgers are {}",
+                    escape_inline(name.as_bytes()),
+                    known.join(", ")
+                ))),
+                (result, _) => result,
+            }
+        })
+    }
+
+    fn open(&self, global: &GlobalArgs, timeout: Duration) -> Result<Ledgers, CliError> {
+        let session = Session::open(global, &self.identity)?;
+        let mut ledgers = session.ledgers(global, timeout);
+        for (name, file) in &self.keys {
+            ledgers = ledgers.with_key(name, passphrase::load_secret_key(file)?);
+        }
+        for path in &self.others {
+            let other = global.for_ledger(path);
+            let genesis = genesis_of(&other)?;
+            let name = ledger_name(Some(path), &genesis);
+            let key = self
+                .keys
+                .iter()
+                .find(|(given, _)| *given == name)
+                .map(|(_, file)| file.clone());
+            let key = key_of(&other, &IdentityArgs { key }, CLIENT_KEY_FILE)?;
+            let key = key.unwrap_or_else(|| session.key.clone());
+            ledgers.add(Session::new(&other, genesis, key)?.ledger(&other, timeout));
+        }
+        Ok(ledgers)
+    }
+}
+
+impl GlobalArgs {
+    /// These options for another ledger, to which `--contact` does not apply.
+    pub(crate) fn for_ledger(&self, path: &Path) -> Self {
+        Self {
+            network: Some(path.to_owned()),
+            contacts: Vec::new(),
+            ..self.clone()
+        }
+    }
+}
+
+impl Session {
+    /// The session's network as one ledger among several. It shares the session's connections.
+    pub(crate) fn ledger(&self, global: &GlobalArgs, timeout: Duration) -> Ledger {
+        let mut ledger = Ledger::new(self.genesis.clone(), self.client.clone(), self.key.clone(), timeout);
+        ledger.name = ledger_name(global.network.as_deref(), &self.genesis);
+        ledger
+    }
+
+    /// The session's network, and the ledgers that its links lead to.
+    pub(crate) fn ledgers(&self, global: &GlobalArgs, timeout: Duration) -> Ledgers {
+        let ledgers = Ledgers::new(self.ledger(global, timeout));
+        match cache_dir() {
+            Some(dir) => ledgers.cached_in(&dir),
+            None => ledgers,
+        }
+    }
+
+    /// A session that shares the connections of `ledger`.
+    pub(crate) fn of_ledger(ledger: &Ledger, global: &GlobalArgs) -> Self {
+        Self {
+            genesis: Genesis::clone(&ledger.genesis),
+            key: ledger.key.clone(),
+            client: ledger.client.clone(),
+            timeout: global.timeout,
+            contacts: Vec::new(),
+        }
+    }
+}
+
+/// What commands call a ledger: the name in its genesis or, for a development network, that of its directory.
+pub(crate) fn ledger_name(path: Option<&Path>, genesis: &Genesis) -> String {
+    let path = path
+        .filter(|_| genesis.name() == DEVELOPMENT_NAME)
+        .and_then(|path| path.canonicalize().ok());
+    let dir = path
+        .as_deref()
+        .and_then(|path| if path.is_dir() { Some(path) } else { path.parent() });
+    let name = dir.and_then(Path::file_name).and_then(|name| name.to_str());
+    escape_inline(name.unwrap_or(genesis.name()).as_bytes())
+}
+
+/// The ledger with this name or network id, among those that were given and those that the first is linked to.
+pub(crate) async fn find_ledger(ledgers: &Ledgers, name: &str) -> Result<Ledger, CliError> {
+    if let Ok(network) = name.parse() {
+        return Ok(ledgers.get(NetworkId(network)).await?);
+    }
+    let named = || {
+        ledgers
+            .known()
+            .into_iter()
+            .filter(|ledger| ledger.name == name)
+            .collect::<Vec<_>>()
+    };
+    if named().is_empty() {
+        ledgers.add_linked(ledgers.first()).await?;
+    }
+    let names: Vec<String> = ledgers.known().into_iter().map(|ledger| ledger.name).collect();
+    let name = escape_inline(name.as_bytes());
+    match named().as_slice() {
+        [ledger] => Ok(ledger.clone()),
+        [] => Err(
+            CliError::new(ExitKind::NotFound, "not_found", format!("there is no ledger '{name}'")).hint(format!(
+                "these are known: {}; add another with --ledger",
+                names.join(", ")
+            )),
+        ),
+        _ => Err(CliError::usage(format!("several ledgers are named '{name}'"))
+            .hint("give the network id instead, which `quipu link list` shows")),
+    }
+}
+
+impl From<LinkedError> for CliError {
+    fn from(error: LinkedError) -> Self {
+        let (message, detail) = (error.to_string(), error.detail());
+        let with = |exit, code: &'static str, hint: &str| Self::new(exit, code, &message).hint(hint).detail(detail);
+        match error {
+            LinkedError::Read(_, ReadError::Client(ClientError::Refused { .. })) => with(
+                ExitKind::Rejected,
+                "stranger",
+                "pass the key of one of its members with --ledger-key NAME=FILE, or its directory with --ledger",
+            ),
+            LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => Self {
+                message,
+                ..match cause {
+                    ReadError::Client(cause) => cause.into(),
+                    ReadError::Unavailable(cause) => cause.into(),
+                    _ => Self::general("protocol", ""),
+                }
+            },
+            LinkedError::Write(_, WriteError::Rejected(rejection)) => Self {
+                message,
+                ..rejection.into()
+            },
+            LinkedError::Write(_, WriteError::Failed { reason, .. }) => with(ExitKind::Rejected, reason.code(), ""),
+            LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::TooLarge => Self::usage(message),
+            LinkedError::Intent(_) => Self::usage(message)
+                .hint("split the transaction, or give its keys a common {tag} to keep them on one shard"),
+            LinkedError::UnknownLedger(_) => {
+                with(ExitKind::NotFound, "not_found", "pass its genesis file with --ledger")
+            }
+            LinkedError::NotUpgraded(..) => {
+                with(ExitKind::Rejected, "not_upgraded", "run `quipu network upgrade` there")
+            }
+            LinkedError::NotLinked(..) => Self::refused(Detail::NotLinked, message)
+                .hint("its administrators must approve the link with `quipu link add`"),
+            LinkedError::LinkStopped(..) => with(
+                ExitKind::Rejected,
+                "link_stopped",
+                "its administrators must review the other ledger, and approve the link again with `quipu link add`",
+            ),
+            LinkedError::RingsDiffer(..) => Self::refused(Detail::NotPlanned, message)
+                .hint("repeat `quipu shard add` or `quipu shard remove` with the administrators of every shard"),
+            LinkedError::Aborted(..) => with(ExitKind::Rejected, "aborted", ""),
+            LinkedError::InDoubt(_, Some(cause)) if cause.is_permanent() => {
+                let remedy = Self::from(*cause).hint;
+                let hint =
+                    format!("{remedy}; then `quipu relay --once` finishes the intent, which may still be committed");
+                Self::new(ExitKind::Unavailable, "in_doubt", message).hint(hint.trim_start_matches("; then "))
+            }
+            LinkedError::InDoubt(..) => with(
+                ExitKind::Unavailable,
+                "in_doubt",
+                "it may still be committed, and its keys stay locked until then; `quipu relay --once` finishes it",
+            ),
+            LinkedError::NotServed => with(
+                ExitKind::Unavailable,
+                "wrong_shard",
+                "`quipu shard list` shows the shards; `quipu shard move` resumes a move that was interrupted",
+            ),
+            _ => with(
+                ExitKind::Unavailable,
+                "unresolved",
+                "check the nodes with `quipu network status`",
+            ),
+        }
+    }
+}

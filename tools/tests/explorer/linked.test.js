@@ -1,0 +1,186 @@
+/**
+ * Links, intents and sharded keys in the explorer. QUIPU_SHARDS is the folder of a network with two shards, and the
+ * browser uses the first. See `policies.test.js` for the other variables.
+ */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import test, { after, before } from "node:test";
+
+import { PATIENCE, browse } from "./browser.js";
+
+const { QUIPU_SHARDS, QUIPU_CLI, QUIPU_CHROMIUM, QUIPU_SCREENSHOTS } = process.env;
+/** Enough that each shard has some. Half of them have a tag. */
+const KEYS = Array.from({ length: 32 }, (_, n) => (n % 2 ? `<img src=x>/{${n + 10}}` : `<img src=x>/ü${n + 10}`));
+
+let browser;
+let page;
+let node;
+/** The keys on the first shard and on the second, sorted. */
+let here;
+let there;
+let intent;
+const errors = [];
+
+function quipu(...words) {
+  const env = { QUIPU_NETWORK: QUIPU_SHARDS, XDG_CACHE_HOME: join(QUIPU_SHARDS, ".cache") };
+  const options = { env, cwd: QUIPU_SHARDS, stdio: "pipe", encoding: "utf8" };
+  return JSON.parse(execFileSync(QUIPU_CLI, ["--output", "json", ...words], options));
+}
+
+function file(name, content) {
+  writeFileSync(join(QUIPU_SHARDS, name), JSON.stringify(content));
+  return name;
+}
+
+const put = (key, value) => ({ op: "put", key, value });
+
+async function writeLedgers() {
+  node = quipu("network", "status").shards[0].nodes[0].http;
+  const keys = KEYS.map((key) => put(key, "old"));
+  quipu("tx", "apply", file("keys.json", keys));
+  const { entries } = await (await fetch(`${node}/v1/shards/default/keys`)).json();
+  here = entries.map(({ key }) => key);
+  there = KEYS.filter((key) => !here.includes(key));
+
+  const asset = ["--asset", "EUR", "--namespace", "cash"];
+  quipu("namespace", "add", "cash", "--policy", "assets", "--writers", "everyone");
+  quipu("asset", "define", "EUR", "--decimals", "2", "--namespace", "cash");
+  quipu("asset", "open", "client/shop", ...asset);
+  const transfer = { op: "transfer", namespace: "cash", asset: "EUR", amount: "2.50", to: "client/shop", id: "sale" };
+  const legs = [
+    ["--leg", "shard1", "client", file("here.json", [put(here[0], "new"), transfer])],
+    ["--leg", "shard2", "client", file("there.json", [put(there[0], "new")])],
+  ];
+  intent = quipu("intent", "new", "sale.intent", ...legs.flat(), "--deadline", "1h").id;
+  quipu("intent", "sign", "sale.intent", "--key", "client.key");
+  quipu("intent", "send", "sale.intent", "--until", "prepared");
+}
+
+before(async () => {
+  const launched = browse(QUIPU_CHROMIUM).then((started) => (browser = started));
+  await writeLedgers().finally(() => launched);
+  page = await browser.newPage({ viewport: { width: 390, height: 900 } });
+  page.setDefaultTimeout(PATIENCE);
+  page.on("pageerror", (error) => errors.push(error.message));
+});
+after(() => browser?.close());
+
+const texts = (selector) => page.locator(selector).allTextContents();
+const main = () => page.locator("main").textContent();
+const short = (id) => `${id.slice(0, 8)}…${id.slice(-6)}`;
+const keyAddress = (key) => `/key/default/${encodeURIComponent(key)}`;
+const ACCOUNT = "/account/cash/EUR/client%2Fshop";
+
+const rows = (heading) =>
+  page
+    .locator(`section:has(h2:text("${heading}")) tbody tr`)
+    .evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.textContent)));
+
+/** Waits for the page that the address names, and checks that it fits the screen and has taken no text for markup. */
+async function shown() {
+  await page.waitForFunction(() => document.querySelector("main:not([aria-busy])")?.dataset.shown === location.hash);
+  const excess = () => document.documentElement.scrollWidth - innerWidth + document.querySelectorAll("main img").length;
+  assert.equal(await page.evaluate(excess), 0, page.url());
+  assert.deepEqual(errors, []);
+}
+
+async function visit(address) {
+  await page.goto(`${node}/#${address}`);
+  await shown();
+}
+
+/** Does something that leads to another page. */
+async function follow(action) {
+  const previous = page.url();
+  await action();
+  await page.waitForFunction((previous) => location.href !== previous, previous);
+  await shown();
+}
+
+const click = (name) => follow(() => page.getByRole("link", { name, exact: true }).first().click());
+
+async function search(text) {
+  await page.fill("#query", text);
+  await follow(() => page.keyboard.press("Enter"));
+}
+
+test("the keys of a shard are listed and found without their buckets", async () => {
+  await visit("/keys/default");
+  assert.deepEqual(await texts("tbody td:first-child"), here);
+  assert.match(await main(), /only part of default/);
+  await click(here[1]);
+  assert.deepEqual([await texts("h1"), await texts(".current pre")], [[here[1]], ["old"]]);
+  await search("<img src=x>/");
+  assert.deepEqual(await texts("tbody td:first-child"), here.slice(0, 20));
+  for (const key of [here[0], here.at(-1)]) {
+    await search(key);
+    assert.deepEqual([await texts("h1"), await texts(".current pre")], [[key], ["old"]]);
+  }
+  await visit(keyAddress(there[0]));
+  assert.deepEqual(await texts("h1"), ["This key is not on this shard"]);
+});
+
+test("the menu leads to the links, and to an intent in doubt with its legs and locks", async () => {
+  await visit("/blocks");
+  await click("Links");
+  assert.equal((await rows("Linked ledgers"))[0][0], "shard2");
+  const { buckets } = quipu("shard", "list").shards.find(({ name }) => name === "shard1");
+  assert.equal((await rows("Sharded namespaces"))[0][1], `${Number(buckets).toLocaleString("en")} of 4,096`);
+  const [[id, , home, legs], ...others] = await rows("Intents in doubt");
+  assert.deepEqual([id, home, others], [short(intent), "this ledger", []]);
+  assert.ok(legs.includes(`signed by clientput ${here[0]} = newissue of 2.50 EUR from client to client/shop`), legs);
+  assert.match(legs, /Locks.*account client in EURand 1 more$/);
+
+  await click(short(intent));
+  assert.deepEqual(await texts(".lead"), ["in doubt on this ledger"]);
+  assert.match((await texts(".leg"))[1], /^On shard2, signed by /);
+  assert.ok((await texts(".leg"))[1].endsWith(`put ${there[0]} = new`));
+  const locked = await texts('section:has(h2:text("Locked keys")) .operation-list > *');
+  const accounts = ["account client in EUR", "account client/shop in EUR"];
+  assert.deepEqual(locked.sort(), [here[0], ...accounts, "cash / sale of client"]);
+});
+
+test("a locked key and a locked account are marked, and lead to the intent", async () => {
+  for (const address of [keyAddress(here[0]), ACCOUNT]) {
+    await visit(address);
+    assert.match((await texts(".in-doubt")).join(), /^In doubt: /);
+    await click(short(intent));
+    assert.deepEqual(await texts("h1"), ["Intent"]);
+  }
+  await visit(keyAddress(here[1]));
+  assert.deepEqual(await texts(".in-doubt"), []);
+});
+
+test("screenshots", { skip: !QUIPU_SCREENSHOTS }, async () => {
+  mkdirSync(QUIPU_SCREENSHOTS, { recursive: true });
+  const pages = { links: "/links", intent: `/intent/${intent}`, "in-doubt": keyAddress(here[0]) };
+  for (const [name, address] of Object.entries(pages)) {
+    await visit(address);
+    for (const width of [1280, 390]) {
+      await page.setViewportSize({ width, height: 900 });
+      await page.screenshot({ path: join(QUIPU_SCREENSHOTS, `${name}-${width}.png`), fullPage: true });
+    }
+  }
+});
+
+test("a finished intent is found by its id, and its steps are in words", async () => {
+  quipu("intent", "send", "sale.intent");
+  await visit(ACCOUNT);
+  assert.deepEqual(await texts(".in-doubt"), []);
+  await search(intent);
+  assert.deepEqual(await texts(".lead"), ["committed on this ledger"]);
+  const steps = await rows("Steps on this ledger");
+  const subject = `the intent ${short(intent)}`;
+  const expected = [`prepare ${subject} and lock its keys`, `decide to commit ${subject}`, `commit ${subject}`];
+  const words = steps.map((cells) => cells[3]);
+  assert.deepEqual(words, expected);
+  await click(steps[2][0]);
+  assert.deepEqual(await texts(".step"), [`commit ${subject}`]);
+  assert.ok((await texts(".what a")).includes(here[0]));
+  await follow(() => page.locator(".lead a").click());
+  assert.deepEqual(await texts(".step"), [`commit ${subject}`]);
+  assert.match(await main(), /issue of 2\.50 EUR/);
+});

@@ -1,0 +1,6 @@
+//! Intents and shards on real ledgers.
+
+mod faults;
+mod intents;
+mod market;
+mod shards;

@@ -1,0 +1,278 @@
+//! Adding and removing shards under load, with a mover that is killed.
+
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_client::linked::{Ledger, Ledgers, Shards};
+use quipu_client::protocol::Consistency;
+use quipu_client::{Client, ClientSettings, KnownNetwork};
+use quipu_crypto::id::NetworkId;
+use quipu_crypto::key_file;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::range::KeyRange;
+use quipu_testkit::by_tier;
+use serde_json::Value;
+
+use crate::run::network::Network;
+use crate::run::{CommandOutput, text};
+use crate::site::wait_until;
+
+fn run(network: &Network, line: &str) -> CommandOutput {
+    network.quipu(&Vec::from_iter(line.split(' ')))
+}
+
+fn default() -> Namespace {
+    Namespace::new("default").unwrap()
+}
+
+async fn connect(network: &Network) -> Shards {
+    let genesis = quipu_genesis::ceremony::read_complete(&network.path("genesis.toml")).unwrap();
+    let key = key_file::read(&network.path("client.key"), None).unwrap();
+    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
+    let ledgers = Ledgers::new(Ledger::new(genesis, client, key, Duration::from_secs(120)));
+    ledgers.shards(&default()).await.unwrap().unwrap()
+}
+
+fn put(key: &str, value: impl Into<Vec<u8>>) -> Operation {
+    let (namespace, key, value) = (default(), key.into(), value.into());
+    Operation::Put { namespace, key, value }
+}
+
+/// Every key with its ledger and its value.
+async fn read_all(shards: &Shards) -> BTreeMap<String, (NetworkId, Vec<u8>)> {
+    let range = KeyRange::new(default(), []);
+    let items = shards
+        .scan(&range, None, usize::MAX, Consistency::Linearizable)
+        .await
+        .unwrap()
+        .items;
+    assert!(items.is_sorted_by(|(_, left), (_, right)| left.key < right.key));
+    let entry = |(ledger, entry): (_, quipu_client::protocol::Entry)| {
+        (String::from_utf8(entry.key).unwrap(), (ledger, entry.value))
+    };
+    items.into_iter().map(entry).collect()
+}
+
+/// Until `stop`, overwrites a few keys in turn, alone or in pairs, and deletes some. Returns what was acknowledged last.
+async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTreeMap<String, Option<Vec<u8>>> {
+    let mut acknowledged = BTreeMap::new();
+    for round in (0..).take_while(|round| *round < 20 || !stop.load(Ordering::Relaxed)) {
+        let (key, value) = (
+            |offset| format!("live/{writer}/{}", (round + offset) % 37),
+            round.to_string(),
+        );
+        let operations = match round % 5 {
+            0 => vec![put(&key(0), value.clone()), put(&key(11), value)],
+            1 => vec![Operation::Delete {
+                namespace: default(),
+                key: key(3).into(),
+            }],
+            _ => vec![put(&key(0), value)],
+        };
+        shards.apply(&operations).await.unwrap();
+        for operation in operations {
+            let key = String::from_utf8(operation.key().to_vec()).unwrap();
+            acknowledged.insert(
+                key,
+                if let Operation::Put { value, .. } = operation {
+                    Some(value)
+                } else {
+                    None
+                },
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    acknowledged
+}
+
+fn column(listed: &Value, field: &str) -> Vec<usize> {
+    Vec::from_iter(
+        listed["shards"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|shard| text(&shard[field]).parse().unwrap()),
+    )
+}
+
+/// Starts `line`, and kills it with SIGKILL once buckets are moving.
+fn interrupt(network: &Network, line: &str) {
+    let mut mover = network.command(&Vec::from_iter(line.split(' ')));
+    let mut mover = mover.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("buckets are frozen", || {
+        assert_eq!(mover.try_wait().unwrap(), None, "the move ended before it was seen");
+        let listed = run(network, "shard list");
+        listed.code == Some(0) && column(&listed.json(), "frozen").iter().any(|frozen| *frozen > 0)
+    });
+    mover.kill().unwrap();
+    mover.wait().unwrap();
+}
+
+#[test]
+fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
+    const KEYS: usize = 10_000;
+    let (network, nodes) = (Network::none(), by_tier(1, 3));
+    run(&network, &format!("network up --shards 3 --nodes {nodes} --detach")).expect(0);
+    let runtime = quipu_client::transport::runtime().unwrap();
+    let shards = runtime.block_on(connect(&network));
+    let mut preload = Vec::from_iter((0..KEYS).map(|number| put(&format!("key/{number}"), number.to_string())));
+    // Values of the largest size, and a bucket with more keys than fit into one batch.
+    preload.extend((0..8).map(|number| put(&format!("large/{number}"), vec![number; 128 * 1024])));
+    preload.extend((0..2400).map(|number| put(&format!("tagged/{{{}}}/{number}", number % 8), "")));
+    runtime.block_on(async {
+        for (_, group) in shards.split(&preload).unwrap() {
+            let plain = |operation: &Operation| {
+                let Operation::Put { key, value, .. } = operation else {
+                    unreachable!()
+                };
+                put(str::from_utf8(&key[2..]).unwrap(), value.clone())
+            };
+            let (large, small): (Vec<_>, Vec<_>) =
+                group.iter().map(plain).partition(|put| put.key().starts_with(b"large"));
+            for chunk in small.chunks(1000).chain(large.chunks(1)) {
+                shards.apply(chunk).await.unwrap();
+            }
+        }
+    });
+    let before = runtime.block_on(read_all(&shards));
+    assert_eq!(before.len(), preload.len());
+
+    let stop = AtomicBool::new(false);
+    let (added, acknowledged) = std::thread::scope(|scope| {
+        let writers =
+            scope.spawn(|| runtime.block_on(join_all((0..4).map(|writer| write_until(&shards, writer, &stop)))));
+        let added = scope.spawn(|| {
+            interrupt(&network, "shard add");
+            run(&network, "shard add --timeout 120s").expect(0).json()
+        });
+        let added = added.join();
+        stop.store(true, Ordering::Relaxed);
+        (added.unwrap(), writers.join().unwrap())
+    });
+    assert_eq!(
+        (column(&added, "buckets").len(), column(&added, "buckets").iter().sum()),
+        (4, 4096)
+    );
+
+    let after = runtime.block_on(read_all(&shards));
+    let mut expected = BTreeMap::from_iter(before.iter().map(|(key, (_, value))| (key.clone(), value.clone())));
+    expected.extend(
+        acknowledged
+            .into_iter()
+            .flatten()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
+    let has_expected = |found: &BTreeMap<String, (NetworkId, Vec<u8>)>| {
+        found.iter().map(|(key, (_, value))| (key, value)).eq(&expected)
+    };
+    assert!(
+        has_expected(&after),
+        "{} keys instead of {}, or other values",
+        after.len(),
+        expected.len()
+    );
+    let moved = Vec::from_iter(
+        before
+            .iter()
+            .filter(|(key, (ledger, _))| after[*key].0 != *ledger)
+            .map(|(key, _)| key),
+    );
+    assert!(
+        moved
+            .iter()
+            .all(|key| after[*key].0.to_string() == added["shards"][3]["network"])
+    );
+    // The ring follows from the network ids, which are random. Its share has a standard deviation of 1.4 %, so the
+    // ledger's tests check the range of 20 to 30 % on fixed ids.
+    let (moved, share) = (
+        moved.iter().filter(|key| key.starts_with("key/")).count(),
+        column(&added, "buckets")[3] * KEYS / 4096,
+    );
+    assert!(
+        moved.abs_diff(share) < 300 && (1_700..3_300).contains(&moved),
+        "{moved} keys moved, {share} were expected"
+    );
+
+    // The ledger that commands start from can leave too.
+    if by_tier(false, true) {
+        interrupt(&network, "shard remove shard1");
+        run(&network, "shard add").expect(6);
+        assert_eq!(
+            column(&run(&network, "shard move").expect(0).json(), "keys")
+                .iter()
+                .sum::<usize>(),
+            expected.len()
+        );
+        assert!(has_expected(
+            &runtime.block_on(async { read_all(&connect(&network).await).await })
+        ));
+    }
+
+    run(&network, "network down").expect(0);
+    for node in 1..=nodes {
+        let linked = (2..=4).map(|shard| format!(" --linked shard{shard}/node{node} shard{shard}/genesis.toml"));
+        let verified = run(
+            &network,
+            &format!(
+                "verify shard1/node{node} --genesis genesis.toml{}",
+                String::from_iter(linked)
+            ),
+        );
+        assert_ne!(verified.expect(0).json()["intents"]["committed"], "0");
+    }
+}
+
+#[test]
+fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
+    let [north, south] = [Network::up(1), Network::up(1)];
+    let other = south.dir().to_str().unwrap();
+    run(&south, "tx put taken 1").expect(0);
+    assert!(
+        run(&north, &format!("shard init {other}"))
+            .expect(6)
+            .err
+            .contains("already has keys")
+    );
+    run(&south, "tx delete taken").expect(0);
+    run(&north, "shard list").expect(6);
+
+    let written = run(&north, &format!("shard init {other} --sign requests"))
+        .expect(0)
+        .json();
+    let requests = written["requests"].as_array().unwrap();
+    let send = |request: &Value| {
+        let is_north = request["network"] == run(&north, "network status").json()["network"];
+        let file = north.path(&text(&request["file"]));
+        run(
+            if is_north { &north } else { &south },
+            &format!("request send {}", file.display()),
+        )
+    };
+    assert!(send(&requests[1]).expect(6).err.contains("in order"));
+    for request in requests {
+        send(request).expect(0);
+    }
+    let listed = run(&north, &format!("shard list --ledger {other}")).expect(0).json();
+    assert_eq!(column(&listed, "buckets").iter().sum::<usize>(), 4096);
+    let name = south.dir().file_name().unwrap().to_str().unwrap();
+    run(&north, &format!("link remove {name}")).expect(6);
+
+    let runtime = quipu_client::transport::runtime().unwrap();
+    let idle_client = runtime.block_on(connect(&north));
+    let left = run(&north, &format!("shard remove {name} --ledger {other}"))
+        .expect(0)
+        .json();
+    assert_eq!(column(&left, "buckets"), [4096]);
+    run(&north, &format!("link remove {name}")).expect(0);
+    south.down();
+    // The client looks for a newer ring once its own is a second old.
+    std::thread::sleep(Duration::from_secs(1));
+    runtime
+        .block_on(idle_client.apply(&Vec::from_iter((0..40).map(|key| put(&key.to_string(), "")))))
+        .unwrap();
+    assert_eq!(column(&run(&north, "shard list").expect(0).json(), "keys"), [40]);
+}
