@@ -18,6 +18,7 @@ mod presign;
 mod report;
 mod resources;
 mod schedule;
+mod senders;
 mod stats;
 
 use std::path::{Path, PathBuf};
@@ -25,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use assets_namespace::NetworkChanges;
+use clap::builder::RangedI64ValueParser;
 use clap::{Args, ValueEnum};
 use keys::{KeyDistribution, KeySpace};
 use load::LoadGenerator;
@@ -33,10 +35,14 @@ use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, Rejection, RequestBody};
 use quipu_crypto::id::Slot;
+use quipu_genesis::development;
+use quipu_ledger::limits;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner};
 use quipu_ledger::transaction::SignedTransaction;
+use resources::Executed;
+use senders::Senders;
 use serde_json::Value;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -45,7 +51,7 @@ use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::signer::TransactionSigner;
-use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
 /// An upper estimate of one client's operations per second, which sizes the plan of a timed run.
 const MAX_RATE_PER_CLIENT: u64 = 4_000;
@@ -59,7 +65,7 @@ const DEFAULT_READ_PERCENT: u32 = 50;
 /// What the transactions do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
-    /// Each transaction sets one key to --value-bytes random bytes.
+    /// Each transaction sets one key, or --operations keys, to --value-bytes random bytes.
     #[default]
     Put,
     /// Each transaction reads two of --key-count accounts and moves 1 from one to the other, if neither has changed
@@ -97,8 +103,8 @@ resent until its outcome is known (counted as resent), and its latency includes 
 client sends only slightly more than the node completes and answers the rest with busy itself; both kinds of busy \
 response are counted together.
 
-Baselines, measured just before the run: signature verifications and synced writes per second on this machine. All \
-transactions have one sender, which makes batch verification slightly cheaper than with many senders. The bare put is \
+Baselines, measured just before the run: signature verifications and synced writes per second on this machine. The \
+signatures are those of the run's --senders; batch verification is cheaper with one sender than with many. The bare put is \
 the time that one thread per voting node takes for the messages, signature checks and synced writes that every put \
 requires, in sequence. Any latency that a single client sees beyond that is software overhead.
 
@@ -113,6 +119,11 @@ by an earlier run may be written during this one, so bytes written are meaningfu
 Signing: transactions are signed before the measurement starts if they all fit in --memory. Otherwise half of it is \
 filled in advance, and one thread signs the rest during the run; each time a sender finds no signed transaction ready \
 counts as an underrun. Transfers are always signed during the run.
+
+Senders: the first is the member of --key. The keys of the others are the files 2.key, 3.key and so on in the folder \
+`bench-senders` next to the genesis. On a development network, missing keys are created and added as members with the \
+roles of the first sender, and later runs reuse them. On any other network, the files and the members must exist. All \
+senders share the connections, which are authenticated with --key.
 
 Payments need a namespace with the assets policy. On a development network, without --namespace, the first run adds \
 the namespace `bench-payments` and upgrades the chain to the protocol level that it needs; neither can be undone. Any \
@@ -157,6 +168,14 @@ pub(crate) struct Bench {
     /// What the transactions do.
     #[arg(long, value_enum, default_value_t)]
     workload: Workload,
+    /// Number of members that take turns to sign the transactions of the put workload, up to 4096. A development
+    /// network gets the members that it lacks.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_up_to(limits::MAX_MEMBERS))]
+    senders: u32,
+    /// Number of puts in each transaction of the put workload, up to 1024 and 256 KiB in total. --transactions and
+    /// --rate still count transactions.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_up_to(limits::MAX_OPERATIONS))]
+    operations: u32,
     /// Key distribution for writes and reads (default: fresh for put, zipf for payments, uniform for the other workloads).
     #[arg(long, value_enum)]
     keys: Option<KeyDistribution>,
@@ -165,7 +184,7 @@ pub(crate) struct Bench {
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
     key_count: u32,
     /// Prefix of all keys, after `bench/` (default: a new name). Runs with the same name share their keys and overwrite
-    /// each other's fresh keys.
+    /// each other's fresh keys. Random keys are new in every run.
     #[arg(long, value_name = "NAME")]
     key_space: Option<String>,
     /// Skew of the Zipf distribution: 0 is uniform, 0.99 is typical.
@@ -174,7 +193,8 @@ pub(crate) struct Bench {
     /// Percentage of payments in which one hot account is the payer or the payee (default: 50).
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     hot: Option<u32>,
-    /// Random seed for choosing keys, values and reads; the same seed gives the same sequence.
+    /// Random seed for choosing keys, values and reads; the same seed gives the same sequence, except for
+    /// `--keys random`.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
     /// Percentage of operations that are reads in the mixed workload (default: 50).
@@ -197,6 +217,10 @@ pub(crate) struct Bench {
     identity: IdentityArgs,
 }
 
+fn count_up_to(limit: usize) -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=i64::try_from(limit).unwrap_or(i64::MAX))
+}
+
 fn parse_exponent(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
@@ -212,14 +236,25 @@ impl Bench {
         let session = Session::open(global, &self.identity)?;
         self.check_options()?;
         let membership = current_membership(&session)?;
-        let plan = Arc::new(self.plan(&session, &membership)?);
+        let mut plan = self.plan(&session, &membership)?;
+        // Check the transactions and --through before the network is changed.
+        plan.check_transaction_size()?;
+        session.new_client(self.through.as_deref())?;
+        if self.senders > 1 {
+            let senders = Senders {
+                global,
+                identity: &self.identity,
+                session: &session,
+                membership: &membership,
+                namespace: &plan.namespace,
+            };
+            let keys = senders.ensure(self.senders, output)?.into_iter();
+            plan.senders = keys.map(|key| plan.signer.for_sender(key)).collect();
+        }
+        let plan = Arc::new(plan);
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let changes = match self.workload {
-            Workload::Payments => {
-                // Check --through before the network is changed.
-                session.new_client(self.through.as_deref())?;
-                assets_namespace::ensure(global, &self.identity, &session, &plan.namespace, output)?
-            }
+            Workload::Payments => assets_namespace::ensure(global, &self.identity, &session, &plan.namespace, output)?,
             _ => NetworkChanges::default(),
         };
         // Preload before signing anything, because writing many keys can take longer than a transaction's lifetime.
@@ -258,8 +293,9 @@ impl Bench {
         if measured.ran_out_of_steps {
             output.note("the run ended early because all prepared operations were sent");
         }
-        let executed = measured.stats.executed();
-        let processes = resources::report(&before, &after, executed, measured.elapsed);
+        let transactions = measured.stats.executed();
+        let puts = self.puts_in(transactions);
+        let processes = resources::report(&before, &after, Executed { transactions, puts }, measured.elapsed);
         let report = self.report(&measured, &limits, nodes.len())?;
         let mut report = with_fields(report, [("processes", processes)]);
         if let Some(asset) = &plan.asset {
@@ -315,6 +351,11 @@ impl Bench {
         })
     }
 
+    /// The number of puts in this many transactions, or `None` unless the workload is `put`.
+    fn puts_in(&self, transactions: u64) -> Option<u64> {
+        (self.workload == Workload::Put).then(|| transactions.saturating_mul(u64::from(self.operations)))
+    }
+
     fn value_bytes(&self) -> u32 {
         match self.workload {
             Workload::Payments => PAYMENT_BYTES,
@@ -331,12 +372,19 @@ impl Bench {
     }
 
     fn check_options(&self) -> Result<(), CliError> {
-        if self.keys() == KeyDistribution::Fresh && self.workload != Workload::Put {
+        if matches!(self.keys(), KeyDistribution::Fresh | KeyDistribution::Random) && self.workload != Workload::Put {
             let text = format!(
-                "--workload {} needs existing keys, so it cannot use --keys fresh",
-                self.workload.name()
+                "--workload {} needs existing keys, so it cannot use --keys {}",
+                self.workload.name(),
+                self.keys().name()
             );
             return Err(CliError::usage(text).hint("choose --keys uniform or --keys zipf"));
+        }
+        for (option, count) in [("--senders", self.senders), ("--operations", self.operations)] {
+            if count > 1 && self.workload != Workload::Put {
+                let text = format!("{option} applies only to --workload put");
+                return Err(CliError::usage(text).hint(format!("leave out {option}")));
+            }
         }
         if self.key_space.is_some() && self.workload == Workload::Transfer {
             let text = "--workload transfer checks the sum of all its accounts, so it cannot share its keys with other \
@@ -395,12 +443,13 @@ impl Bench {
             workload: self.workload,
             asset: asset.transpose()?,
             space,
-            fresh: keys == KeyDistribution::Fresh,
+            operations: u64::from(self.operations),
             namespace,
             value_bytes: usize::try_from(self.value_bytes()).unwrap_or(usize::MAX),
             reads: self.reads.unwrap_or(DEFAULT_READ_PERCENT),
             seed: self.seed,
             signer: TransactionSigner::new(session, Some(lifetime)),
+            senders: Vec::new(),
             count: self.operation_count(),
             memory: self.memory.saturating_mul(1024 * 1024),
         })
@@ -437,7 +486,7 @@ fn sample(plan: &BenchPlan) -> Result<Vec<SignedTransaction>, CliError> {
         key: plan.space.fresh_key(number),
         value: vec![0x51; plan.value_bytes],
     };
-    let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
+    let sign = |number| plan.signer_of(number).sign(vec![put(number)], Vec::new());
     (0..calibration::SAMPLE_TRANSACTIONS).map(sign).collect()
 }
 
@@ -462,6 +511,13 @@ fn preload(session: &Session, plan: &BenchPlan, timeout: Duration, output: Outpu
 fn sender<'m>(session: &Session, membership: &'m Membership) -> Result<&'m Member, CliError> {
     let member = membership.member(&session.key.public());
     member.ok_or_else(|| Rejection::UnknownMember.into())
+}
+
+/// Whether the user gave the directory of `quipu network up`, and no other organisation has joined its network.
+fn is_development(global: &GlobalArgs, membership: &Membership) -> bool {
+    let directory = global.network.as_ref();
+    directory.is_some_and(|directory| directory.join(ADMINISTRATOR_KEY_FILE).is_file())
+        && matches!(membership.organisations.as_slice(), [only] if only.name == development::ORGANISATION)
 }
 
 fn read_saved_report(path: &Path) -> Result<Value, CliError> {

@@ -277,6 +277,108 @@ fn runs_of_one_key_space_write_the_same_keys() {
 }
 
 #[test]
+fn senders_take_turns_and_random_keys_are_new_in_every_run() {
+    let network = Network::up(1);
+    let members = || network.quipu(&["member", "list"]).expect(0).json();
+    let before = members();
+    let outsider = "--network genesis.toml --key client.key";
+    for (options, code, expected) in [
+        ("--senders 4097", 2, "1..=4096"),
+        ("--operations 1025", 2, "1..=1024"),
+        ("--senders 2 --workload payments", 2, "leave out --senders"),
+        ("--operations 2 --workload mixed", 2, "leave out --operations"),
+        ("--keys random --workload mixed", 2, "cannot use --keys random"),
+        (
+            "--senders 2 --operations 2 --value-bytes 200000",
+            2,
+            "lower --operations",
+        ),
+        ("--senders 2 --through node9", 2, "no node 'node9'"),
+        (
+            &format!("--senders 2 {outsider}"),
+            2,
+            "2.key: there is no such key file",
+        ),
+        (
+            "--senders 2 --namespace other",
+            6,
+            "may not write in the namespace 'other'",
+        ),
+        (
+            &format!("--senders 2 {outsider}"),
+            2,
+            "2.key: the key is not a member's",
+        ),
+    ] {
+        let refused = network.quipu(&words(&format!("bench {options}"))).expect(code);
+        assert!(refused.err.contains(expected), "{options}: {}", refused.err);
+    }
+    assert_eq!(members(), before, "a refused command changes no member");
+
+    let options = "--senders 3 --keys random --operations 5 --transactions 6 --clients 1 --key-space shared";
+    let report = network.bench(&words(options));
+    assert_eq!(
+        ["committed", "senders", "operations"].map(|name| count(&report, name)),
+        [6, 3, 5]
+    );
+    let number = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64).unwrap();
+    assert!((number("/puts_per_s") - 5.0 * number("/rate")).abs() < 1.0, "{report}");
+    let [per_put, per_transaction] =
+        ["put", "transaction"].map(|unit| number(&format!("/processes/0/written_per_{unit}")));
+    assert!(
+        per_put > 200.0 && (per_transaction - 5.0 * per_put).abs() < 1.0,
+        "{report}"
+    );
+
+    let added = members();
+    assert_eq!(added["members"].as_array().unwrap().len(), 3, "{added}");
+    let runs = quipu_testkit::by_tier(1, 2);
+    if runs == 2 {
+        // The members are reused, which needs no administrator.
+        let again = network
+            .plain(&words(&format!("bench {options} {outsider}")))
+            .output()
+            .unwrap();
+        let again = String::from_utf8(again.stdout).unwrap();
+        for expected in [
+            "random keys, 3 senders, 5 puts a transaction",
+            "\nputs  ",
+            "bytes per put",
+        ] {
+            assert!(again.contains(expected), "{again}");
+        }
+        assert_eq!(members(), added);
+    }
+
+    let scan = network.quipu(&["scan", "bench/shared/"]).expect(0).json();
+    let mut writes = std::collections::BTreeMap::new();
+    for entry in scan["entries"].as_array().unwrap() {
+        let key = text(&entry["key"]);
+        let digits = key.strip_prefix("bench/shared/").unwrap();
+        assert_eq!(hex::decode(digits).unwrap().len(), 16, "{key}");
+        writes
+            .entry(count(&entry["version"], "height"))
+            .or_insert_with(Vec::new)
+            .push(key);
+    }
+    assert_eq!(Vec::from_iter(writes.values().map(Vec::len)), vec![5; 6 * runs]);
+    let sender =
+        |keys: &Vec<String>| text(&network.quipu(&["history", &keys[0]]).expect(0).json()["entries"][0]["sender"]);
+    let senders = Vec::from_iter(writes.values().take(6).map(sender));
+    assert_eq!(senders[..3], senders[3..]);
+    assert_eq!(std::collections::BTreeSet::from_iter(&senders).len(), 3, "{senders:?}");
+
+    let repeated = network
+        .quipu(&words("bench --senders 3 --key bench-senders/3.key"))
+        .expect(2);
+    assert!(
+        repeated.err.contains("an earlier sender has the same key"),
+        "{}",
+        repeated.err
+    );
+}
+
+#[test]
 fn an_open_loop_shows_that_the_node_stood_still() {
     let network = Network::up(1);
     // Four may be on their way: all others that become due meanwhile cannot even be sent.

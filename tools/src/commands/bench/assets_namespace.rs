@@ -2,20 +2,18 @@
 //!
 //! An upgrade and a policy cannot be undone, so no other network is changed, even if an administrator's key is at hand.
 
-use quipu_genesis::development;
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
 
-use super::{sender, with_own_client};
+use super::{is_development, sender, with_own_client};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::namespace;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session};
+use crate::session::{READ_TIMEOUT, Session};
 
 /// The namespace of payments if the user names none. It is the only one that the benchmark adds.
 pub(super) const DEFAULT_NAME: &str = "bench-payments";
@@ -74,11 +72,4 @@ pub(super) fn ensure(
             ))
         }
     }
-}
-
-/// Whether the user gave the directory of `quipu network up`, and no other organisation has joined its network.
-fn is_development(global: &GlobalArgs, membership: &Membership) -> bool {
-    let directory = global.network.as_ref();
-    directory.is_some_and(|directory| directory.join(ADMINISTRATOR_KEY_FILE).is_file())
-        && matches!(membership.organisations.as_slice(), [only] if only.name == development::ORGANISATION)
 }

@@ -1,6 +1,6 @@
-//! The keys of a benchmark: a new key for each transaction, or a fixed set with a uniform or Zipf distribution.
+//! The keys of a benchmark: a new key for each put, or a fixed set with a uniform or Zipf distribution.
 //!
-//! The sequence depends only on the seed. Frequent keys are scattered over the key space, not adjacent.
+//! Except for random keys, the sequence depends only on the seed. Frequent keys are scattered over the key space, not adjacent.
 
 use clap::ValueEnum;
 use rand::RngExt;
@@ -11,12 +11,16 @@ use crate::error::CliError;
 
 /// Maps a rank to a key. It is odd, so the multiplication is a bijection, and it puts adjacent ranks far apart.
 const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// The same for the 128 bits of a random key.
+const WIDE_SCATTER: u128 = 0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835;
 
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum KeyDistribution {
-    /// A new key for each transaction, so the state keeps growing.
+    /// A new key for each put, in ascending order, so the state keeps growing.
     Fresh,
+    /// A new key for each put, scattered like UUIDs: 32 hex digits that no run repeats, whatever its --seed.
+    Random,
     /// Each of --key-count keys is equally likely.
     Uniform,
     /// The key of rank n is chosen with probability proportional to 1 / n^EXPONENT, so a few keys get most of the load.
@@ -27,6 +31,7 @@ impl KeyDistribution {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Fresh => "fresh",
+            Self::Random => "random",
             Self::Uniform => "uniform",
             Self::Zipf => "zipf",
         }
@@ -42,7 +47,10 @@ pub(super) struct KeySpace {
     /// The prefix of every key.
     prefix: String,
     pub(super) count: u64,
+    distribution: KeyDistribution,
     zipf: Option<Zipf<f64>>,
+    /// The start of this run's random keys. It comes from the operating system, so runs do not overlap.
+    random_start: u128,
 }
 
 impl KeySpace {
@@ -56,8 +64,26 @@ impl KeySpace {
         Ok(Self {
             prefix,
             count: u64::from(count),
+            distribution: keys,
             zipf,
+            random_start: u128::from_le_bytes(quipu_crypto::random::bytes()?),
         })
+    }
+
+    /// Chooses the key of the put or read with this number.
+    pub(super) fn choose(&self, number: u64, rng: &mut BenchRng) -> Vec<u8> {
+        match self.distribution {
+            KeyDistribution::Fresh => self.fresh_key(number),
+            KeyDistribution::Random => self.random_key(number),
+            KeyDistribution::Uniform | KeyDistribution::Zipf => self.key(self.sample_rank(rng)),
+        }
+    }
+
+    /// Each step of the mixing is a bijection, so different numbers have different keys.
+    fn random_key(&self, number: u64) -> Vec<u8> {
+        let mix = |bits: u128| (bits ^ (bits >> 64)).wrapping_mul(WIDE_SCATTER);
+        let bits = mix(mix(mix(self.random_start.wrapping_add(u128::from(number)))));
+        format!("{}{bits:032x}", self.prefix).into_bytes()
     }
 
     /// Samples a rank below `count`. With Zipf, rank 0 is the most frequent.
@@ -97,7 +123,7 @@ impl KeySpace {
         ranks
     }
 
-    /// Returns the new key of the transaction with this number. These keys ascend, as in a typical import.
+    /// Returns the new key of the put with this number. These keys ascend, as in a typical import.
     pub(super) fn fresh_key(&self, number: u64) -> Vec<u8> {
         format!("{}{number:08}", self.prefix).into_bytes()
     }
@@ -144,6 +170,25 @@ mod tests {
                 "exponent {exponent}: a share of {share}"
             );
         }
+    }
+
+    #[test]
+    fn random_keys_are_scattered_and_differ_between_runs_with_one_seed() {
+        let run = || {
+            let space = KeySpace::new("p/".to_owned(), KeyDistribution::Random, 2, 1.0).unwrap();
+            let mut rng = BenchRng::seed_from_u64(1);
+            Vec::from_iter((0..4_000).map(|number| space.choose(number, &mut rng)))
+        };
+        let mut keys = [run(), run()].concat();
+        let ascents = keys.windows(2).filter(|pair| pair[0] < pair[1]).count();
+        assert!((3_700..4_300).contains(&ascents), "{ascents} of 8000");
+        for digit in b"0123456789abcdef" {
+            let starts = keys.iter().filter(|key| key[2] == *digit).count();
+            assert!((350..650).contains(&starts), "{starts} of 8000 start with one digit");
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        assert_eq!(keys.len(), 8_000);
     }
 
     #[test]

@@ -22,12 +22,14 @@ use super::payments::{BenchAsset, RankedPayment};
 use crate::error::CliError;
 use crate::rpc::signer::TransactionSigner;
 
-/// The number of steps that are generated and signed together.
+/// The number of steps that are generated and signed together, if each has one put.
 const CHUNK_STEPS: u64 = 1024;
 /// The default memory limit for signed transactions, in MiB.
 pub(super) const DEFAULT_MEMORY_MIB: u64 = 512;
 /// The memory of a signed transaction apart from its value, in bytes. It holds the value twice: decoded and encoded.
 const TRANSACTION_OVERHEAD_BYTES: u64 = 600;
+/// The memory of each further put of a transaction, apart from its value and the prefix of its key, in bytes.
+const PUT_OVERHEAD_BYTES: u64 = 300;
 
 /// One operation of a client.
 #[derive(Debug)]
@@ -49,9 +51,9 @@ enum UnsignedStep<'p> {
         number: u64,
         payment: RankedPayment,
     },
-    Put {
-        key: Vec<u8>,
-        value: Vec<u8>,
+    Puts {
+        number: u64,
+        puts: Vec<Operation>,
     },
     Ready(BenchStep),
 }
@@ -61,8 +63,8 @@ enum UnsignedStep<'p> {
 pub(super) struct BenchPlan {
     pub(super) workload: Workload,
     pub(super) space: KeySpace,
-    /// Whether each transaction writes a new key.
-    pub(super) fresh: bool,
+    /// The number of puts in each transaction.
+    pub(super) operations: u64,
     pub(super) namespace: Namespace,
     /// The asset of the `payments` workload, and `None` for the others.
     pub(super) asset: Option<BenchAsset>,
@@ -70,34 +72,69 @@ pub(super) struct BenchPlan {
     /// The percentage of reads in a mixed workload.
     pub(super) reads: u32,
     pub(super) seed: u64,
+    /// The signer of the session's member.
     pub(super) signer: TransactionSigner,
+    /// The signers that take turns to sign puts. If there are none, `signer` signs all.
+    pub(super) senders: Vec<TransactionSigner>,
     pub(super) count: u64,
     /// The memory limit for transactions that are signed but not yet sent, in bytes.
     pub(super) memory: u64,
 }
 
 impl BenchPlan {
+    /// The signer of the put step with this number.
+    pub(super) fn signer_of(&self, number: u64) -> &TransactionSigner {
+        let turn = usize::try_from(number).ok();
+        let turn = turn.and_then(|turn| turn.checked_rem(self.senders.len()));
+        turn.and_then(|turn| self.senders.get(turn)).unwrap_or(&self.signer)
+    }
+
+    /// Fails if a transaction with several puts exceeds a limit. It tries the last, whose keys are the longest.
+    pub(super) fn check_transaction_size(&self) -> Result<(), CliError> {
+        if self.operations == 1 {
+            return Ok(());
+        }
+        let last = self.generate_step(self.count.saturating_sub(1), &mut BenchRng::seed_from_u64(self.seed));
+        let signed = self.sign(last).map(drop);
+        signed.map_err(|error| error.hint("lower --operations or --value-bytes, or shorten --key-space"))
+    }
+
+    /// The number of steps in a chunk. Chunks have about the same number of puts, whatever the size of a transaction.
+    fn chunk_steps(&self) -> u64 {
+        CHUNK_STEPS.checked_div(self.operations).unwrap_or_default().max(1)
+    }
+
+    /// Estimates the memory of a signed step, in bytes.
+    fn step_bytes(&self) -> u64 {
+        let [value, prefix] =
+            [self.value_bytes, self.space.prefix().len()].map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX));
+        let first_put = value.saturating_mul(2).saturating_add(TRANSACTION_OVERHEAD_BYTES);
+        // The encoding grows by doubling, so with many puts it can reserve twice its length.
+        let further_put = value.saturating_add(prefix).saturating_mul(3);
+        let further_put = further_put.saturating_add(PUT_OVERHEAD_BYTES);
+        first_put.saturating_add(further_put.saturating_mul(self.operations.saturating_sub(1)))
+    }
+
     /// Returns how many steps to prepare before the run, and how many chunks to buffer during it.
     fn presign_limits(&self) -> (u64, usize) {
-        let value = u64::try_from(self.value_bytes).unwrap_or(u64::MAX);
-        let step_bytes = value.saturating_mul(2).saturating_add(TRANSACTION_OVERHEAD_BYTES);
-        let fit = self.memory.checked_div(step_bytes).unwrap_or(CHUNK_STEPS);
+        let chunk_steps = self.chunk_steps();
+        let fit = self.memory.checked_div(self.step_bytes()).unwrap_or(chunk_steps);
         if self.count <= fit {
             return (self.count, 1);
         }
         // Use half of the memory for steps that are signed in advance, and half for the buffer that fills as they are
         // sent.
-        let chunks = (fit / 2).div_ceil(CHUNK_STEPS).max(1);
+        let chunks = (fit / 2).div_ceil(chunk_steps).max(1);
         let buffered_chunks = usize::try_from(chunks).unwrap_or(1);
-        (chunks.saturating_mul(CHUNK_STEPS).min(self.count), buffered_chunks)
+        (chunks.saturating_mul(chunk_steps).min(self.count), buffered_chunks)
     }
 
     /// Generates the steps of a chunk.
     fn generate_chunk(&self, chunk: u64) -> Vec<UnsignedStep<'_>> {
         // Do not add seed and chunk: the next seed would then give the same steps, one chunk earlier.
         let mut rng = BenchRng::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
-        let first = chunk.saturating_mul(CHUNK_STEPS);
-        let last = first.saturating_add(CHUNK_STEPS).min(self.count);
+        let first = chunk.saturating_mul(self.chunk_steps());
+        let last = first.saturating_add(self.chunk_steps()).min(self.count);
         (first..last)
             .map(|number| self.generate_step(number, &mut rng))
             .collect()
@@ -112,16 +149,17 @@ impl BenchPlan {
             let (from, to) = self.space.sample_pair(rng);
             return UnsignedStep::Ready(BenchStep::Transfer { from, to });
         }
-        let key = if self.fresh {
-            self.space.fresh_key(number)
-        } else {
-            self.space.key(self.space.sample_rank(rng))
-        };
-        if self.workload == Workload::Mixed && rng.random_range(0..100) < self.reads {
-            return UnsignedStep::Ready(BenchStep::Read(key));
+        let first = number.saturating_mul(self.operations);
+        let mut puts = Vec::with_capacity(usize::try_from(self.operations).unwrap_or_default());
+        for put_number in first..first.saturating_add(self.operations) {
+            let key = self.space.choose(put_number, rng);
+            if self.workload == Workload::Mixed && rng.random_range(0..100) < self.reads {
+                return UnsignedStep::Ready(BenchStep::Read(key));
+            }
+            let (namespace, value) = (self.namespace.clone(), self.random_value(rng));
+            puts.push(Operation::Put { namespace, key, value });
         }
-        let value = self.random_value(rng);
-        UnsignedStep::Put { key, value }
+        UnsignedStep::Puts { number, puts }
     }
 
     /// Generates a random value, which does not compress.
@@ -138,17 +176,15 @@ impl BenchPlan {
                 let signed = self.signer.sign(asset.operations(number, payment)?, Vec::new())?;
                 Ok(BenchStep::Payment(Box::new(signed), payment))
             }
-            UnsignedStep::Put { key, value } => {
-                let namespace = self.namespace.clone();
-                let put = Operation::Put { namespace, key, value };
-                let signed = self.signer.sign(vec![put], Vec::new())?;
+            UnsignedStep::Puts { number, puts } => {
+                let signed = self.signer_of(number).sign(puts, Vec::new())?;
                 Ok(BenchStep::Put(Box::new(signed)))
             }
         }
     }
 
     fn chunks(&self) -> u64 {
-        self.count.div_ceil(CHUNK_STEPS)
+        self.count.div_ceil(self.chunk_steps())
     }
 }
 
@@ -197,7 +233,7 @@ impl StepQueue {
     pub(super) fn prepare(plan: &Arc<BenchPlan>) -> Result<Self, CliError> {
         let started = Instant::now();
         let (ahead, _) = plan.presign_limits();
-        let chunks = (0..ahead.div_ceil(CHUNK_STEPS)).into_par_iter();
+        let chunks = (0..ahead.div_ceil(plan.chunk_steps())).into_par_iter();
         let signed = chunks.map(|chunk| {
             plan.generate_chunk(chunk)
                 .into_iter()
@@ -227,7 +263,7 @@ impl StepQueue {
     /// Starts a thread that signs the remaining steps, if there are any.
     fn spawn_signer(&self) -> Option<Receiver<Result<Vec<BenchStep>, CliError>>> {
         let (ahead, buffered_chunks) = self.plan.presign_limits();
-        let first = ahead.div_ceil(CHUNK_STEPS);
+        let first = ahead.div_ceil(self.plan.chunk_steps());
         if first >= self.plan.chunks() {
             return None;
         }
@@ -316,7 +352,7 @@ pub(super) mod tests {
         BenchPlan {
             workload,
             space: KeySpace::new("bench/".to_owned(), keys, 100, 0.99).unwrap(),
-            fresh: workload == Workload::Put,
+            operations: 1,
             namespace: Namespace::new("default").unwrap(),
             asset: None,
             value_bytes,
@@ -327,6 +363,7 @@ pub(super) mod tests {
                 SecretKey::from_seed([1; 32]),
                 Duration::from_secs(60),
             ),
+            senders: Vec::new(),
             count,
             memory: DEFAULT_MEMORY_MIB * 1024 * 1024,
         }
@@ -387,6 +424,36 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn large_transactions_stay_within_the_memory_and_repeat_no_key() {
+        let plan = Arc::new(BenchPlan {
+            operations: 100,
+            memory: 2 << 20,
+            ..plan(Workload::Put, 95, 200)
+        });
+        let queue = StepQueue::prepare(&plan).unwrap();
+        let presigned = queue.signing_stats().unwrap().presigned;
+        let mut keys = Vec::new();
+        for step in drain(&queue) {
+            let BenchStep::Put(signed) = step else {
+                panic!("{step:?}")
+            };
+            // A transaction is in memory twice: decoded and encoded.
+            assert!(
+                presigned * 2 * signed.bytes().len() as u64 <= plan.memory,
+                "{presigned}"
+            );
+            keys.extend(signed.body().operations.iter().map(|put| match put {
+                Operation::Put { key, .. } => key.clone(),
+                other => panic!("{other:?}"),
+            }));
+        }
+        assert!(
+            keys.into_iter()
+                .eq((0..9_500).map(|number| plan.space.fresh_key(number)))
+        );
+    }
+
+    #[test]
     fn a_sender_that_finds_nothing_is_counted_once_until_something_comes() {
         let supply = StepQueue::prepare(&Arc::new(plan(Workload::Transfer, 10, 8))).unwrap();
         let (sender, receiver) = sync_channel(4);
@@ -418,7 +485,10 @@ pub(super) mod tests {
                 ..plan(Workload::Put, 2 * CHUNK_STEPS, 16)
             };
             match plan.generate_chunk(chunk).remove(0) {
-                UnsignedStep::Put { value, .. } => value,
+                UnsignedStep::Puts { mut puts, .. } => match puts.remove(0) {
+                    Operation::Put { value, .. } => value,
+                    other => panic!("{other:?}"),
+                },
                 UnsignedStep::Ready(_) | UnsignedStep::Payment { .. } => panic!("not a put"),
             }
         };

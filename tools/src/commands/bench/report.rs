@@ -23,6 +23,8 @@ impl Bench {
     pub(super) fn report(&self, measured: &RunResult, limits: &MachineLimits, nodes: usize) -> Result<Value, CliError> {
         let stats = &measured.stats;
         let rate = per_second(stats.committed, measured.elapsed);
+        let puts = self.puts_in(stats.committed);
+        let put_rate = puts.map(|puts| rounded(per_second(puts, measured.elapsed), 10.0));
         let signing = measured.queue.signing_stats()?;
         let reasons = stats.reasons();
         let reason = |name: &str| reasons.get(name).cloned().unwrap_or_default();
@@ -57,6 +59,9 @@ impl Bench {
         Ok(with_fields(
             report,
             [
+                ("senders", json!(self.senders.to_string())),
+                ("operations", json!(self.puts_in(1).map(|puts| puts.to_string()))),
+                ("puts_per_s", json!(put_rate)),
                 ("reads", self.reads_report(measured, &reason("unread"))),
                 ("late_us", json!(self.rate.map(|_| percentiles(&stats.lag)))),
                 ("course", json!(stats.seconds())),
@@ -138,7 +143,17 @@ pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) 
     } else {
         format!("values of {} bytes, {choice} keys", field("/value_bytes"))
     };
-    format!("{workload} ({kind} loop), {nodes} nodes, {clients} clients, {data}")
+    let mut line = format!("{workload} ({kind} loop), {nodes} nodes, {clients} clients, {data}");
+    for (pointer, unit) in [("/senders", "senders"), ("/operations", "puts a transaction")] {
+        line.extend(is_several(report, pointer).then(|| format!(", {} {unit}", field(pointer))));
+    }
+    line
+}
+
+/// Whether the report has a count above one at `pointer`. Reports of earlier versions lack some counts.
+fn is_several(report: &Value, pointer: &str) -> bool {
+    let count = report.pointer(pointer).and_then(Value::as_str);
+    count.is_some_and(|count| count != "1")
 }
 
 fn limits_report(limits: &MachineLimits) -> Value {
@@ -185,6 +200,8 @@ pub(super) fn text(report: &Value) -> String {
         ),
         format!("latency    {}", times("/latency_us")),
     ];
+    let has_several_puts = is_several(report, "/operations");
+    lines.extend(has_several_puts.then(|| format!("puts       {} a second", number("/puts_per_s"))));
     for (name, pointer) in [("failed", "/failed_by_reason"), ("rejected", "/rejected_by_reason")] {
         lines.extend(format_reasons(report.pointer(pointer)).map(|reasons| format!("{name:10} {reasons}")));
     }
@@ -219,7 +236,7 @@ pub(super) fn text(report: &Value) -> String {
     lines.extend(
         report
             .pointer("/processes")
-            .map(super::resources::text)
+            .map(|processes| super::resources::text(processes, has_several_puts))
             .unwrap_or_default(),
     );
     lines.join("\n")

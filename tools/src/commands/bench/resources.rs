@@ -28,6 +28,14 @@ pub(super) struct ResourceSample {
     nodes: Vec<(String, NodeMetrics)>,
 }
 
+/// What was executed between two samples.
+#[derive(Clone, Copy)]
+pub(super) struct Executed {
+    pub(super) transactions: u64,
+    /// The puts in those transactions, or `None` unless the workload is `put`.
+    pub(super) puts: Option<u64>,
+}
+
 /// Samples each node in turn, and then the client.
 pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> ResourceSample {
     let mut readings = Vec::new();
@@ -44,34 +52,42 @@ pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> Resourc
     }
 }
 
-/// Reports what each process used between two samples, in which `transactions` transactions were executed.
-pub(super) fn report(before: &ResourceSample, after: &ResourceSample, transactions: u64, elapsed: Duration) -> Value {
+/// Reports what each process used between two samples.
+pub(super) fn report(before: &ResourceSample, after: &ResourceSample, executed: Executed, elapsed: Duration) -> Value {
     let nodes = after.nodes.iter().filter_map(|(name, now)| {
         let (_, then) = before.nodes.iter().find(|(_, then)| then.slot == now.slot)?;
-        let mut process = usage(name, &then.usage, &now.usage, transactions);
+        let mut process = usage(name, &then.usage, &now.usage, executed);
         if let Value::Object(fields) = &mut process {
             fields.insert("stages".to_owned(), stages(then, now, elapsed));
         }
         Some(process)
     });
     let mut all: Vec<Value> = nodes.collect();
-    all.push(usage("client", &before.client, &after.client, transactions));
+    all.push(usage("client", &before.client, &after.client, executed));
     Value::Array(all)
 }
 
-fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, transactions: u64) -> Value {
+fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, executed: Executed) -> Value {
     let user = after.user_ms.saturating_sub(before.user_ms);
     let system = after.system_ms.saturating_sub(before.system_ms);
     let written = after.written.saturating_sub(before.written);
-    let divisor = to_f64(transactions.max(1));
+    let cpu_us = |count: u64| {
+        rounded(
+            to_f64(user.saturating_add(system)) * 1000.0 / to_f64(count.max(1)),
+            100.0,
+        )
+    };
+    let written_per = |count: u64| rounded(to_f64(written) / to_f64(count.max(1)), 10.0);
     let mib = |bytes: u64| rounded(to_f64(bytes) / 1_048_576.0, 10.0);
     json!({
         "name": name,
         "cpu_user_s": rounded(to_f64(user) / 1000.0, 100.0),
         "cpu_system_s": rounded(to_f64(system) / 1000.0, 100.0),
-        "cpu_us_per_transaction": rounded(to_f64(user.saturating_add(system)) * 1000.0 / divisor, 100.0),
+        "cpu_us_per_transaction": cpu_us(executed.transactions),
+        "cpu_us_per_put": executed.puts.map(cpu_us),
         "written_bytes": written.to_string(),
-        "written_per_transaction": rounded(to_f64(written) / divisor, 10.0),
+        "written_per_transaction": written_per(executed.transactions),
+        "written_per_put": executed.puts.map(written_per),
         "resident_mib": mib(after.resident),
         "resident_peak_mib": mib(after.resident_peak),
         "threads": threads(before, after),
@@ -147,8 +163,8 @@ fn summarise_times(histogram: &LatencyHistogramSample) -> Value {
     })
 }
 
-/// Formats the processes, and the leader's stages, as lines of text.
-pub(super) fn text(processes: &Value) -> Vec<String> {
+/// Formats the processes, and the leader's stages, as lines of text. `per_put` adds the costs of a put.
+pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
     let field = |value: &Value, pointer: &str| {
         let found = value.pointer(pointer).filter(|found| !found.is_null());
         found.map_or_else(|| "-".to_owned(), ToString::to_string)
@@ -157,11 +173,14 @@ pub(super) fn text(processes: &Value) -> Vec<String> {
     let mut lines: Vec<String> = all
         .iter()
         .map(|process| {
+            let [cpu, written] = ["/cpu_us_per_put", "/written_per_put"].map(|pointer| field(process, pointer));
+            let put = per_put.then(|| format!(", {cpu} us and {written} bytes per put"));
             format!(
-                "{:10} {} us of CPU and {} bytes written per transaction; {} MiB, peak {}",
+                "{:10} {} us of CPU and {} bytes written per transaction{}; {} MiB, peak {}",
                 process.get("name").and_then(Value::as_str).unwrap_or_default(),
                 field(process, "/cpu_us_per_transaction"),
                 field(process, "/written_per_transaction"),
+                put.unwrap_or_default(),
                 field(process, "/resident_mib"),
                 field(process, "/resident_peak_mib"),
             )
@@ -244,10 +263,16 @@ mod tests {
             client: used(100, 0),
             nodes: vec![reading(&stages, used(1_500, 8_000), 1)],
         };
-        let report = report(&before, &after, 10, Duration::from_secs(1));
+        let executed = Executed {
+            transactions: 10,
+            puts: Some(40),
+        };
+        let report = report(&before, &after, executed, Duration::from_secs(1));
         let node = &report.as_array().unwrap()[0];
         assert_eq!(node["cpu_us_per_transaction"], json!(100_000.0), "{node}");
         assert_eq!(node["written_per_transaction"], json!(300.0));
+        let line = &text(&report, true)[0];
+        assert!(line.contains(", 25000.0 us and 75.0 bytes per put;"), "{line}");
         let pool = node["stages"]
             .as_array()
             .unwrap()
@@ -263,6 +288,6 @@ mod tests {
             "node2 has only one reading; the client is the last"
         );
         assert_eq!(leader(report.as_array().unwrap()).unwrap()["name"], "node1");
-        assert!(text(&report).iter().any(|line| line.starts_with("  pool")));
+        assert!(text(&report, false).iter().any(|line| line.starts_with("  pool")));
     }
 }

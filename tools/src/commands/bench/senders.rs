@@ -1,0 +1,134 @@
+//! The members that sign the transactions of a run with `--senders`.
+//!
+//! The first sender is the session's member. The keys of the others are the files `bench-senders/2.key`, `3.key` and so
+//! on, next to the genesis. On a development network, missing files and members are added. No other network is changed.
+
+use std::path::{Path, PathBuf};
+
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::key_file;
+use quipu_ledger::membership::{Member, Membership};
+use quipu_ledger::operation::Namespace;
+
+use super::{is_development, sender};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::reconfigure::ChangeArgs;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::session::{Session, passphrase};
+
+/// The folder with the senders' keys, next to the genesis.
+const KEY_FOLDER: &str = "bench-senders";
+
+/// Finds or adds the senders of a run.
+pub(super) struct Senders<'a> {
+    pub(super) global: &'a GlobalArgs,
+    pub(super) identity: &'a IdentityArgs,
+    pub(super) session: &'a Session,
+    pub(super) membership: &'a Membership,
+    /// The namespace in which every sender must be allowed to write.
+    pub(super) namespace: &'a Namespace,
+}
+
+impl Senders<'_> {
+    /// Returns the keys of `count` distinct members, after adding those that a development network lacks.
+    pub(super) fn ensure(&self, count: u32, output: Output) -> Result<Vec<SecretKey>, CliError> {
+        let first = sender(self.session, self.membership)?;
+        let (mut keys, mut new_members) = (vec![self.session.key.clone()], Vec::new());
+        for number in 2..=count {
+            let file = self.folder().join(format!("{number}.key"));
+            let key = self.load_or_create_key(&file)?;
+            if keys.iter().any(|earlier| earlier.public() == key.public()) {
+                let text = format!("{}: an earlier sender has the same key", file.display());
+                return Err(CliError::usage(text).hint("give each sender a key of its own, and use another for --key"));
+            }
+            match self.membership.member(&key.public()) {
+                Some(member) => self.require_writer(member, &file)?,
+                None => new_members.push(self.new_member(first, &key, &file)?),
+            }
+            keys.push(key);
+        }
+        if !new_members.is_empty() {
+            self.add(new_members, output)?;
+        }
+        Ok(keys)
+    }
+
+    fn folder(&self) -> PathBuf {
+        match self.global.network.as_deref() {
+            Some(genesis) if !genesis.is_dir() => genesis.with_file_name(KEY_FOLDER),
+            directory => directory.unwrap_or(Path::new("")).join(KEY_FOLDER),
+        }
+    }
+
+    fn load_or_create_key(&self, file: &Path) -> Result<SecretKey, CliError> {
+        if file.exists() {
+            return passphrase::load_secret_key(file);
+        }
+        self.require_development(file, "there is no such key file")?;
+        let (folder, key) = (self.folder(), SecretKey::generate()?);
+        std::fs::create_dir_all(&folder).map_err(|error| CliError::file(&folder, "create", &error))?;
+        key_file::write(file, &key, None)?;
+        Ok(key)
+    }
+
+    /// Describes a member like `first` for `key`. Its name comes from the key, so that it stays unique if the folder
+    /// of keys is lost.
+    fn new_member(&self, first: &Member, key: &SecretKey, file: &Path) -> Result<Member, CliError> {
+        self.require_development(file, "the key is not a member's")?;
+        let member = Member {
+            key: key.public(),
+            name: format!("bench-{:.16}", key.public().to_string()),
+            ..first.clone()
+        };
+        self.require_writer(&member, file)?;
+        Ok(member)
+    }
+
+    fn require_development(&self, file: &Path, problem: &str) -> Result<(), CliError> {
+        if is_development(self.global, self.membership) {
+            return Ok(());
+        }
+        let text = format!(
+            "{}: {problem}, and --senders adds members only to a development network",
+            file.display()
+        );
+        Err(CliError::usage(text).hint(
+            "create a key for each sender after the first with `quipu key generate`, as 2.key, 3.key and so on in that \
+             folder, and have the administrators add them with `quipu member add`",
+        ))
+    }
+
+    fn require_writer(&self, member: &Member, file: &Path) -> Result<(), CliError> {
+        if self.membership.may_write(member, self.namespace) {
+            return Ok(());
+        }
+        let text = format!(
+            "{}: the sender '{}' may not write in the namespace '{}'",
+            file.display(),
+            member.name,
+            self.namespace
+        );
+        Err(CliError::new(ExitKind::Rejected, "not_permitted", text).hint(
+            "choose another --namespace, or grant access to one of the sender's roles with `quipu namespace \
+             set-writers`; new senders get the roles of the first",
+        ))
+    }
+
+    /// Adds all members in one membership change.
+    fn add(&self, members: Vec<Member>, output: Output) -> Result<(), CliError> {
+        output.note(format_args!(
+            "adding {} senders to this development network; their keys are in {}",
+            members.len(),
+            self.folder().display()
+        ));
+        let added = ChangeArgs::development(self.identity).request_change(self.global, output.as_notes(), |all, _| {
+            all.members.extend(members);
+            Ok(())
+        });
+        added.map_err(|error| match error.code.as_ref() {
+            "name_reused" => error.hint("a sender was revoked; delete its key file to get a new sender"),
+            _ => error,
+        })
+    }
+}
