@@ -6,11 +6,11 @@
 //!
 //! See ZIP-215 (<https://zips.z.cash/zip-0215>) and RFC 8032, section 5.1.7.
 
-use std::convert::Infallible;
+mod batch;
+
 use std::fmt;
 
-use ed25519_zebra::{VerificationKeyBytes, batch};
-use rand_core::{TryCryptoRng, TryRng};
+use ed25519_zebra::VerificationKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::hash::{Context, Hash, Hasher};
@@ -81,32 +81,29 @@ pub struct SignedHash {
 /// Returns whether `signature` is a valid signature by `key` over the 32 bytes of `message`. Takes about 38 us.
 #[must_use]
 pub fn verify(key: &PublicKey, message: &Hash, signature: &Signature) -> bool {
-    batch_item(key, message.as_bytes(), signature).verify_single().is_ok()
+    verify_bytes(key, message.as_bytes(), signature)
 }
 
-/// Builds the verifier input that single and batch verification share.
-fn batch_item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::Item {
-    let key = VerificationKeyBytes::from(*key.as_bytes());
+fn verify_bytes(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
     let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
-    batch::Item::from((key, signature, message))
+    VerificationKey::try_from(*key.as_bytes()).is_ok_and(|key| key.verify(&signature, message).is_ok())
 }
 
 /// Returns whether all `signatures` are valid. Returns true for an empty slice.
 ///
-/// In a batch of 256, a signature takes about 17 us if all keys differ and 9 us if there are only a few keys, because
-/// the per-key work is shared. Batching is faster from two signatures up: four by one key take less than half as long
-/// as four calls to [`verify`].
+/// Signatures by the same key share a part of the work. Batching is faster from two signatures up: four by one key take
+/// less than half as long as four calls to [`verify`].
 #[must_use]
 pub fn verify_batch(signatures: &[SignedHash]) -> bool {
     match signatures {
         [] => true,
         [signed] => verify(&signed.key, &signed.hash, &signed.signature),
         signatures => {
-            let mut verifier = batch::Verifier::new();
-            for signed in signatures {
-                verifier.queue(batch_item(&signed.key, signed.hash.as_bytes(), &signed.signature));
-            }
-            verifier.verify(Coefficients::derive_from(signatures)).is_ok()
+            let mut coefficients = Coefficients::derive_from(signatures);
+            let signatures = signatures.iter();
+            let signatures =
+                signatures.map(|signed| (&signed.key, signed.hash.as_bytes().as_slice(), &signed.signature));
+            batch::are_valid(signatures, || coefficients.draw())
         }
     }
 }
@@ -180,30 +177,13 @@ impl Coefficients {
         }
         Self(hasher.finish_xof())
     }
-}
 
-impl TryRng for Coefficients {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        let mut bytes = [0; 4];
+    fn draw(&mut self) -> u128 {
+        let mut bytes = [0; 16];
         self.0.fill(&mut bytes);
-        Ok(u32::from_le_bytes(bytes))
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        let mut bytes = [0; 8];
-        self.0.fill(&mut bytes);
-        Ok(u64::from_le_bytes(bytes))
-    }
-
-    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
-        self.0.fill(out);
-        Ok(())
+        u128::from_le_bytes(bytes)
     }
 }
-
-impl TryCryptoRng for Coefficients {}
 
 #[cfg(test)]
 mod tests;

@@ -126,6 +126,7 @@ pub mod event_loop;
 pub mod evidence;
 #[doc(hidden)]
 pub mod help_examples;
+mod id_map;
 pub mod inbox;
 pub mod limits;
 pub mod membership;

@@ -3,20 +3,20 @@
 //! Invariants: the item and byte limits are never exceeded. A transaction is queued at most once, and its id is in
 //! `ids` exactly while it is queued. Each sender's transactions are served in FIFO order.
 
-use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
+use crate::id_map::IdSet;
 use crate::queue::fair::{Capacity, FairQueue};
 
 /// The verified transactions that wait for the leader to put them in a block.
 #[derive(Debug)]
 pub struct Mempool {
     queue: FairQueue<PublicKey, VerifiedTransaction>,
-    ids: HashSet<TransactionId>,
+    ids: IdSet,
 }
 
 /// The result of adding a transaction to the mempool.
@@ -36,7 +36,7 @@ impl Mempool {
     pub fn new(limit: Capacity) -> Self {
         Self {
             queue: FairQueue::new(limit),
-            ids: HashSet::new(),
+            ids: IdSet::default(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! per-sender quotas: the transaction and its first request are charged to its signer, and each further request to the
 //! client that made it. Transactions are resent in arrival order.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::TransactionId;
@@ -12,6 +12,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::Ticket;
+use crate::id_map::IdMap;
 use crate::limits::{FORWARD_AGAIN_MS, PENDING_CAPACITY};
 use crate::queue::fair::Quotas;
 
@@ -64,7 +65,7 @@ pub(super) struct PendingSeq(u64);
 pub(super) struct PendingTransactions {
     all: BTreeMap<PendingSeq, PendingTransaction>,
     /// Indexes exactly the transactions in `all`. Never iterated, because its order is not deterministic.
-    by_id: HashMap<TransactionId, PendingSeq>,
+    by_id: IdMap<PendingSeq>,
     last: PendingSeq,
     quotas: Quotas<PublicKey>,
     /// The transactions to send at the next opportunity.
@@ -77,7 +78,7 @@ impl Default for PendingTransactions {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
-            by_id: HashMap::new(),
+            by_id: IdMap::default(),
             last: PendingSeq::default(),
             quotas: Quotas::new(PENDING_CAPACITY),
             outbox: Vec::new(),

@@ -5,7 +5,7 @@
 //! no batching delay; a timer only limits the wait for execution. An empty block is built only to commit to the results
 //! of earlier transactions, or to advance block time to an expiry that a client is waiting for.
 
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quipu_consensus::engine::Role;
@@ -21,6 +21,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::{Action, Replica, StepContext};
+use crate::id_map::IdSet;
 use crate::limits::{
     CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
     UNEXECUTED_BLOCKS,
@@ -35,10 +36,10 @@ const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug)]
 pub(super) struct ProposerState {
     /// The transactions in blocks that this node has appended but not yet executed.
-    in_chain: HashSet<TransactionId>,
+    in_chain: IdSet,
     /// Recently executed transactions, so that a late resubmission is not put in a second block. `executed_order` lists
     /// them oldest first.
-    executed: HashSet<TransactionId>,
+    executed: IdSet,
     executed_order: VecDeque<TransactionId>,
     /// The height of the last block with transactions.
     last_transactions: Height,
@@ -57,8 +58,8 @@ pub(super) struct ProposerState {
 impl ProposerState {
     pub(super) fn new(last_transactions: Height) -> Self {
         Self {
-            in_chain: HashSet::new(),
-            executed: HashSet::new(),
+            in_chain: IdSet::default(),
+            executed: IdSet::default(),
             executed_order: VecDeque::new(),
             last_transactions,
             last_step: Height::ZERO,

@@ -4,7 +4,7 @@
 //! Invariants: no decision depends on these timestamps. Their number is bounded, and no latency is recorded for an item
 //! whose start time is unknown.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -15,6 +15,7 @@ use quipu_consensus::output::LogOperation;
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::transaction::SignedTransaction;
 
+use crate::id_map::IdMap;
 use crate::protocol::block::ChainBlock;
 use crate::telemetry::latency::PipelineLatencies;
 
@@ -39,7 +40,7 @@ struct InFlightBlock {
 #[derive(Debug)]
 pub struct InFlightTimestamps {
     stages: Arc<PipelineLatencies>,
-    pooled: HashMap<TransactionId, Instant>,
+    pooled: IdMap<Instant>,
     heard: VecDeque<(Height, Instant)>,
     in_flight: VecDeque<InFlightBlock>,
 }
@@ -50,7 +51,7 @@ impl InFlightTimestamps {
     pub fn new(stages: Arc<PipelineLatencies>) -> Self {
         Self {
             stages,
-            pooled: HashMap::new(),
+            pooled: IdMap::default(),
             heard: VecDeque::new(),
             in_flight: VecDeque::new(),
         }

@@ -4,22 +4,21 @@
 //! A transaction's id does not cover its signature, so a cache hit requires both to match. Memory is bounded by two
 //! generations: when the young one is full, it replaces the old one.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quipu_crypto::id::TransactionId;
 use quipu_crypto::signature::{Signature, SignedHash};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
+use crate::id_map::IdMap;
 use crate::limits::CACHED_TRANSACTIONS;
 use crate::validation::signature_pool::SignaturePool;
 
 #[derive(Debug, Default)]
 struct CacheGenerations {
-    young: HashMap<TransactionId, Signature>,
-    old: HashMap<TransactionId, Signature>,
+    young: IdMap<Signature>,
+    old: IdMap<Signature>,
 }
 
 /// Verifies transaction signatures and caches the valid ones. Shared by admission and the message validator.

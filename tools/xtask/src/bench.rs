@@ -5,12 +5,16 @@
 
 mod archive;
 mod compare;
+mod etcd;
 mod host;
+mod http;
 mod interleaved;
 mod network;
 mod payments;
+pub(crate) mod ratios;
 pub(crate) mod read_load;
 mod report;
+mod restart;
 mod standard;
 pub(crate) mod state_sync;
 
@@ -18,6 +22,9 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use crate::{command, setup};
+
+/// The arguments to `quipu bench` of the headline workload, which runs on three nodes.
+const HEADLINE: &str = "--senders 200 --keys random --value-bytes 200 --clients 1024";
 
 #[derive(clap::Args)]
 #[command(
@@ -34,6 +41,8 @@ pub(crate) struct BenchOptions {
 
 #[derive(clap::Subcommand)]
 enum Benchmark {
+    /// The headline workload and others, relative to another build and to etcd, in alternating turns on three nodes.
+    Ratios(ratios::RatiosOptions),
     /// The effect of HTTP subscribers and readers on the latency of writes.
     ReadLoad(read_load::ReadLoadOptions),
     /// The effect on writes of a node that joins by state sync, and is killed several times on the way.
@@ -100,6 +109,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
     let ledger = |arguments: String| run_cargo(root, &format!("bench --bench ledger -- {arguments}"));
     match &options.benchmark {
         None => standard::run(root, &options.standard),
+        Some(Benchmark::Ratios(options)) => ratios::run(root, options),
         Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
         Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
         Some(Benchmark::Payments(options)) => payments::run(root, options),

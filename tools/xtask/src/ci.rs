@@ -14,7 +14,7 @@ use count::Count;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
-use crate::{command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark};
+use crate::{bench, command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark};
 
 /// A run of the checks.
 struct Suite<'a> {
@@ -47,6 +47,9 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     if full {
         suite.run_tests("tests of the full tier only", suite.test_runner(Some("full_tier::")))?;
         suite.spark()?;
+        suite.check("benchmark against etcd", |suite| {
+            bench::ratios::check(root, &suite.output_folder().join("release"))
+        });
         suite.installation_and_upgrade()?;
     }
     println!("\n== done in {} s: {tier}", started.elapsed().as_secs());

@@ -202,6 +202,7 @@ mod tests {
             "join --keys 1 --programs a",
             "bench read-load --pairs 1 --programs a",
             "bench ageing --value-bytes 5000",
+            "bench ratios --against a --etcd --workloads headline,lone --filled 1000 --rounds 1 --seconds 1",
         ] {
             assert!(parses(line), "{line}");
         }

@@ -36,6 +36,8 @@ pub(crate) enum Purpose {
     Tests,
     /// Running Spark, which only the full tier and `cargo xtask spark` do.
     Spark,
+    /// Running etcd, which only the full tier and `cargo xtask bench ratios --etcd` do.
+    Etcd,
 }
 
 impl Purpose {
@@ -45,6 +47,7 @@ impl Purpose {
             Self::Package => &[needs::BUILD, needs::PACKAGE],
             Self::Tests => &[needs::BUILD, needs::PACKAGE, needs::TESTS],
             Self::Spark => &[needs::SPARK],
+            Self::Etcd => &[needs::ETCD],
         };
         lists.iter().copied().flatten().collect()
     }
@@ -270,7 +273,10 @@ mod tests {
 
     #[test]
     fn every_need_says_why_and_what_to_do() {
-        for need in [Purpose::Tests, Purpose::Spark].into_iter().flat_map(Purpose::needs) {
+        for need in [Purpose::Tests, Purpose::Spark, Purpose::Etcd]
+            .into_iter()
+            .flat_map(Purpose::needs)
+        {
             assert!(!need.why.is_empty() && !need.advice.is_empty(), "{}", need.name);
         }
     }

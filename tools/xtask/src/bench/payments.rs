@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::Programs;
 use super::network::Network;
-use super::report::{Metric, field, median};
+use super::report::{Metric, field, median, median_and_range};
 use crate::cleanup::CleanupGuard;
 
 /// The name of each workload, and its arguments to `quipu bench`. The others are compared with the first.
@@ -63,15 +63,13 @@ impl Results {
 
     /// The median rate, the median and the range of the ratios to `puts`, and the failures.
     fn summary(&self, puts: &Self) -> String {
-        let ratios = || self.rates.iter().zip(&puts.rates).map(|(rate, puts)| rate / puts);
+        let ratios = Vec::from_iter(self.rates.iter().zip(&puts.rates).map(|(rate, puts)| rate / puts));
         let failures = self.failures.iter().map(|(cause, count)| format!("{count} {cause}"));
         let failures = failures.collect::<Vec<_>>().join(", ");
         format!(
-            "{:>7.0}/s  x {:.2} ({:.2} to {:.2})  failures: {}",
+            "{:>7.0}/s  x {}  failures: {}",
             median(self.rates.iter().copied()).unwrap_or_default(),
-            median(ratios()).unwrap_or_default(),
-            ratios().fold(f64::INFINITY, f64::min),
-            ratios().fold(0.0, f64::max),
+            median_and_range(&ratios, 2).unwrap_or_default(),
             if failures.is_empty() { "none" } else { &failures },
         )
     }

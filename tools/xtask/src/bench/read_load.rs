@@ -3,7 +3,7 @@
 //! Writers send at half of their highest rate, in pairs of runs: one alone, and one with idle subscribers and with
 //! readers that send one request a second. This process generates the read load, and reports its own CPU use.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use super::Programs;
+use super::http::{address, connect, get, read_head};
 use super::network::Network;
 use super::report::{Metric, median};
 use crate::cleanup::CleanupGuard;
@@ -23,7 +24,6 @@ const SECONDS_PER_RUN: u32 = 8;
 const READERS_PER_THREAD: usize = 20;
 /// The key that the readers read.
 const KEY: &str = "greeting";
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub(crate) struct ReadLoadOptions {
@@ -62,7 +62,6 @@ fn measure(network: &Network, options: &ReadLoadOptions) -> anyhow::Result<Value
     let up = network.start("3")?;
     let nodes = up.get("nodes").and_then(Value::as_array);
     let nodes = nodes.context("the output of `network up` lists no nodes")?;
-    let address = |node: &Value| Some(node.get("http")?.as_str()?.strip_prefix("http://")?.to_owned());
     let nodes: Option<Vec<String>> = nodes.iter().map(address).collect();
     let nodes = nodes.context("a node has no HTTP address")?;
     network.run(&["tx", "put", KEY, "hello"])?;
@@ -138,13 +137,6 @@ fn with_read_load<T>(
     Ok((done?, ReadStats { latencies, cores }))
 }
 
-fn connect(node: &str) -> anyhow::Result<BufReader<TcpStream>> {
-    let stream = TcpStream::connect(node).with_context(|| format!("cannot connect to {node}"))?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-    Ok(BufReader::new(stream))
-}
-
 /// Opens an event stream whose filter matches nothing.
 fn subscribe(node: &str) -> anyhow::Result<TcpStream> {
     let mut stream = connect(node)?;
@@ -155,31 +147,9 @@ fn subscribe(node: &str) -> anyhow::Result<TcpStream> {
     Ok(stream.into_inner())
 }
 
-/// Reads the head of a successful response, and returns the length of its body.
-fn read_head(stream: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
-    let (mut length, mut text) = (0, String::new());
-    stream.read_line(&mut text)?;
-    ensure!(
-        text.starts_with("HTTP/1.1 200"),
-        "unexpected response '{}'",
-        text.trim_end()
-    );
-    while text != "\r\n" {
-        text.clear();
-        ensure!(
-            stream.read_line(&mut text)? > 0,
-            "the connection closed within the response headers"
-        );
-        if let Some(value) = text.to_ascii_lowercase().strip_prefix("content-length:") {
-            length = value.trim().parse()?;
-        }
-    }
-    Ok(length)
-}
-
 /// Sends one request a second on each connection until `stop` is set. Returns the latencies in microseconds.
 fn read(readers: &mut [BufReader<TcpStream>], stop: &AtomicBool) -> anyhow::Result<Vec<f64>> {
-    let request = format!("GET /v1/state/default/{KEY} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    let path = format!("/v1/state/default/{KEY}");
     let pause = Duration::from_secs(1).checked_div(u32::try_from(readers.len())?);
     let pause = pause.context("there are no readers")?;
     let (mut times, mut next) = (Vec::new(), Instant::now());
@@ -187,9 +157,7 @@ fn read(readers: &mut [BufReader<TcpStream>], stop: &AtomicBool) -> anyhow::Resu
         for reader in &mut *readers {
             thread::sleep(next.saturating_duration_since(Instant::now()));
             let sent = Instant::now();
-            reader.get_mut().write_all(request.as_bytes())?;
-            let length = read_head(reader)?;
-            reader.read_exact(&mut vec![0; length])?;
+            get(reader, &path)?;
             times.push(sent.elapsed().as_micros() as f64);
             next = next.checked_add(pause).context("the time overflows")?;
         }

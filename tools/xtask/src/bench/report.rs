@@ -11,6 +11,10 @@ pub(super) enum Metric {
     At(&'static str),
     /// The sum of this field over all processes, which does not depend on which node was the leader.
     ProcessSum(&'static str),
+    /// The highest value of this field among the nodes.
+    NodeMax(&'static str),
+    /// The mean of this field over the nodes.
+    NodeMean(&'static str),
 }
 
 impl Metric {
@@ -21,8 +25,19 @@ impl Metric {
                 let processes = report.get("processes")?.as_array()?;
                 processes.iter().map(|process| process.get(*name)?.as_f64()).sum()
             }
+            Self::NodeMax(name) => of_nodes(report, name)?.into_iter().reduce(f64::max),
+            Self::NodeMean(name) => {
+                let values = of_nodes(report, name)?;
+                (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
+            }
         }
     }
+}
+
+/// The field `name` of each node. The last process of a report is the client.
+fn of_nodes(report: &Value, name: &str) -> Option<Vec<f64>> {
+    let (_client, nodes) = report.get("processes")?.as_array()?.split_last()?;
+    nodes.iter().map(|node| node.get(name)?.as_f64()).collect()
 }
 
 /// Reads a saved report, or a saved set of reports.
@@ -38,6 +53,19 @@ pub(super) fn field(report: &Value, pointer: &str) -> String {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
     }
+}
+
+/// Formats the median and the range of `values`, with this many decimal places. `None` if there are no values.
+pub(super) fn median_and_range(values: &[f64], decimals: usize) -> Option<String> {
+    let values = || values.iter().copied();
+    let (median, lowest, highest) = (
+        median(values())?,
+        values().reduce(f64::min)?,
+        values().reduce(f64::max)?,
+    );
+    Some(format!(
+        "{median:.decimals$} ({lowest:.decimals$} to {highest:.decimals$})"
+    ))
 }
 
 pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {

@@ -10,14 +10,16 @@ use serde_json::{Value, json};
 
 use super::network::Network;
 use super::report::{self, field};
-use super::{Programs, compare, host, interleaved};
+use super::{HEADLINE, Programs, compare, host, interleaved};
 use crate::cleanup::CleanupGuard;
 use crate::{command, setup};
 
 const SECONDS_PER_RUN: u32 = 6;
 const NETWORK_SIZES: [&str; 2] = ["3", "1"];
+/// The name of the run with the headline workload. It comes first, on a network of its own.
+const HEADLINE_RUN: &str = "3 nodes, headline";
 
-/// The name of each run, which starts with its number of nodes, and its arguments to `quipu bench`. Saved results are
+/// The name of each other run, which starts with its number of nodes, and its arguments to `quipu bench`. Saved results are
 /// compared by name, so a run whose arguments change needs a new name.
 const RUNS: [(&str, &str); 9] = [
     ("3 nodes, put, 1 client", "--clients 1"),
@@ -93,17 +95,21 @@ pub(super) fn run(root: &Path, options: &StandardOptions) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Does the runs whose name contains `filter`. Runs with the same number of nodes share a network.
+/// Does the runs whose name contains `filter`. Other than the headline, runs with the same number of nodes share
+/// a network.
 fn measure(quipu: &Path, engine: Option<&str>, folder: &Path, filter: &str) -> anyhow::Result<Vec<Value>> {
     let mut results = Vec::new();
-    for nodes in NETWORK_SIZES {
-        let mut runs = RUNS.to_vec();
+    let headline = (HEADLINE_RUN.contains(filter) && has_senders(quipu)).then(|| ("3", vec![(HEADLINE_RUN, HEADLINE)]));
+    let networks = headline
+        .into_iter()
+        .chain(NETWORK_SIZES.map(|nodes| (nodes, RUNS.to_vec())));
+    for (number, (nodes, mut runs)) in networks.enumerate() {
         runs.retain(|(name, _)| node_count(name) == nodes && name.contains(filter));
         if runs.is_empty() {
             continue;
         }
         println!("\n== a network of {nodes}");
-        let network = Network::new(quipu, folder.join(format!("net{nodes}"))).with_engine(engine);
+        let network = Network::new(quipu, folder.join(format!("net{number}"))).with_engine(engine);
         network.start(nodes)?;
         for (name, arguments) in runs {
             let report = network.bench(&format!("--seconds {SECONDS_PER_RUN} {arguments}"));
@@ -115,6 +121,16 @@ fn measure(quipu: &Path, engine: Option<&str>, folder: &Path, filter: &str) -> a
     }
     ensure!(!results.is_empty(), "no run has '{filter}' in its name");
     Ok(results)
+}
+
+/// Whether `quipu bench` has the options of the headline workload, which earlier programs lack.
+fn has_senders(quipu: &Path) -> bool {
+    let help = command::output_of(&quipu.to_string_lossy(), ["bench", "--help"]);
+    let has_senders = help.is_some_and(|help| help.contains("--senders"));
+    if !has_senders {
+        println!("skipping `{HEADLINE_RUN}`: this `quipu bench` has no --senders");
+    }
+    has_senders
 }
 
 fn node_count(name: &str) -> &str {

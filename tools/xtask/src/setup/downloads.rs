@@ -32,6 +32,11 @@ pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
     find("promtool", &prometheus_folder(target).join("usr/bin"))
 }
 
+/// The etcd server.
+pub(crate) fn etcd(target: &Path) -> Option<PathBuf> {
+    find("etcd", &target.join("etcd/usr/bin"))
+}
+
 /// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
 pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
     let places = [
@@ -109,6 +114,10 @@ pub(super) fn install_prometheus(target: &Path) {
 
 pub(super) fn install_nginx(target: &Path) {
     unpack("nginx", &target.join("nginx"));
+}
+
+pub(super) fn install_etcd(target: &Path) {
+    unpack("etcd-server", &target.join("etcd"));
 }
 
 /// Unpacks a Debian package into `folder`. Installing it would start its server.

@@ -221,6 +221,19 @@ pub(super) const SPARK: &[Need] = &[
     },
 ];
 
+pub(super) const ETCD: &[Need] = &[Need {
+    name: "etcd",
+    why: "is what a benchmark compares Quipu with",
+    advice: "put etcd 3.4 or later on the PATH",
+    find: |target| version(&downloads::etcd(target)?.to_string_lossy(), &["--version"]),
+    package: None,
+    install: Some((
+        "by unpacking Debian's package into the target folder",
+        downloads::install_etcd,
+    )),
+    optional: false,
+}];
+
 /// An optional need that only a system package provides.
 const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Option<String>) -> Need {
     Need {

@@ -1,0 +1,107 @@
+//! Measures a new etcd cluster of three members on loopback, with the example `etcd_load`.
+//!
+//! The members have etcd's default settings, so they sync their log before they acknowledge a put. Only the storage
+//! quota is raised.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, bail};
+use serde_json::Value;
+
+use crate::command;
+use crate::setup::{self, Purpose};
+
+const MEMBERS: [&str; 3] = ["etcd1", "etcd2", "etcd3"];
+/// 8 GiB. A long turn could fill the default of 2 GiB.
+const QUOTA_BYTES: &str = "8589934592";
+
+/// The programs of the comparison with etcd.
+pub(super) struct Etcd {
+    server: PathBuf,
+    load_generator: PathBuf,
+    /// The client address and the peer address of each member.
+    addresses: [(SocketAddr, SocketAddr); 3],
+}
+
+/// A running member. Dropping this kills it.
+struct Member(Child);
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let _ended_already = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Etcd {
+    /// Installs etcd if it is missing, and builds the load generator.
+    pub(super) fn prepare(root: &Path) -> anyhow::Result<Self> {
+        println!("\n== etcd and its load generator");
+        let environment = setup::prepare(root, Purpose::Etcd, false)?;
+        command::run(command::cargo(root, &environment).args(["build", "--release", "--example", "etcd_load"]))?;
+        let target = setup::target_directory(root)?;
+        Ok(Self {
+            server: setup::downloads::etcd(&target).context("etcd is not installed")?,
+            load_generator: target.join("release/examples/etcd_load"),
+            addresses: MEMBERS.map(|_| (quipu_testkit::reserve_address(), quipu_testkit::reserve_address())),
+        })
+    }
+
+    /// Starts a cluster with its data in `folder`, sends puts, stops it, and returns the report.
+    pub(super) fn measure(&self, folder: &Path, clients: u32, seconds: u32) -> anyhow::Result<Value> {
+        let members = MEMBERS.iter().zip(self.addresses);
+        let members = members.map(|(name, addresses)| self.start(folder, name, addresses));
+        let _running = members.collect::<anyhow::Result<Vec<_>>>()?;
+        let mut load = Command::new(&self.load_generator);
+        load.args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
+        load.args(self.addresses.map(|(client, _)| client.to_string()));
+        let output = load.output().context("cannot start etcd_load")?;
+        if !output.status.success() {
+            bail!(
+                "`{}` failed: {}\n{}",
+                command::display(&load),
+                String::from_utf8_lossy(&output.stderr).trim(),
+                MEMBERS.map(|name| last_log_line(folder, name)).join("\n")
+            );
+        }
+        serde_json::from_slice(&output.stdout).context("etcd_load printed no JSON")
+    }
+
+    fn start(&self, folder: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr)) -> anyhow::Result<Member> {
+        let cluster = MEMBERS.iter().zip(self.addresses);
+        let cluster = Vec::from_iter(cluster.map(|(name, (_, peer))| format!("{name}=http://{peer}")));
+        let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
+        let mut etcd = Command::new(&self.server);
+        // etcd also reads its options from `ETCD_*` variables.
+        etcd.env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+            .args(["--name", name, "--initial-cluster", &cluster.join(",")])
+            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
+            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+            .args([
+                "--quota-backend-bytes",
+                QUOTA_BYTES,
+                "--logger",
+                "zap",
+                "--log-level",
+                "error",
+            ])
+            .arg("--data-dir")
+            .arg(folder.join(name))
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::create(log_file(folder, name))?);
+        Ok(Member(etcd.spawn().context("cannot start etcd")?))
+    }
+}
+
+fn log_file(folder: &Path, name: &str) -> PathBuf {
+    folder.join(name).with_extension("log")
+}
+
+fn last_log_line(folder: &Path, name: &str) -> String {
+    let log = fs::read_to_string(log_file(folder, name)).unwrap_or_default();
+    format!("{name}: {}", log.lines().last().unwrap_or("its log is empty"))
+}
