@@ -113,7 +113,8 @@ pub enum LogFormat {
 pub struct MemoryConfig {
     /// Size of the block cache, in MiB.
     pub cache_mib: usize,
-    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB.
+    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB. Recent
+    /// changes wait in an overlay of an eighth of that size, up to 16 MiB.
     pub write_buffers_mib: usize,
 }
 

@@ -2,22 +2,27 @@
 
 pub(crate) mod blob_gc;
 pub(crate) mod compactor;
+pub(crate) mod cursor;
 pub(crate) mod open_files;
 pub(crate) mod options;
+pub(crate) mod overlay;
 pub(crate) mod scan;
+pub(crate) mod snapshot;
 pub(crate) mod stats;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBRawIterator, ErrorKind, LiveFile, ReadOptions,
-    Snapshot, WriteBatch, WriteOptions,
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ErrorKind, FlushOptions, LiveFile, ReadOptions,
+    WriteBatch, WriteOptions,
 };
 
+use self::cursor::Cursor;
 use self::options::StoreOptions;
+use self::overlay::{BlockRecords, Direction, OverlayRecord, SharedOverlay};
 use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
 use crate::store::schema::{FORMAT_VERSION, Family, is_known_format, meta};
@@ -38,7 +43,7 @@ pub(super) enum Durability {
     Synced,
     /// Written to the WAL without fsync: survives a crash of the process.
     Logged,
-    /// In memtables only, until the next atomic flush.
+    /// In memtables only, until the next atomic flush. The overlay is drained first.
     Derived,
 }
 
@@ -49,6 +54,11 @@ pub(crate) struct Database {
     writable: bool,
     /// The sequence that samples which of execution's reads fill the block cache.
     cache_sampler: AtomicU32,
+    overlay: SharedOverlay,
+    /// The size at which the overlay is drained, in bytes.
+    overlay_capacity: usize,
+    /// The bytes written to the WAL since the overlay was drained.
+    logged_bytes: AtomicUsize,
 }
 
 /// How to open a database.
@@ -105,6 +115,9 @@ impl Database {
             dir: dir.to_owned(),
             writable: matches!(mode, OpenMode::Create | OpenMode::Write),
             cache_sampler: AtomicU32::new(0),
+            overlay: SharedOverlay::default(),
+            overlay_capacity: options::overlay_capacity(settings),
+            logged_bytes: AtomicUsize::new(0),
         })
     }
 
@@ -148,12 +161,18 @@ impl Database {
     }
 
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        if let Some(value) = self.overlay.view().get(family, key) {
+            return Ok(value);
+        }
         self.db
             .get_cf(self.family(family)?, key)
             .map_err(|error| read_error(family, error))
     }
 
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
+        if let Some(value) = self.overlay.view().get(family, key) {
+            return Ok(value.is_some());
+        }
         let value = self.db.get_pinned_cf(self.family(family)?, key);
         Ok(value.map_err(|error| read_error(family, error))?.is_some())
     }
@@ -165,17 +184,32 @@ impl Database {
         keys: &[K],
         mut decode: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
-        let handle = self.family(family)?;
-        let values = self
-            .db
-            .batched_multi_get_cf_opt(handle, keys, false, &self.scattered_read(family));
-        let results = keys.iter().zip(values);
-        results
-            .map(|(key, value)| decode(key, value.map_err(|error| read_error(family, error))?.as_deref()))
-            .collect()
+        let in_overlay = self.overlay.view().get_many(family, keys);
+        let others = keys.iter().zip(&in_overlay).filter(|(_, value)| value.is_none());
+        let (others, options) = (others.map(|(key, _)| key), self.scattered_read(family));
+        let stored = (self.db).batched_multi_get_cf_opt(self.family(family)?, others, false, &options);
+        let mut stored = stored.into_iter();
+        let results = keys.iter().zip(in_overlay).map(|(key, value)| match value {
+            Some(value) => decode(key, value.as_deref()),
+            None => {
+                let value = stored.next().expect("there is a result for each key");
+                decode(key, value.map_err(|error| read_error(family, error))?.as_deref())
+            }
+        });
+        results.collect()
     }
 
-    /// A source for scanning the current contents of a column family.
+    /// Brings the overlay's index of a family up to date, which the next read would do otherwise.
+    pub(super) fn index_overlay(&self, family: Family) {
+        self.overlay.view().get_many::<&[u8]>(family, &[]);
+    }
+
+    /// The overlay's last record or tombstone below `key`. RocksDB may have a later one.
+    pub(super) fn recent_predecessor(&self, family: Family, key: &[u8]) -> Option<OverlayRecord> {
+        self.overlay.view().neighbour(family, Some(key), Direction::Backward)
+    }
+
+    /// A source for scanning what RocksDB has of a column family, without the overlay.
     pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
         Ok(ScanSource {
             db: &self.db,
@@ -185,30 +219,21 @@ impl Database {
         })
     }
 
-    /// A forward cursor over any family, as of `snapshot` if one is given.
-    pub(super) fn scan<'d>(
-        &'d self,
-        family: Family,
-        snapshot: Option<&'d Snapshot<'d>>,
-        options: ReadOptions,
-    ) -> Result<FamilyScan<'d>, StoreError> {
-        let source = ScanSource {
-            snapshot,
-            ..self.scan_source(family)?
-        };
-        Ok(source.scan(MAX_ITERATED_TABLES, options))
+    /// A cursor over any family as it is now. It needs only a bounded number of open files.
+    pub(super) fn scan(&self, family: Family, options: ReadOptions) -> Result<Cursor<'_>, StoreError> {
+        let source = self.scan_source(family)?;
+        let (overlay, stored) = self.overlay.view_with(|| source.scan(MAX_ITERATED_TABLES, options));
+        Ok(Cursor::new(stored, overlay, family))
     }
 
-    /// An iterator over a family as it is now. Use [`Self::scan`] for the log families.
-    pub(super) fn iterate(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
-        Ok(self.db.raw_iterator_cf_opt(self.family(family)?, bulk_read()))
+    /// [`Self::scan`] with [`bulk_read`].
+    pub(super) fn iterate(&self, family: Family) -> Result<Cursor<'_>, StoreError> {
+        self.scan(family, bulk_read())
     }
 
-    /// An iterator for execution's neighbour lookups, with the cache policy of [`Self::scattered_read`].
-    pub(super) fn neighbour_iterator(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
-        Ok(self
-            .db
-            .raw_iterator_cf_opt(self.family(family)?, self.scattered_read(family)))
+    /// A cursor for execution's neighbour lookups, with the cache policy of [`Self::scattered_read`].
+    pub(super) fn neighbour_iterator(&self, family: Family) -> Result<Cursor<'_>, StoreError> {
+        self.scan(family, self.scattered_read(family))
     }
 
     /// Read options for execution's random reads.
@@ -290,16 +315,49 @@ impl Database {
 
     /// Cancels running compactions and prevents new ones. RocksDB flushes the memtables first.
     pub(super) fn cancel_compactions(&self) {
+        self.drain_before_closing();
         self.db.cancel_all_background_work(true);
     }
 
-    /// A consistent snapshot of all column families.
-    pub(super) fn snapshot(&self) -> Snapshot<'_> {
-        self.db.snapshot()
+    /// Writes the derived records of a block atomically, to the overlay.
+    pub(super) fn write_block(&self, records: &BlockRecords) -> Result<(), StoreError> {
+        if !self.writable {
+            return Err(StoreError::ReadOnly);
+        }
+        self.overlay.append(records);
+        // Large blocks can have few records. Counting the log too bounds what a crash makes the node execute again.
+        if self.overlay.bytes().max(self.logged_bytes.load(Ordering::Relaxed)) < self.overlay_capacity {
+            return Ok(());
+        }
+        self.drain()
+    }
+
+    /// Moves the records of the overlay to the memtables.
+    pub(super) fn drain(&self) -> Result<(), StoreError> {
+        self.logged_bytes.store(0, Ordering::Relaxed);
+        let write = |batch| self.write_batch(batch, Durability::Derived);
+        self.overlay.drain(self, write)
+    }
+
+    /// RocksDB flushes its memtables when it stops, so this saves the next start a replay.
+    fn drain_before_closing(&self) {
+        // On a full disk, a write would block until space is freed.
+        if let Ok(0) = self.db_int_property("rocksdb.is-write-stopped") {
+            let _replayed_from_the_log = self.drain();
+        }
     }
 
     /// Writes a batch atomically.
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+        if durability == Durability::Derived {
+            self.drain()?;
+        } else {
+            self.logged_bytes.fetch_add(batch.size_in_bytes(), Ordering::Relaxed);
+        }
+        self.write_batch(batch, durability)
+    }
+
+    fn write_batch(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         if !self.writable {
             return Err(StoreError::ReadOnly);
         }
@@ -309,11 +367,12 @@ impl Database {
         Ok(self.db.write_opt(batch, &options)?)
     }
 
-    /// Flushes the memtables of all column families.
+    /// Flushes the overlay and the memtables of all column families.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
+        self.drain()?;
         let families: Result<Vec<&ColumnFamily>, StoreError> =
             Family::ALL.into_iter().map(|family| self.family(family)).collect();
-        Ok(self.db.flush_cfs_opt(&families?, &rocksdb::FlushOptions::default())?)
+        Ok(self.db.flush_cfs_opt(&families?, &FlushOptions::default())?)
     }
 
     /// Creates a checkpoint in `dir`, which must not exist. Tables are hard-linked if it is on the same file system.
@@ -321,7 +380,14 @@ impl Database {
     /// All memtables are flushed first, which brings in the derived records that bypass the WAL. With `atomic_flush`
     /// they are all at one height. The checkpoint's log may extend beyond that height.
     pub(super) fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+        self.drain()?;
         Ok(Checkpoint::new(&self.db)?.create_checkpoint(dir)?)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.drain_before_closing();
     }
 }
 

@@ -181,7 +181,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let mut derived = DerivedWriter::new(self, WriteOnlyPolicy::Stored, true);
         journal::put(&mut derived, journal, entries)?;
-        self.write_ingested(derived.take_batch(), Durability::Derived)
+        derived.write()
     }
 
     /// Adds entries to the replay-protection set.
@@ -221,7 +221,9 @@ impl Store {
         batch.put_cf(family, meta::EXECUTED, codec::encode(&executed));
         batch.put_cf(family, meta::LATTICE, lthash.to_bytes());
         batch.put_cf(family, meta::FRONTIER, codec::encode(&frontier));
-        self.write_derived(batch, executed.height)
+        self.write_ingested(batch, Durability::Derived)?;
+        self.0.position.lock().executed = executed.height;
+        Ok(())
     }
 
     /// Copies the Raft state (vote, start counter, recovery target, last signed block and peer watermarks) from the
@@ -251,7 +253,9 @@ impl Store {
 
     pub(super) fn write_ingested(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         self.check_writable()?;
-        let written = self.0.database.write(batch, durability);
+        let database = &self.0.database;
+        // The overlay may have a later position of a backfilled transaction.
+        let written = database.drain().and_then(|()| database.write(batch, durability));
         written.map_err(|error| self.poison(error))
     }
 }

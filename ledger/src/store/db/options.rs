@@ -17,6 +17,8 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
 /// The largest memtable of one family. Its Bloom filter is allocated up front, in proportion to this size.
 const MAX_MEMTABLE: usize = 1024 * MIB;
+/// The largest overlay. Execution and the log wait for a drain, and a larger overlay does not raise throughput.
+const MAX_OVERLAY: usize = 16 * MIB;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
 const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
@@ -24,10 +26,11 @@ const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
 /// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// The size of the block cache, in bytes. The state's Bloom filters take about 3 more bytes per key, outside the
-    /// cache.
+    /// The size of the block cache, in bytes. The state's Bloom filters and indexes take about 5 more bytes per key,
+    /// outside the cache.
     pub block_cache: usize,
-    /// The total size of the memtables of all column families, in bytes.
+    /// The total size of the memtables of all column families, in bytes. The overlay in front of them holds an eighth
+    /// of that, up to 16 MiB, and needs about three times as much memory while it is drained.
     pub write_buffers: usize,
     /// The WAL size, in bytes, at which all column families are flushed. It bounds the replay after a crash.
     pub max_wal: u64,
@@ -48,6 +51,11 @@ impl Default for StoreOptions {
             merge_at: 12,
         }
     }
+}
+
+/// The size at which the overlay is drained, in bytes.
+pub(super) fn overlay_capacity(options: &StoreOptions) -> usize {
+    (options.write_buffers / 8).min(MAX_OVERLAY)
 }
 
 /// The database-wide options. RocksDB's info log goes to `log_dir`, if given.
@@ -137,7 +145,8 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_format_version(6);
-    if !is_log(family) {
+    // Every new key is sought in every table of `places`, so its indexes stay whole and in memory, like its filters.
+    if !is_log(family) && family != Family::Places {
         // Partition the index. An unpartitioned index or filter of a large table exceeds a cache shard, so it would
         // never stay cached and be read again for every lookup.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);

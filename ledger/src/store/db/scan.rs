@@ -26,7 +26,7 @@ pub(crate) struct ScanSource<'d> {
 /// A key and its value.
 type Item = (Vec<u8>, Vec<u8>);
 
-/// A forward cursor. Its methods behave like those of [`DBRawIterator`].
+/// A cursor. Its methods behave like those of [`DBRawIterator`].
 pub(crate) enum FamilyScan<'d> {
     Iterator(DBRawIterator<'d>),
     Lookups(ScanSource<'d>, Result<Option<Item>, Error>),
@@ -107,6 +107,14 @@ impl<'d> ScanSource<'d> {
         })
     }
 
+    /// The last record whose key is at most `key`, if it is in the run that has `key` or in the last one.
+    fn last_up_to(self, key: &[u8]) -> Result<Option<Item>, Error> {
+        match self.get(key)? {
+            Some(item) => Ok(Some(item)),
+            None => Ok(self.last()?.filter(|(last, _)| last.as_slice() < key)),
+        }
+    }
+
     fn last(self) -> Result<Option<Item>, Error> {
         let mut memtable = self.memtable();
         memtable.seek_to_last();
@@ -148,6 +156,29 @@ impl FamilyScan<'_> {
         match self {
             Self::Iterator(iterator) => iterator.seek_to_last(),
             Self::Lookups(source, current) => *current = source.last(),
+        }
+    }
+
+    /// Lookups do not go back across a gap.
+    pub(crate) fn seek_for_prev(&mut self, key: impl AsRef<[u8]>) {
+        match self {
+            Self::Iterator(iterator) => iterator.seek_for_prev(key),
+            Self::Lookups(source, current) => *current = source.last_up_to(key.as_ref()),
+        }
+    }
+
+    /// Moves to the previous record, like [`Self::next`]. Lookups do not go back across a gap.
+    pub(crate) fn prev(&mut self) {
+        match self {
+            Self::Iterator(iterator) if iterator.valid() => iterator.prev(),
+            Self::Lookups(source, current @ Ok(Some(_))) => {
+                let key = current
+                    .as_ref()
+                    .ok()
+                    .and_then(|item| number(&item.as_ref()?.0)?.checked_sub(1));
+                *current = key.map_or(Ok(None), |key| source.get(&key.to_be_bytes()));
+            }
+            Self::Iterator(_) | Self::Lookups(..) => {}
         }
     }
 

@@ -13,7 +13,7 @@ pub struct StoreStats {
     pub tables: u64,
     /// The size of the live blob files, which hold large values, in bytes.
     pub blobs: u64,
-    /// The size of the memtables, in bytes.
+    /// The size of the memtables and of the overlay in front of them, in bytes.
     pub buffers: u64,
     /// The memory used by the block cache, in bytes.
     pub cache: u64,
@@ -46,7 +46,8 @@ impl Store {
         Ok(StoreStats {
             tables: sum("rocksdb.live-sst-files-size")?,
             blobs: sum("rocksdb.live-blob-file-size")?,
-            buffers: sum("rocksdb.cur-size-all-mem-tables")?,
+            buffers: sum("rocksdb.cur-size-all-mem-tables")?
+                .saturating_add(u64::try_from(database.overlay.bytes()).unwrap_or(0)),
             cache: any("rocksdb.block-cache-usage")?,
             unmerged: sum("rocksdb.estimate-pending-compaction-bytes")?,
             stopped,

@@ -6,10 +6,10 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{self, Frontier};
-use rocksdb::DBRawIterator;
 
 use crate::rules;
-use crate::store::db::{bulk_read, read_error};
+use crate::store::db::cursor::Cursor;
+use crate::store::db::read_error;
 use crate::store::error::{BlockCorruption, StoreError};
 use crate::store::schema::{Family, decode_header_record, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
@@ -125,7 +125,7 @@ impl Store {
 
     /// The leaves of `count` blocks from `first` on.
     fn chain_leaves(&self, first: u64, count: u64) -> Result<Vec<Hash>, StoreError> {
-        let mut records = self.0.database.scan(Family::Headers, None, bulk_read())?;
+        let mut records = self.0.database.iterate(Family::Headers)?;
         records.seek(height_key(Height(first)));
         let mut leaves = Vec::new();
         for height in (first..).zip(0..count).map(|(height, _)| Height(height)) {
@@ -147,7 +147,7 @@ impl Store {
     }
 }
 
-fn certified_at(records: &DBRawIterator<'_>) -> Result<Option<Height>, StoreError> {
+fn certified_at(records: &Cursor<'_>) -> Result<Option<Height>, StoreError> {
     records
         .status()
         .map_err(|error| read_error(Family::Certificates, error))?;

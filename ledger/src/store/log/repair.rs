@@ -12,7 +12,7 @@ use quipu_crypto::id::{BlockId, Height};
 use rocksdb::WriteBatch;
 
 use crate::block::Block;
-use crate::store::db::{Database, Durability, bulk_read, read_error};
+use crate::store::db::{Database, Durability, read_error};
 use crate::store::error::{BlockCorruption, StoreError};
 use crate::store::schema::{Family, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
@@ -27,7 +27,7 @@ pub(crate) struct LogEnd {
 
 /// Finds the end of the log. If the last header is corrupt, scans upwards from `executed` to the last valid one.
 pub(crate) fn read_end(database: &Database, executed: Height) -> Result<LogEnd, StoreError> {
-    let mut headers = database.scan(Family::Headers, None, bulk_read())?;
+    let mut headers = database.iterate(Family::Headers)?;
     headers.seek_to_last();
     let last = match (headers.item(), headers.status()) {
         (Some((key, _)), _) => Some(decoded(Family::Headers, key, decode_height_key(key))?),

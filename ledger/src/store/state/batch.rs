@@ -1,16 +1,16 @@
 //! The writer and reader through which execution accesses derived records.
 //!
-//! On a node, all records of a block are written in one batch with the executed height. A verifier buffers them in an
-//! [`Overlay`] instead. Records that execution reads back are always kept; [`WriteOnlyPolicy`] decides what happens to
-//! the others.
+//! On a node, all records of a block are written at once with the executed height. A verifier buffers them in an
+//! [`Overlay`] of its own instead. Records that execution reads back are always kept; [`WriteOnlyPolicy`] decides what
+//! happens to the others.
 
 use quipu_crypto::id::Height;
-use rocksdb::WriteBatch;
 
 use super::read_pool::ReadPool;
 use super::view::RawRecords;
 use crate::store::Store;
-use crate::store::db::{Database, bulk_read, read_error};
+use crate::store::db::overlay::BlockRecords;
+use crate::store::db::{Database, read_error};
 use crate::store::error::StoreError;
 use crate::store::replay::overlay::Overlay;
 use crate::store::replay::write_only::WriteOnlyPolicy;
@@ -20,8 +20,8 @@ use crate::store::schema::Family;
 pub(crate) struct DerivedWriter {
     store: Store,
     /// The writes of the current block.
-    batch: WriteBatch,
-    /// The verifier's in-memory overlay. A node has none, because other threads read its store.
+    block: BlockRecords,
+    /// The verifier's overlay. A node uses that of its database, which other threads can read.
     overlay: Option<Overlay>,
     readers: ReadPool,
     pub(crate) write_only: WriteOnlyPolicy,
@@ -41,7 +41,7 @@ impl DerivedWriter {
         let is_verifier = !matches!(policy, WriteOnlyPolicy::Stored);
         Self {
             store: store.clone(),
-            batch: WriteBatch::default(),
+            block: BlockRecords::default(),
             overlay: is_verifier.then(|| Overlay::new(database_has_records)),
             readers: ReadPool::default(),
             write_only: policy,
@@ -66,12 +66,8 @@ impl DerivedWriter {
             overlay.put(family, records);
             return Ok(());
         }
-        let handle = self.store.0.database.family(family)?;
         for (key, value) in records {
-            match value {
-                Some(value) => self.batch.put_cf(handle, key, value),
-                None => self.batch.delete_cf(handle, key),
-            }
+            self.block.put(family, key.as_ref(), value.as_ref().map(AsRef::as_ref));
         }
         Ok(())
     }
@@ -93,30 +89,28 @@ impl DerivedWriter {
         }
     }
 
-    /// Deletes the keys in `from..to`.
-    pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+    /// Deletes the keys in `from..to`, which must not be written again.
+    pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
         match &mut self.overlay {
             Some(overlay) => overlay.delete_range(family, from, to),
-            None => self
-                .batch
-                .delete_range_cf(self.store.0.database.family(family)?, from, to),
+            None => self.block.delete_range(family, from, to),
         }
-        Ok(())
     }
 
-    /// Takes the writes collected since the last call.
-    pub(crate) fn take_batch(&mut self) -> WriteBatch {
-        std::mem::take(&mut self.batch)
+    /// Writes the records collected since the last call, atomically.
+    pub(crate) fn write(&mut self) -> Result<(), StoreError> {
+        self.store.check_writable()?;
+        let written = self.store.0.database.write_block(&self.block);
+        self.block.clear();
+        written.map_err(|error| self.store.poison(error))
     }
 
-    /// Finishes a block: writes its batch atomically or, with an overlay, flushes the overlay if it is full.
+    /// Finishes a block: writes its records atomically or, with an overlay, flushes the overlay if it is full.
     pub(crate) fn finish_block(&mut self, executed: Height) -> Result<(), StoreError> {
-        if self.overlay.is_none() {
-            let batch = self.take_batch();
-            return self.store.write_derived(batch, executed);
-        }
-        if self.overlay.as_ref().is_some_and(Overlay::is_full) {
-            self.flush_overlay()?;
+        match &self.overlay {
+            None => self.write()?,
+            Some(overlay) if overlay.is_full() => self.flush_overlay()?,
+            Some(_) => {}
         }
         self.store.0.position.lock().executed = executed;
         Ok(())
@@ -154,10 +148,7 @@ impl<'d> DerivedReader<'d> {
         if let Some(records) = self.overlay.and_then(|overlay| overlay.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
         }
-        Ok(Box::new(RawRecords::new(
-            self.database.scan(family, None, bulk_read())?,
-            &[],
-        )))
+        Ok(Box::new(RawRecords::new(self.database.iterate(family)?, &[])))
     }
 
     /// Looks up `keys` and maps each result with `read`, in the order of `keys`.
@@ -168,6 +159,8 @@ impl<'d> DerivedReader<'d> {
         read: impl Fn(&K, Option<&[u8]>) -> Result<T, StoreError> + Sync,
     ) -> Result<Vec<T>, StoreError> {
         let Some(overlay) = self.overlay else {
+            // Index first, or the pool mistakes indexing for a slow disk.
+            self.database.index_overlay(family);
             return self
                 .readers
                 .read(keys, |chunk| self.database.get_many(family, chunk, &read));

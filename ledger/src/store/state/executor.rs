@@ -1,8 +1,9 @@
 //! The executor, which executes committed blocks and writes the derived data.
 //!
-//! The state, results, key history, indexes and replay-protection set of a block are written in one batch with its
-//! height, bypassing the WAL. A crash reverts all of them to the same earlier height, and the remaining blocks are
-//! executed again from the log. The executed height never exceeds the tip. The caller must pass only committed blocks.
+//! The state, results, key history, indexes and replay-protection set of a block are written at once with its
+//! height, to the [overlay](crate::store::db::overlay), and bypass the WAL. A crash reverts all of them to the same
+//! earlier height, and the remaining blocks are executed again from the log. The executed height never exceeds the tip.
+//! The caller must pass only committed blocks.
 
 use std::sync::Arc;
 
@@ -10,7 +11,6 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs};
 use quipu_crypto::lthash::{LTHASH_LENGTH, LtHash};
 use quipu_crypto::merkle::Frontier;
-use rocksdb::WriteBatch;
 
 use super::batch::{DerivedReader, DerivedWriter};
 use super::exec_pool::ExecutionPool;
@@ -25,7 +25,6 @@ use crate::membership::Membership;
 use crate::operation::Version;
 use crate::policy::Detail;
 use crate::result::TransactionResult;
-use crate::store::db::Durability;
 use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
 use crate::store::replay::write_only::{RESUME_STATE_KEY, RecordChecksums, ResumeState, WriteOnlyPolicy};
 use crate::store::schema::{Family, HistoryRecord, RequiredLevel, ResultsRecord, height_key, meta};
@@ -418,15 +417,6 @@ impl Store {
         );
         self.0.may_have_shards.store(has_shards, order);
         self.0.may_have_locks.store(governance.is_linked(), order);
-    }
-
-    /// Writes the derived records of the block at `executed`, and advances the executed height.
-    pub(crate) fn write_derived(&self, batch: WriteBatch, executed: Height) -> Result<(), StoreError> {
-        self.check_writable()?;
-        let written = self.0.database.write(batch, Durability::Derived);
-        written.map_err(|error| self.poison(error))?;
-        self.0.position.lock().executed = executed;
-        Ok(())
     }
 }
 

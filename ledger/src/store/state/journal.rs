@@ -7,7 +7,7 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle::Frontier;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::ReadOptions;
 
 use super::batch::{DerivedReader, DerivedWriter};
 use super::pre_state::CachedJournalEntries;
@@ -15,7 +15,8 @@ use crate::execute::KeyChange;
 use crate::journal::{self, ActiveEntries, ActiveEntry, Journal, JournalEntry, SUBTREE_ENTRIES, Subtree};
 use crate::operation::Version;
 use crate::state::StateKey;
-use crate::store::db::{Database, bulk_read, read_error};
+use crate::store::db::cursor::Cursor;
+use crate::store::db::{Database, read_error};
 use crate::store::error::{RecordCorruption, StoreError};
 use crate::store::replay::overlay::Overlay;
 use crate::store::replay::write_only::ResumeState;
@@ -32,7 +33,7 @@ pub(crate) fn open(database: &Database, resume_state: Option<&ResumeState>) -> R
     let mut open = Frontier::new();
     if subtrees.last().is_some_and(|subtree| subtree.root == Hash::ZERO) {
         let last = u64::try_from(subtrees.len()).unwrap_or(u64::MAX).saturating_sub(1);
-        let mut entries = database.scan(Family::Journal, None, bulk_read())?;
+        let mut entries = database.iterate(Family::Journal)?;
         entries.seek(schema::index_key(last.saturating_mul(SUBTREE_ENTRIES)));
         while let Some((_, entry)) = entries.item() {
             open.push(JournalEntry::leaf(entry));
@@ -43,7 +44,7 @@ pub(crate) fn open(database: &Database, resume_state: Option<&ResumeState>) -> R
     Ok(Journal::restore(subtrees, open))
 }
 
-fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Subtree>, StoreError> {
+fn read_subtrees(mut records: Cursor<'_>) -> Result<Vec<Subtree>, StoreError> {
     let mut subtrees: Vec<Subtree> = Vec::new();
     records.seek_to_first();
     while let Some((key, value)) = records.item() {
@@ -145,7 +146,7 @@ struct StoredJournalIndex<'d> {
     /// The entries that execution has already read. Empty if it read `state` instead.
     cached: CachedJournalEntries,
     /// The iterator for this block's predecessor lookups, created on first use.
-    iterator: Option<DBRawIterator<'d>>,
+    iterator: Option<Cursor<'d>>,
 }
 
 impl ActiveEntries for StoredJournalIndex<'_> {
@@ -170,6 +171,13 @@ impl ActiveEntries for StoredJournalIndex<'_> {
             .and_then(|overlay| overlay.predecessor(family, key.as_bytes()));
         if let Some((key, value)) = buffered.filter(|_| self.reader.overlay.is_some_and(Overlay::is_complete)) {
             return decode_current_entry(key, value);
+        }
+        if let Some((found, Some(value))) = self.reader.database.recent_predecessor(family, key.as_bytes()) {
+            // If its successor is not below `key`, no stored key lies between them, and no table need be read.
+            let (found, entry) = decode_current_entry(&found, &value)?;
+            if self.reader.overlay.is_none() && entry.link.next.as_ref().is_none_or(|next| next >= key) {
+                return Ok((found, entry));
+            }
         }
         let iterator = match &mut self.iterator {
             Some(iterator) => iterator,
@@ -209,7 +217,7 @@ impl ReadView<'_> {
 
     /// The encoded journal entries with indexes in `from..to`.
     pub(crate) fn entries(&self, from: u64, to: u64) -> Result<Vec<Vec<u8>>, StoreError> {
-        let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
+        let mut records = self.iterate(Family::Journal, ReadOptions::default())?;
         records.seek(schema::index_key(from));
         let mut entries = Vec::new();
         for index in from..to {
@@ -226,7 +234,7 @@ impl ReadView<'_> {
 
     /// The number of journal entries.
     pub(crate) fn journal_size(&self) -> Result<u64, StoreError> {
-        let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
+        let mut records = self.iterate(Family::Journal, ReadOptions::default())?;
         records.seek_to_last();
         let Some(key) = records.key() else {
             records.status().map_err(|error| read_error(Family::Journal, error))?;

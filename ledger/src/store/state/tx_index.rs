@@ -53,15 +53,14 @@ pub(crate) fn put(
     let (previous_boundary, boundary) = (replay_boundary(previous_time), replay_boundary(block.header().time));
     if boundary > previous_boundary {
         let (from, to) = schema::eviction_range(previous_boundary, boundary);
-        derived.delete_range(Family::Recent, &from, &to)?;
+        derived.delete_range(Family::Recent, &from, &to);
     }
-    // Insert in key order, as for state changes, which halves the cost of memtable inserts.
     let mut new_entries: Vec<(ReplayKey, Version)> = effects.first.iter().copied().filter_map(at).collect();
-    new_entries.sort_unstable_by_key(|(entry, _)| entry.id);
     let positions = new_entries
         .iter()
         .map(|(entry, version)| (entry.id.0.as_bytes(), schema::encode_position(*version)));
     derived.put_write_only(Family::Transactions, positions)?;
+    // Neighbouring keys are indexed faster.
     new_entries.sort_unstable_by_key(|(entry, _)| *entry);
     derived.put(
         Family::Recent,

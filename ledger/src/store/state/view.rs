@@ -10,18 +10,22 @@ mod shard_scan;
 mod state_scan;
 mod statement;
 
+use std::ops::Range;
+
 use quipu_crypto::id::{Height, TransactionId};
-use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
+use rocksdb::ReadOptions;
 
 use crate::block::{Block, ExecutionCommitment};
 use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
 use crate::result::{Outcome, TransactionResult};
 use crate::state::{StateEntry, StateKey};
-use crate::store::db::{bulk_read, read_error};
+use crate::store::db::bulk_read;
+use crate::store::db::cursor::Cursor;
+use crate::store::db::snapshot::Snapshot;
 use crate::store::error::{BlockCorruption, RecordCorruption, StoreError};
 use crate::store::schema::{Family, HistoryRecord, ResultsRecord, StoredWrite, height_key, meta};
-use crate::store::{FamilyScan, Store, corrupt_record, decoded, schema};
+use crate::store::{Store, corrupt_record, decoded, schema};
 
 /// One page of a paginated result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +116,7 @@ impl Store {
     /// # Errors
     /// If the database fails.
     pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.0.database.scan(family, None, bulk_read())?, &[]))
+        Ok(RawRecords::new(self.0.database.iterate(family)?, &[]))
     }
 
     /// The execution commitment at `height`, or `None` if the store has no results for that height.
@@ -126,12 +130,12 @@ impl Store {
 
 /// An iterator over the undecoded keys and values of a column family, in key order.
 pub struct RawRecords<'s> {
-    records: FamilyScan<'s>,
+    records: Cursor<'s>,
     ended: bool,
 }
 
 impl<'s> RawRecords<'s> {
-    pub(crate) fn new(mut records: FamilyScan<'s>, from: &[u8]) -> Self {
+    pub(crate) fn new(mut records: Cursor<'s>, from: &[u8]) -> Self {
         records.seek(from);
         Self { records, ended: false }
     }
@@ -335,29 +339,19 @@ impl ReadView<'_> {
     /// # Errors
     /// If the database fails.
     pub fn records_from(&self, family: Family, from: &[u8]) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.scan_family(family, bulk_read())?, from))
+        Ok(RawRecords::new(self.iterate(family, bulk_read())?, from))
     }
 
     pub(crate) fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let (handle, mut options) = (self.store.0.database.family(family)?, ReadOptions::default());
-        if self.cache_only {
-            options.set_read_tier(ReadTier::BlockCache);
-        }
-        self.snapshot
-            .get_cf_opt(handle, key, options)
-            .map_err(|error| match error.kind() {
-                ErrorKind::Incomplete if self.cache_only => StoreError::NotAtHand,
-                _ => read_error(family, error),
-            })
+        self.snapshot.get(family, key, self.cache_only)
     }
 
-    pub(crate) fn scan_family(&self, family: Family, options: ReadOptions) -> Result<FamilyScan<'_>, StoreError> {
-        self.store.0.database.scan(family, Some(&self.snapshot), options)
+    pub(crate) fn iterate(&self, family: Family, options: ReadOptions) -> Result<Cursor<'_>, StoreError> {
+        self.snapshot.scan(family, options)
     }
 
-    pub(crate) fn iterate(&self, family: Family, options: ReadOptions) -> Result<DBRawIterator<'_>, StoreError> {
-        let family = self.store.0.database.family(family)?;
-        Ok(self.snapshot.raw_iterator_cf_opt(family, options))
+    fn iterate_range(&self, family: Family, bounds: Range<Vec<u8>>) -> Result<Cursor<'_>, StoreError> {
+        self.snapshot.scan_range(family, bounds)
     }
 }
 

@@ -371,3 +371,18 @@ fn headers_between_large_memberships_travel_in_messages_of_bounded_length() {
     }
     assert!(sent > 2 * BLOCK_BATCH_BYTES, "{sent} bytes are no test");
 }
+
+#[test]
+fn backfill_corrects_the_position_of_a_transaction_that_was_sent_again_meanwhile() {
+    let (newcomer, blocks) = (Newcomer::new(), &source().filled.blocks);
+    let store = newcomer.join();
+    let old = blocks.iter().find_map(|block| block.transactions().first()).unwrap();
+    let again = next(&tip_of(blocks), transactions_of(vec![old.clone()]));
+    store.write_log(&[LogChange::Append(again.clone())], true).unwrap();
+    Executor::open(&store).unwrap().execute(&again).unwrap();
+    let position = |store: &Store| store.view().unwrap().transaction(old.id()).unwrap().unwrap().version;
+    assert_eq!(position(&store).height, LAST.next());
+
+    close_gap(&store, &Honest).unwrap();
+    assert_eq!(position(&store), position(&source().store));
+}

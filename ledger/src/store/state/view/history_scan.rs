@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::Height;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::ReadOptions;
 
 use super::computed::UnknownWrites;
 use super::state_scan::StateKeys;
@@ -17,6 +17,7 @@ use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Namespace, Version};
 use crate::range::{Interval, KeyRange};
 use crate::state::{StateEntry, StateKey, namespace_prefix};
+use crate::store::db::cursor::Cursor;
 use crate::store::db::read_error;
 use crate::store::schema::{Family, StoredWrite};
 use crate::store::{Gap, Store, StoreError, decoded, schema};
@@ -196,7 +197,7 @@ impl HistoricalScan<'_> {
 /// The keys in the scanned range that were ever written, in the order of the scan.
 struct HistoryKeys<'v> {
     view: &'v ReadView<'v>,
-    records: DBRawIterator<'v>,
+    records: Cursor<'v>,
     namespace: &'v Namespace,
     interval: Interval,
     reverse: bool,

@@ -1,11 +1,10 @@
 //! Scans of the current state, in either direction. RocksDB gets both bounds, so it reads nothing outside the range.
 
-use rocksdb::{DBRawIterator, ReadOptions};
-
 use super::{Page, ReadView};
 use crate::operation::Namespace;
 use crate::range::KeyRange;
 use crate::state::{StateEntry, namespace_prefix};
+use crate::store::db::cursor::Cursor;
 use crate::store::db::read_error;
 use crate::store::schema::Family;
 use crate::store::{StoreError, decoded, schema};
@@ -54,7 +53,7 @@ impl ReadView<'_> {
 
 /// The keys of the current state that are in the scanned range, in the order of the scan.
 pub(super) struct StateKeys<'v> {
-    records: DBRawIterator<'v>,
+    records: Cursor<'v>,
     /// The length of the encoded namespace, which precedes each key.
     namespace_length: usize,
     reverse: bool,
@@ -63,10 +62,7 @@ pub(super) struct StateKeys<'v> {
 impl<'v> StateKeys<'v> {
     pub(super) fn new(view: &'v ReadView<'_>, range: &KeyRange, after: Option<&[u8]>) -> Result<Self, StoreError> {
         let (start, end) = range.remaining(after).in_namespace(&range.namespace);
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(start);
-        options.set_iterate_upper_bound(end);
-        let mut records = view.iterate(Family::State, options)?;
+        let mut records = view.iterate_range(Family::State, start..end)?;
         if range.reverse {
             records.seek_to_last();
         } else {
