@@ -152,16 +152,19 @@ fn every_metric_is_there_and_says_what_happened() {
     let (mut network, addresses) = watched(3);
     (0..3).for_each(|node| network.launch(node));
     let (key, id) = (network.client_key.clone(), network.genesis.network_id());
-    let executed = runtime.block_on(async {
+    let converged_height = || runtime.block_on(async { network.converged(&network.client()).await[0].executed.height });
+    runtime.block_on(async {
         let client = network.client();
         for round in 0..20 {
             let transaction = put(&key, id, "colour", &round.to_string());
             let answer = client.submit(&transaction, Duration::from_secs(60)).await;
             assert!(matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         }
-        network.converged(&client).await[0].executed.height
     });
+    // The leader adds an empty block that commits to the last result, and may do so at any point here.
+    let before = converged_height();
     let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").body).collect();
+    let executed = before.get() as f64..=converged_height().get() as f64;
     for metrics in &all {
         assert!(metrics.ends_with("# EOF\n"));
         let is_optional = |name: &str| {
@@ -178,7 +181,8 @@ fn every_metric_is_there_and_says_what_happened() {
             let samples = metrics.lines().filter(|line| line.starts_with(metric.name)).count();
             assert!(samples > 0, "no value of {}", metric.name);
         }
-        assert_eq!(value(metrics, "quipu_executed_height"), executed.get() as f64);
+        let height = value(metrics, "quipu_executed_height");
+        assert!(executed.contains(&height), "{height} is not in {executed:?}");
         assert_eq!(value(metrics, r#"quipu_transactions_total{result="applied"}"#), 20.0);
         assert_eq!(value(metrics, r#"quipu_transactions_total{result="failed"}"#), 0.0);
         assert_eq!(value(metrics, r#"quipu_stage_seconds_count{stage="execution"}"#), 20.0);
