@@ -79,3 +79,19 @@ fn point_of(key: &PublicKey) -> Option<EdwardsPoint> {
         Some(point)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_is_bounded_and_returns_each_keys_own_point() {
+        let mut point = ED25519_BASEPOINT_POINT;
+        for _ in 0..=CACHED_KEYS {
+            point += ED25519_BASEPOINT_POINT;
+            let key = PublicKey::from_bytes(point.compress().to_bytes());
+            assert_eq!([point_of(&key), point_of(&key)], [Some(point); 2]);
+            assert!((1..=CACHED_KEYS).contains(&POINTS.with_borrow(HashMap::len)));
+        }
+    }
+}
