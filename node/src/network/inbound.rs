@@ -18,9 +18,14 @@ pub(crate) enum InboundEvent {
     },
 }
 
+/// Delivers an event without the queue, or returns it to be queued. It must not block.
+pub(crate) type Bypass = Box<dyn Fn(InboundEvent) -> Option<InboundEvent> + Send + Sync>;
+
 /// The sending end of the queue.
 pub(crate) enum InboundSender {
     All(mpsc::Sender<InboundEvent>),
+    /// Like `All`. Every event that the function returns is queued at once.
+    WithBypass(mpsc::Sender<InboundEvent>, Bypass),
     /// For a receiver that has no use for frames of version 3. They are discarded.
     PeerEvents(mpsc::Sender<PeerEvent>),
 }
@@ -30,6 +35,13 @@ impl InboundSender {
     pub(super) async fn send(&self, event: InboundEvent) -> bool {
         match (self, event) {
             (Self::All(queue), event) => queue.send(event).await.is_ok(),
+            (Self::WithBypass(queue, bypass), event) => {
+                let Ok(space) = queue.reserve().await else { return false };
+                if let Some(event) = bypass(event) {
+                    space.send(event);
+                }
+                true
+            }
             (Self::PeerEvents(queue), InboundEvent::Peer(event)) => queue.send(event).await.is_ok(),
             (Self::PeerEvents(_), InboundEvent::FrameV3 { .. }) => true,
         }

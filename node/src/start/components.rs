@@ -28,6 +28,7 @@ use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR, STATE_SYNC_DIR};
+use crate::event_loop::ack_bypass::AckBypass;
 use crate::event_loop::peer_inbound::ValidationThread;
 use crate::event_loop::{EventLoop, Handles};
 use crate::evidence::EvidenceFiles;
@@ -106,7 +107,7 @@ impl Components {
         };
         let governance = committed_governance(&shared, &startup.base);
         let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
-        let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
+        let (peer_events, validation, from_peers) = validation_queues();
         let listener = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
@@ -124,9 +125,9 @@ impl Components {
         let tip_updates = DropOldestQueue::new(CACHED_BLOCKS);
         let stored = startup.blocks.into_iter();
         let validator = MessageValidator::new(node.slot, Arc::clone(&shared.signature_cache), startup.base, stored);
-        let from_peers = shared.spawn_validation(
+        shared.spawn_validation(
             validator.with_engine(engine),
-            peer_queue,
+            validation,
             &tip_updates,
             ingress,
             &events,
@@ -235,6 +236,27 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
     Peers::new(store.level_at(Height::MAX))
 }
 
+/// The validation thread's ends of its queues.
+struct ValidationQueues {
+    inbound: mpsc::Receiver<InboundEvent>,
+    validated: Sender<PeerInput>,
+    bypass: AckBypass,
+}
+
+/// Creates the queues from the network through validation to the event loop, and returns their ends in that order.
+fn validation_queues() -> (InboundSender, ValidationQueues, Receiver<PeerInput>) {
+    let (peer_events, inbound) = mpsc::channel(PEER_QUEUE);
+    let (validated, from_peers) = crossbeam_channel::bounded(EVENT_QUEUE);
+    let bypass = AckBypass::new(validated.clone());
+    let queues = ValidationQueues {
+        inbound,
+        validated,
+        bypass: bypass.clone(),
+    };
+    let sender = InboundSender::WithBypass(peer_events, Box::new(move |event| bypass.offer(event)));
+    (sender, queues, from_peers)
+}
+
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(
     event_loop: EventLoop,
@@ -260,7 +282,7 @@ impl ListenerIdentity<'_> {
     fn start(
         self,
         prepared: &PreparedNode,
-        peer_events: mpsc::Sender<InboundEvent>,
+        peer_events: InboundSender,
         service: Arc<ClientService>,
     ) -> Result<Network, NetworkError> {
         let network = prepared.genesis.network_id();
@@ -268,7 +290,6 @@ impl ListenerIdentity<'_> {
             max_clients: prepared.config.max_clients,
             ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
         };
-        let peer_events = InboundSender::All(peer_events);
         Network::start_with(self.peers, settings, self.key, self.directory, peer_events, service)
     }
 }
@@ -347,16 +368,14 @@ impl SharedHandles {
         (ingress, gauge)
     }
 
-    /// Spawns the validation thread, and returns the queue of what it passes to the event loop.
     fn spawn_validation(
         &self,
         validator: MessageValidator,
-        mut inbound: mpsc::Receiver<InboundEvent>,
+        mut queues: ValidationQueues,
         tip_updates: &DropOldestQueue<TipUpdate>,
         ingress: IngressSender,
         events: &Sender<LoopEvent>,
-    ) -> Receiver<PeerInput> {
-        let (validated, queue) = crossbeam_channel::bounded(EVENT_QUEUE);
+    ) {
         let (stored, tip_updates, stages) = (self.corruption.clone(), tip_updates.clone(), Arc::clone(&self.stages));
         spawn_essential("inspect", events, move || {
             let thread = ValidationThread {
@@ -366,9 +385,9 @@ impl SharedHandles {
                 ingress: &ingress,
                 stages: &stages,
             };
-            thread.run(|| inbound.blocking_recv(), |input| validated.send(input).is_ok());
+            let send = |input| queues.validated.send(input).is_ok();
+            thread.run(|| queues.inbound.blocking_recv(), send, || queues.bypass.finish_one());
         });
-        queue
     }
 
     /// Creates the client service, which handles both QUIC and HTTP requests.
