@@ -238,7 +238,9 @@ impl Bench {
         let membership = current_membership(&session)?;
         let mut plan = self.plan(&session, &membership)?;
         // Check the transactions and --through before the network is changed.
-        plan.check_transaction_size()?;
+        if self.workload == Workload::Put {
+            plan.check_transaction_size()?;
+        }
         session.new_client(self.through.as_deref())?;
         if self.senders > 1 {
             let senders = Senders {

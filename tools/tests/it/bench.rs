@@ -293,6 +293,11 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
             2,
             "lower --operations",
         ),
+        (
+            &format!("--senders 2 --key-space {}", "k".repeat(1100)),
+            2,
+            "shorten --key-space",
+        ),
         ("--senders 2 --through node9", 2, "no node 'node9'"),
         (
             &format!("--senders 2 {outsider}"),
@@ -376,6 +381,19 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
         "{}",
         repeated.err
     );
+
+    if runs == 2 {
+        let last = text(&network.quipu(&words("key show bench-senders/3.key")).expect(0).json()["public"]);
+        network
+            .quipu(&["member", "revoke", &format!("bench-{last:.16}")])
+            .expect(0);
+        let revoked = network.quipu(&words("bench --senders 3")).expect(1).err;
+        assert!(revoked.contains("3.key") && !revoked.contains("2.key"), "{revoked}");
+        // The second sender stays a member, but its key is lost.
+        std::fs::remove_dir_all(network.path("bench-senders")).unwrap();
+        let too_many = network.quipu(&words("bench --senders 4096")).expect(2).err;
+        assert!(too_many.contains("lower --senders to 4095"), "{too_many}");
+    }
 }
 
 #[test]

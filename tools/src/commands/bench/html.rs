@@ -7,7 +7,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::plot::{Axis, AxisTick, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
-use super::report::describe_workload;
+use super::report::{describe_workload, is_several};
 use super::resources::leader;
 
 const STYLE: &str = include_str!("page.css");
@@ -146,6 +146,9 @@ fn render_run(name: &str, report: &Value) -> String {
         let _ = write!(out, "<div>{}<b>{value}</b></div>", escape_html(name));
     };
     tile("committed a second", format_number(report, "/rate", format_short));
+    if is_several(report, "/operations") {
+        tile("puts a second", format_number(report, "/puts_per_s", format_short));
+    }
     tile("p50", format_number(report, "/latency_us/p50", format_micros));
     tile("p99", format_number(report, "/latency_us/p99", format_micros));
     tile("failed", format_number(report, "/failed", format_short));
@@ -409,6 +412,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_rate_of_puts_is_shown_if_a_transaction_has_several() {
+        let page = |operations| render_page(&json!({"rate": 3.0, "operations": operations, "puts_per_s": 21.0}));
+        assert!(page("7").contains("puts a second<b>21"), "{}", page("7"));
+        assert!(!page("1").contains("puts a second"));
+    }
 
     #[test]
     fn a_page_has_nothing_from_elsewhere_and_no_markup_of_the_report() {

@@ -89,11 +89,8 @@ impl BenchPlan {
         turn.and_then(|turn| self.senders.get(turn)).unwrap_or(&self.signer)
     }
 
-    /// Fails if a transaction with several puts exceeds a limit. It tries the last, whose keys are the longest.
+    /// Fails if a transaction of the put workload exceeds a limit. It tries the last, whose keys are the longest.
     pub(super) fn check_transaction_size(&self) -> Result<(), CliError> {
-        if self.operations == 1 {
-            return Ok(());
-        }
         let last = self.generate_step(self.count.saturating_sub(1), &mut BenchRng::seed_from_u64(self.seed));
         let signed = self.sign(last).map(drop);
         signed.map_err(|error| error.hint("lower --operations or --value-bytes, or shorten --key-space"))

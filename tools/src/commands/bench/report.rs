@@ -62,6 +62,7 @@ impl Bench {
                 ("senders", json!(self.senders.to_string())),
                 ("operations", json!(self.puts_in(1).map(|puts| puts.to_string()))),
                 ("puts_per_s", json!(put_rate)),
+                ("ended_early", json!(measured.ran_out_of_steps)),
                 ("reads", self.reads_report(measured, &reason("unread"))),
                 ("late_us", json!(self.rate.map(|_| percentiles(&stats.lag)))),
                 ("course", json!(stats.seconds())),
@@ -151,7 +152,7 @@ pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) 
 }
 
 /// Whether the report has a count above one at `pointer`. Reports of earlier versions lack some counts.
-fn is_several(report: &Value, pointer: &str) -> bool {
+pub(super) fn is_several(report: &Value, pointer: &str) -> bool {
     let count = report.pointer(pointer).and_then(Value::as_str);
     count.is_some_and(|count| count != "1")
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
+use quipu_ledger::limits::MAX_MEMBERS;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::Namespace;
 
@@ -44,12 +45,16 @@ impl Senders<'_> {
             }
             match self.membership.member(&key.public()) {
                 Some(member) => self.require_writer(member, &file)?,
-                None => new_members.push(self.new_member(first, &key, &file)?),
+                None => new_members.push((self.new_member(first, &key, &file)?, file)),
+            }
+            if self.membership.members.len().saturating_add(new_members.len()) > MAX_MEMBERS {
+                let text = format!("--senders {count}: a network has at most {MAX_MEMBERS} members");
+                return Err(CliError::usage(text).hint(format!("lower --senders to {}", keys.len())));
             }
             keys.push(key);
         }
         if !new_members.is_empty() {
-            self.add(new_members, output)?;
+            self.add(&new_members, output)?;
         }
         Ok(keys)
     }
@@ -95,7 +100,8 @@ impl Senders<'_> {
         );
         Err(CliError::usage(text).hint(
             "create a key for each sender after the first with `quipu key generate`, as 2.key, 3.key and so on in that \
-             folder, and have the administrators add them with `quipu member add`",
+             folder, and have the administrators add them with `quipu member add`; for a development network, pass \
+             its directory to --network",
         ))
     }
 
@@ -115,19 +121,25 @@ impl Senders<'_> {
         ))
     }
 
-    /// Adds all members in one membership change.
-    fn add(&self, members: Vec<Member>, output: Output) -> Result<(), CliError> {
+    /// Adds all members, each given with its key file, in one membership change.
+    fn add(&self, members: &[(Member, PathBuf)], output: Output) -> Result<(), CliError> {
         output.note(format_args!(
             "adding {} senders to this development network; their keys are in {}",
             members.len(),
             self.folder().display()
         ));
         let added = ChangeArgs::development(self.identity).request_change(self.global, output.as_notes(), |all, _| {
-            all.members.extend(members);
+            all.members.extend(members.iter().map(|(member, _)| member.clone()));
             Ok(())
         });
         added.map_err(|error| match error.code.as_ref() {
-            "name_reused" => error.hint("a sender was revoked; delete its key file to get a new sender"),
+            "name_reused" => {
+                let revoked = members
+                    .iter()
+                    .filter(|(member, _)| error.message.contains(&member.name));
+                let files = Vec::from_iter(revoked.map(|(_, file)| file.display().to_string())).join(", ");
+                error.hint(format!("to replace the revoked senders, delete {files}"))
+            }
             _ => error,
         })
     }
