@@ -73,7 +73,9 @@ impl Etcd {
         let cluster = MEMBERS.iter().zip(self.addresses);
         let cluster = Vec::from_iter(cluster.map(|(name, (_, peer))| format!("{name}=http://{peer}")));
         let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
-        let mut etcd = Command::new(&self.server);
+        // With util-linux's `setpriv`, the member also ends if this process is killed.
+        let mut etcd = Command::new("setpriv");
+        etcd.args(["--pdeathsig", "KILL"]).arg(&self.server);
         // etcd also reads its options from `ETCD_*` variables.
         etcd.env_clear()
             .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
@@ -93,7 +95,10 @@ impl Etcd {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(log_file(folder, name))?);
-        Ok(Member(etcd.spawn().context("cannot start etcd")?))
+        Ok(Member(
+            etcd.spawn()
+                .context("cannot start etcd with `setpriv`; install util-linux")?,
+        ))
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct RatiosOptions {
     /// Number of rounds, up to 100.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of the load in each turn, up to 120.
+    /// Mean duration of the load in a turn, up to 120. The rounds range from two thirds to four thirds of it.
     #[arg(long, value_name = "N", default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=120))]
     seconds: u32,
     /// Also write the full report of each turn to this file, as JSON.
@@ -133,6 +133,14 @@ impl System {
 }
 
 impl RatiosOptions {
+    /// The duration of a round's turns. It rises evenly from round to round, because a restart takes longer the more
+    /// was written since the last flush, and turns of one length would all end at the same point between two flushes.
+    fn seconds_in(&self, round: u32) -> u32 {
+        let thirds = self.rounds.saturating_add(round).saturating_mul(2).saturating_sub(1);
+        let seconds = self.seconds.saturating_mul(thirds).checked_div(self.rounds);
+        (seconds.unwrap_or(0) / 3).max(1)
+    }
+
     /// The turns of a round, in order.
     fn schedule(&self, round: u32) -> Vec<(Workload, System)> {
         let has_workload = |workload| match workload {
@@ -185,6 +193,14 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
 /// Runs and prints all rounds, and returns the summary.
 fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<String> {
     let other = options.against.as_deref().map(other_quipu).transpose()?;
+    if let (Some(other), None) = (&other, &options.programs.programs) {
+        let output = setup::target_directory(root)?.join("release").canonicalize();
+        ensure!(
+            output.ok().as_deref() != other.parent(),
+            "--against: this build would overwrite {}; copy both programs to another folder first",
+            other.display()
+        );
+    }
     let machine = host::describe(root);
     let save = |turns: &[Turn]| {
         let Some(file) = &options.save else { return Ok(()) };
@@ -205,9 +221,10 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<String> {
         };
         runner.fill()?;
         for round in 1..=options.rounds {
-            println!("\n== round {round} of {}", options.rounds);
+            let seconds = options.seconds_in(round);
+            println!("\n== round {round} of {}, turns of {seconds} s", options.rounds);
             for (workload, system) in options.schedule(round) {
-                let report = runner.run(workload, system);
+                let report = runner.run(workload, system, seconds);
                 let report = report.with_context(|| format!("the {} turn of {}", workload.name(), system.name()))?;
                 let turn = Turn {
                     round,
@@ -273,8 +290,7 @@ impl TurnRunner<'_> {
         Ok(())
     }
 
-    fn run(&self, workload: Workload, system: System) -> anyhow::Result<Value> {
-        let seconds = self.options.seconds;
+    fn run(&self, workload: Workload, system: System, seconds: u32) -> anyhow::Result<Value> {
         let load = workload.arguments(seconds);
         if workload == Workload::Filled {
             return self.run_quipu(system, self.filled_folder, &load, true);
@@ -294,6 +310,10 @@ impl TurnRunner<'_> {
         let network = Network::new(quipu, folder.join(system.name()));
         network.start("3")?;
         let mut report = Network::new(self.ours, network.dir.clone()).bench(load)?;
+        ensure!(
+            field(&report, "/ended_early") != "true",
+            "the turn used up its transactions before its end; run this benchmark on fewer cores, with `taskset`"
+        );
         if restart && let Some(fields) = report.as_object_mut() {
             let milliseconds = restart::measure(&network)?.as_secs_f64() * 1000.0;
             fields.insert("restart_ms".to_owned(), json!(milliseconds));
@@ -308,9 +328,13 @@ mod tests {
 
     use super::*;
 
-    fn schedule(line: &str, round: u32) -> String {
+    fn options(line: &str) -> RatiosOptions {
         let matches = RatiosOptions::augment_args(Command::new("ratios")).get_matches_from(line.split(' '));
-        let turns = RatiosOptions::from_arg_matches(&matches).unwrap().schedule(round);
+        RatiosOptions::from_arg_matches(&matches).unwrap()
+    }
+
+    fn schedule(line: &str, round: u32) -> String {
+        let turns = options(line).schedule(round);
         let names = turns
             .iter()
             .map(|(load, system)| format!("{} {}", load.name(), system.name()));
@@ -332,6 +356,17 @@ mod tests {
             schedule("ratios --filled 100 --workloads lone", 1),
             "filled ours, headline ours, lone ours"
         );
+    }
+
+    #[test]
+    fn rounds_differ_in_length_around_the_given_mean() {
+        let lengths = |line| {
+            let options = options(line);
+            Vec::from_iter((1..=options.rounds).map(|round| options.seconds_in(round)))
+        };
+        assert_eq!(lengths("ratios"), [11, 13, 15, 17, 19]);
+        assert_eq!(lengths("ratios --rounds 1 --seconds 7"), [7]);
+        assert_eq!(lengths("ratios --rounds 2 --seconds 1"), [1, 1]);
     }
 
     #[test]
