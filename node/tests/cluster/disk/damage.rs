@@ -9,8 +9,8 @@ use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::schema::{Family, height_key};
-use rocksdb::DB;
+use quipu_ledger::store::schema::{Family, decode_height_key, height_key};
+use rocksdb::{DB, IteratorMode};
 
 use super::{runtime, write};
 use crate::processes::Processes;
@@ -44,6 +44,17 @@ pub(crate) fn change(dir: &Path, family: Family, height: Height) {
     let middle = value.len() / 2;
     value[middle] ^= 1;
     database.put_cf(handle, height_key(height), value).unwrap();
+}
+
+/// Like [`change`], for the last block. An earlier status may not show it: an idle leader adds one more, empty block.
+pub(crate) fn change_last(dir: &Path, family: Family) {
+    let height = {
+        let database = raw(dir);
+        let headers = database.cf_handle(Family::Headers.name()).unwrap();
+        let last = database.iterator_cf(headers, IteratorMode::End).next();
+        decode_height_key(&last.unwrap().unwrap().0).unwrap()
+    };
+    change(dir, family, height);
 }
 
 async fn block(network: &Processes, client: &Client, node: usize, height: Height) -> ResponseBody {
@@ -213,7 +224,7 @@ fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
             network.converged(&client).await[0].tip.height
         });
         network.kill(2);
-        change(&network.dir(2), family, tip);
+        change_last(&network.dir(2), family);
         network.launch(2);
         runtime.block_on(async {
             network

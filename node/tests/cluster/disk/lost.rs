@@ -17,7 +17,7 @@ use quipu_node::config::node_dir::InitOptions;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
 
-use super::damage::change;
+use super::damage::{change, change_last};
 use super::{copy_directory, runtime, write};
 use crate::processes::{Processes, put};
 
@@ -226,7 +226,7 @@ fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
     let (damaged, other) = (followers.next().unwrap(), followers.next().unwrap());
     (0..3).for_each(|node| network.kill(node));
     let dir = network.dir(damaged);
-    change(&dir, Family::Headers, all[damaged].tip.height);
+    change_last(&dir, Family::Headers);
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(damaged);
     network.launch(other);
