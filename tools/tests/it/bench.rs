@@ -383,6 +383,10 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     );
 
     if runs == 2 {
+        // Only a chain with a policy refuses to give a revoked member's name out again.
+        network
+            .quipu(&words("namespace add cash --policy assets --writers everyone"))
+            .expect(0);
         let last = text(&network.quipu(&words("key show bench-senders/3.key")).expect(0).json()["public"]);
         network
             .quipu(&["member", "revoke", &format!("bench-{last:.16}")])
