@@ -4,11 +4,12 @@
 //! Invariant: a message held by the durability barrier is sent as soon as its write is reported durable, before the
 //! replica sees that event.
 
-pub(crate) mod ack_bypass;
+mod ack_bypass;
 pub mod durability_barrier;
 mod misbehaviour;
 pub mod peer_inbound;
 mod status;
+pub(crate) mod validation_queues;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, mpsc};

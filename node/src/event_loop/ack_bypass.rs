@@ -75,7 +75,9 @@ mod tests {
     use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
     use super::*;
+    use crate::event_loop::validation_queues::validation_queues;
     use crate::inbox::LoopEvent;
+    use crate::network::InboundSender;
 
     fn inbound(frame: PeerFrame) -> InboundEvent {
         InboundEvent::Peer(PeerEvent::Frame {
@@ -86,11 +88,8 @@ mod tests {
         })
     }
 
-    #[test]
-    fn an_acknowledgement_takes_the_bypass_only_if_it_overtakes_nothing() {
-        let (validated, delivered) = crossbeam_channel::bounded(1);
-        let bypass = AckBypass::new(validated);
-        let ack = AppendAck {
+    fn ack() -> AppendAck {
+        AppendAck {
             term: Term(1),
             upto: BlockId {
                 height: Height(3),
@@ -99,7 +98,14 @@ mod tests {
             },
             executed: ExecutionReport::default(),
             read_token: 5,
-        };
+        }
+    }
+
+    #[test]
+    fn an_acknowledgement_takes_the_bypass_only_if_it_overtakes_nothing() {
+        let (validated, delivered) = crossbeam_channel::bounded(1);
+        let bypass = AckBypass::new(validated);
+        let ack = ack();
         let is_bypassed = || {
             bypass
                 .offer(inbound(PeerFrame::Engine(Message::Accepted(ack.clone()))))
@@ -121,5 +127,27 @@ mod tests {
         };
         assert_eq!((from, session), (Slot(2), SessionId(7)));
         assert!(matches!(message, Message::Accepted(received) if received == ack));
+    }
+
+    #[test]
+    fn the_bypass_opens_when_the_validation_thread_asks_for_its_next_event() {
+        let (sender, queues, _delivered) = validation_queues();
+        let InboundSender::WithBypass(queue, bypass) = sender else {
+            panic!("no bypass")
+        };
+        let (mut receive, _send) = queues.split();
+        let is_bypassed = || {
+            let returned = bypass(inbound(PeerFrame::Engine(Message::Accepted(ack()))));
+            returned.map(|event| queue.try_send(event).unwrap()).is_none()
+        };
+        let read = bypass(inbound(PeerFrame::ReadIndex { number: 1 })).unwrap();
+        queue.try_send(read).unwrap();
+        assert!(receive().is_some());
+        assert!(!is_bypassed(), "the read is being validated");
+        assert!(receive().is_some());
+
+        drop(queue);
+        assert!(receive().is_none());
+        assert!(bypass(inbound(PeerFrame::Engine(Message::Accepted(ack())))).is_none());
     }
 }

@@ -119,13 +119,8 @@ pub(crate) struct ValidationThread<'a> {
 }
 
 impl ValidationThread<'_> {
-    /// Runs the thread until `receive` returns `None` or `send` returns false. Calls `finished` after each event.
-    pub(crate) fn run(
-        mut self,
-        mut receive: impl FnMut() -> Option<InboundEvent>,
-        send: impl Fn(PeerInput) -> bool,
-        finished: impl Fn(),
-    ) {
+    /// Runs the thread until `receive` returns `None` or `send` returns false.
+    pub(crate) fn run(mut self, mut receive: impl FnMut() -> Option<InboundEvent>, send: impl Fn(PeerInput) -> bool) {
         while let Some(event) = receive() {
             for update in self.tip_updates.take() {
                 self.validator.on_tip_update(update);
@@ -140,7 +135,6 @@ impl ValidationThread<'_> {
             if !candidates.chain(fork.map(PeerInput::from)).chain(input).all(&send) {
                 return;
             }
-            finished();
         }
     }
 
@@ -206,5 +200,5 @@ pub fn run(
         PeerInput::Event(event) => events.send(event).is_ok(),
         PeerInput::FrameV3 { .. } => true,
     };
-    thread.run(|| peer_events.blocking_recv().map(InboundEvent::Peer), send, || ());
+    thread.run(|| peer_events.blocking_recv().map(InboundEvent::Peer), send);
 }

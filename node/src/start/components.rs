@@ -15,7 +15,7 @@ use quipu_ledger::governance::Governance;
 use quipu_ledger::membership::Node;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{Executor, Store};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::identity::NodeIdentity;
 use super::load::StartupState;
@@ -28,16 +28,16 @@ use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR, STATE_SYNC_DIR};
-use crate::event_loop::ack_bypass::AckBypass;
 use crate::event_loop::peer_inbound::ValidationThread;
+use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
 use crate::event_loop::{EventLoop, Handles};
 use crate::evidence::EvidenceFiles;
 use crate::inbox::{ExitReason, Inbox, LoopEvent, PeerInput};
-use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE, PEER_QUEUE};
+use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
-use crate::network::{ConnectionDirectory, InboundEvent, InboundSender, Network, NetworkError, NetworkSettings, Peers};
+use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers};
 use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
@@ -236,27 +236,6 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
     Peers::new(store.level_at(Height::MAX))
 }
 
-/// The validation thread's ends of its queues.
-struct ValidationQueues {
-    inbound: mpsc::Receiver<InboundEvent>,
-    validated: Sender<PeerInput>,
-    bypass: AckBypass,
-}
-
-/// Creates the queues from the network through validation to the event loop, and returns their ends in that order.
-fn validation_queues() -> (InboundSender, ValidationQueues, Receiver<PeerInput>) {
-    let (peer_events, inbound) = mpsc::channel(PEER_QUEUE);
-    let (validated, from_peers) = crossbeam_channel::bounded(EVENT_QUEUE);
-    let bypass = AckBypass::new(validated.clone());
-    let queues = ValidationQueues {
-        inbound,
-        validated,
-        bypass: bypass.clone(),
-    };
-    let sender = InboundSender::WithBypass(peer_events, Box::new(move |event| bypass.offer(event)));
-    (sender, queues, from_peers)
-}
-
 /// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(
     event_loop: EventLoop,
@@ -371,7 +350,7 @@ impl SharedHandles {
     fn spawn_validation(
         &self,
         validator: MessageValidator,
-        mut queues: ValidationQueues,
+        queues: ValidationQueues,
         tip_updates: &DropOldestQueue<TipUpdate>,
         ingress: IngressSender,
         events: &Sender<LoopEvent>,
@@ -385,8 +364,8 @@ impl SharedHandles {
                 ingress: &ingress,
                 stages: &stages,
             };
-            let send = |input| queues.validated.send(input).is_ok();
-            thread.run(|| queues.inbound.blocking_recv(), send, || queues.bypass.finish_one());
+            let (receive, send) = queues.split();
+            thread.run(receive, send);
         });
     }
 
