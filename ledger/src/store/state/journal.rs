@@ -172,10 +172,12 @@ impl ActiveEntries for StoredJournalIndex<'_> {
         if let Some((key, value)) = buffered.filter(|_| self.reader.overlay.is_some_and(Overlay::is_complete)) {
             return decode_current_entry(key, value);
         }
-        if let Some((found, Some(value))) = self.reader.database.recent_predecessor(family, key.as_bytes()) {
+        if self.reader.overlay.is_none()
+            && let Some((found, Some(value))) = self.reader.database.recent_predecessor(family, key.as_bytes())
+        {
             // If its successor is not below `key`, no stored key lies between them, and no table need be read.
             let (found, entry) = decode_current_entry(&found, &value)?;
-            if self.reader.overlay.is_none() && entry.link.next.as_ref().is_none_or(|next| next >= key) {
+            if entry.link.next.as_ref().is_none_or(|next| next >= key) {
                 return Ok((found, entry));
             }
         }
