@@ -115,7 +115,7 @@ pub struct MessageValidator {
     engine: EngineKind,
     signatures: Arc<SignatureCache>,
     /// Valid blocks by hash. `order` lists them oldest first, and the oldest are evicted at the cache limit.
-    cache: HashMap<Hash, ValidatedBlock>,
+    cache: HashMap<Hash, ValidatedBlock, ahash::RandomState>,
     cache_limit: usize,
     order: VecDeque<Hash>,
     /// The tip of the committed chain at startup. It has no entry in the cache.
@@ -147,7 +147,7 @@ impl MessageValidator {
             network: startup_tip.network(),
             engine: EngineKind::Raft,
             signatures,
-            cache: HashMap::new(),
+            cache: HashMap::default(),
             cache_limit: CACHED_BLOCKS,
             order: VecDeque::new(),
             local_tip: Arc::clone(&startup_tip),
