@@ -106,7 +106,7 @@ enum Command {
     /// peers form a ring that keeps three copies of each segment of the chain, in different organisations, and repairs
     /// lost or damaged ones. A peer admits only current members and nodes, and stores only segments that verify.
     ///
-    /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer for good, run it once more with
+    /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer permanently, run it once more with
     /// --leave.
     ArchivePeer(ArchivePeerArgs),
     /// Inspect a node's configuration

@@ -67,7 +67,7 @@ impl<P: SimProcess> World<P> {
     pub(super) fn served_nodes(&self, leader: Slot) -> Vec<Slot> {
         let members = self.oracle.final_configuration();
         let usable = |slot: &Slot| members.contains(*slot) && self.is_active(*slot) && self.is_intact(*slot);
-        // The simulator may add a removed node again, but a real node stops for good when it has been removed.
+        // The simulator may add a removed node again, but a real node stops permanently when it is removed.
         let is_retired = |slot: &Slot| self.status(*slot).is_some_and(|node| node.role == Role::Retired);
         let is_served = |slot: &Slot| {
             let Some(node) = node_view(&self.nodes, *slot) else {

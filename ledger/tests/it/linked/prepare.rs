@@ -21,7 +21,7 @@ fn alone(ledger: &Ledger, home: &Ledger, signer: u8, operations: impl Into<Vec<O
     intent(home, [leg(ledger, signer, operations)])
 }
 
-/// Asserts that the intent cannot be prepared, and can be refused for good with this code only.
+/// Asserts that the intent cannot be prepared, and can be refused permanently with this code only.
 #[track_caller]
 fn assert_refuses(ledger: &mut Ledger, signed: &SignedIntent, code: &'static str) {
     let (locks, refuse) = (ledger.lock_count(), |code| Step::Refuse(signed.clone(), name(code)));

@@ -40,7 +40,7 @@ pub(crate) enum IntentCommand {
     ///
     /// An intent is in doubt from when a ledger prepares it until someone relays the decision. `quipu relay` does that.
     List(show::List),
-    /// End an intent whose home ledger is lost for good.
+    /// End an intent whose home ledger is permanently lost.
     ///
     /// This ledger's administrators decide in place of the home ledger. If another ledger ends the intent differently,
     /// it is not atomic, so agree on the outcome first. With --sign, repeat the command once the request has been sent.

@@ -18,7 +18,7 @@ use crate::generated::names::name;
 
 const RELAYERS: usize = 4;
 const MOVERS: usize = 2;
-/// The number of a ledger that nobody has linked.
+/// The number of a ledger that no other ledger is linked to.
 const UNLINKED: u8 = 99;
 
 #[derive(Default)]

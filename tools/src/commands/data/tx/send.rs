@@ -138,7 +138,7 @@ impl SendArgs {
     }
 
     /// Sends the transaction. Signs a new one if it fails at a lock, and once if its claims were wrong. That is safe,
-    /// because it has then failed for good.
+    /// because it has then failed permanently.
     async fn execute_draft(
         &self,
         session: &Session,

@@ -108,7 +108,7 @@ impl SendArgs {
                     ..executed
                 }));
             }
-            // The transaction has failed for good, so a new one is safe.
+            // The transaction has failed permanently, so a new one is safe.
             self.remove_saved()?;
             shards.correct(&mut backoff).await?;
         }
