@@ -29,7 +29,7 @@ use quipu_crypto::signature::{self, Signature};
 use serde::{Deserialize, Serialize};
 
 pub use self::audit::{IntentAudit, IntentRecords, OpenIntent};
-pub use self::locks::{LOCK_PREFIX, PolicyLookup, lock_key, lock_prefix};
+pub use self::locks::{LOCK_PREFIX, PolicyLookup, decode_lock, keys_to_lock, lock_key, lock_prefix};
 pub use self::progress::{IntentProgress, Task};
 pub(crate) use self::records::open_prefix;
 pub use self::records::{

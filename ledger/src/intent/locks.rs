@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::NetworkId;
 
-use super::{Intent, is_system};
+use super::{Intent, IntentId, is_system};
 use crate::asset::{self, Instruction, InstructionId, RecordKey};
-use crate::codec;
+use crate::codec::{self, DecodeError};
+use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Condition, Namespace, Operation};
 use crate::policy::Policy;
 use crate::state::StateKey;
@@ -28,6 +29,14 @@ pub fn lock_key(key: &StateKey) -> Vec<u8> {
     format!("{LOCK_PREFIX}{namespace}/{start}/{hash}").into_bytes()
 }
 
+/// Decodes the value of a lock, which names the intent that holds it.
+///
+/// # Errors
+/// If the bytes are malformed.
+pub fn decode_lock(value: &[u8]) -> Result<IntentId, DecodeError> {
+    codec::decode(value, MAX_KEY_BYTES)
+}
+
 /// The start of the key of every lock in `namespace`.
 #[must_use]
 pub fn lock_prefix(namespace: &Namespace) -> Vec<u8> {
@@ -38,15 +47,22 @@ impl Intent {
     /// The keys that the legs on `network` read or write, apart from records that never change.
     #[must_use]
     pub fn locked_keys(&self, network: NetworkId, policy_of: PolicyLookup<'_>) -> BTreeSet<StateKey> {
-        let mut keys = BTreeSet::new();
-        for operation in self.operations_on(network) {
-            if !is_system(operation) && !is_definition_guard(operation, policy_of) {
-                keys.insert(StateKey::new(operation.namespace(), operation.key()));
-                keys.extend(policy_records(operation, policy_of).unwrap_or_default());
-            }
-        }
-        keys
+        let operations = self.operations_on(network);
+        operations
+            .flat_map(|operation| keys_to_lock(operation, policy_of))
+            .collect()
     }
+}
+
+/// The keys that an intent locks for one of its operations. A lock on any of them also blocks the operation.
+#[must_use]
+pub fn keys_to_lock(operation: &Operation, policy_of: PolicyLookup<'_>) -> Vec<StateKey> {
+    if is_system(operation) || is_definition_guard(operation, policy_of) {
+        return Vec::new();
+    }
+    let mut keys = policy_records(operation, policy_of).unwrap_or_default();
+    keys.push(StateKey::new(operation.namespace(), operation.key()));
+    keys
 }
 
 /// Whether the operation requires that an asset is defined. A definition never changes, and all payments read it.

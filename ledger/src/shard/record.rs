@@ -77,6 +77,12 @@ impl ShardRecord {
         format!("{SHARD_PREFIX}{namespace}").into_bytes()
     }
 
+    /// The inverse of [`Self::key`]. Returns `None` if `key` is not the key of a record.
+    #[must_use]
+    pub fn namespace_of(key: &[u8]) -> Option<Namespace> {
+        Namespace::new(str::from_utf8(key).ok()?.strip_prefix(SHARD_PREFIX)?).ok()
+    }
+
     /// Decodes the value of the record.
     ///
     /// # Errors

@@ -47,6 +47,12 @@ impl Ring {
         format!("{RING_PREFIX}{namespace}").into_bytes()
     }
 
+    /// The inverse of [`Self::key`]. Returns `None` if `key` is not the key of a ring.
+    #[must_use]
+    pub fn namespace_of(key: &[u8]) -> Option<Namespace> {
+        Namespace::new(str::from_utf8(key).ok()?.strip_prefix(RING_PREFIX)?).ok()
+    }
+
     /// Decodes the value of a ring's record.
     ///
     /// # Errors

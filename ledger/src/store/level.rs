@@ -24,7 +24,7 @@ use crate::membership::Membership;
 use crate::operation::Namespace;
 use crate::policy::Policy;
 use crate::range::KeyRange;
-use crate::shard::SHARD_PREFIX;
+use crate::shard::{SHARD_PREFIX, ShardRecord};
 use crate::state::{StateEntry, StateKey};
 use crate::transaction::SignedTransaction;
 
@@ -326,15 +326,8 @@ impl ReadView<'_> {
                 usize::MAX,
             )?;
             for entry in &shards.items {
-                let name = entry
-                    .key
-                    .strip_prefix(SHARD_PREFIX.as_bytes())
-                    .map(String::from_utf8_lossy);
-                let namespace = name.and_then(|name| Namespace::new(name).ok());
-                governance
-                    .links
-                    .sharded
-                    .insert(namespace.ok_or_else(|| corrupt(entry))?);
+                let namespace = ShardRecord::namespace_of(&entry.key).ok_or_else(|| corrupt(entry))?;
+                governance.links.sharded.insert(namespace);
             }
         }
         let policies = self.scan(

@@ -1,19 +1,18 @@
 //! Keys that an intent has locked: which intent that is, and how a write waits for it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_client::{Client, ReadError};
-use quipu_crypto::id::{Height, NetworkId, TimeMs};
-use quipu_crypto::key::PublicKey;
-use quipu_ledger::intent::{Intent, IntentId, Leg, lock_key};
-use quipu_ledger::operation::Operation;
+use quipu_crypto::id::Height;
+use quipu_ledger::intent::{IntentId, decode_lock, keys_to_lock, lock_key};
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::{codec, limits};
 use serde_json::{Value, json};
 
 use crate::error::CliError;
@@ -42,7 +41,7 @@ impl LockHolder {
             consistency,
         };
         Self(match client.call(request, timeout).await {
-            Ok(ResponseBody::Value { entry: Some(lock), .. }) => codec::decode(&lock.value, limits::MAX_KEY_BYTES).ok(),
+            Ok(ResponseBody::Value { entry: Some(lock), .. }) => decode_lock(&lock.value).ok(),
             _ => None,
         })
     }
@@ -132,7 +131,7 @@ pub(crate) async fn submit_past_locks(
         };
         let detail = match client.detail(&status, timeout).await {
             Ok(detail) => detail,
-            // Without the cause, a record that only met a lock would count as refused for good.
+            // Without the cause, a record that only met a lock would count as permanently refused.
             Err(ReadError::Client(error)) if signer.is_some() => return Err(error.into()),
             Err(_) => None,
         };
@@ -152,19 +151,12 @@ fn failed_operation<'o>(status: &TransactionStatus, operations: &'o [Operation])
     failed.unwrap_or_default()
 }
 
-/// The keys whose locks can stop `operations`. They are those that an intent with these operations would lock.
+/// The keys whose locks can stop `operations`.
 async fn keys_of(client: &Client, operations: &[Operation], timeout: Duration) -> Vec<StateKey> {
-    let (governance, network) = (client.governance(timeout).await.ok(), NetworkId::default());
-    let intent = Intent {
-        nonce: Default::default(),
-        deadline: TimeMs::ZERO,
-        home: network,
-        legs: vec![Leg {
-            network,
-            signer: PublicKey::from_bytes(Default::default()),
-            operations: operations.to_vec(),
-        }],
-    };
-    let keys = intent.locked_keys(network, &|namespace| governance.as_ref()?.policy(namespace));
-    keys.into_iter().collect()
+    let governance = client.governance(timeout).await.ok();
+    let policy_of = |namespace: &Namespace| governance.as_ref()?.policy(namespace);
+    let keys = operations
+        .iter()
+        .flat_map(|operation| keys_to_lock(operation, &policy_of));
+    Vec::from_iter(BTreeSet::from_iter(keys))
 }

@@ -120,10 +120,7 @@ impl Rings {
         let (system, mut options) = (system_namespace(), ReadOptions::default());
         (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
         let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, timeout);
-        let decode = |entry: &Entry| {
-            let name = str::from_utf8(&entry.key).ok()?.strip_prefix(RING_PREFIX)?;
-            Some((Namespace::new(name).ok()?, decode_ring(entry, ledger)?))
-        };
+        let decode = |entry: &Entry| Some((Ring::namespace_of(&entry.key)?, decode_ring(entry, ledger)?));
         Ok(Self(listing.await?.items.iter().filter_map(decode).collect()))
     }
 

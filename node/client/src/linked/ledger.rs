@@ -7,13 +7,12 @@ use quipu_crypto::id::{Height, NetworkId, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::intent::{DecisionRecord, IntentId, OPEN_PREFIX, SignedIntent, StatusRecord, lock_key};
+use quipu_ledger::intent::{DecisionRecord, IntentId, OPEN_PREFIX, SignedIntent, StatusRecord, decode_lock, lock_key};
 use quipu_ledger::link::{CONTACT_PREFIX, Contact, Link};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::shard::{Ring, ShardRecord};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
-use quipu_ledger::{codec, limits};
 
 use super::LinkedError;
 use crate::protocol::{ChainGovernance, Entry};
@@ -114,8 +113,7 @@ impl Ledger {
     /// [`LinkedError::Read`].
     pub async fn lock_holder(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<IntentId>, LinkedError> {
         let lock = lock_key(&StateKey::new(namespace, key));
-        self.value(&lock, |bytes| codec::decode(bytes, limits::MAX_KEY_BYTES))
-            .await
+        self.value(&lock, decode_lock).await
     }
 
     /// The status of an intent on this ledger.

@@ -4,10 +4,8 @@
 //! of a chain that lists the system namespace from being taken for records.
 
 use quipu_client::protocol::{Consistency, ResponseBody, Unavailable};
-use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
-use quipu_ledger::intent::{IntentId, lock_key};
-use quipu_ledger::limits::MAX_KEY_BYTES;
+use quipu_ledger::intent::{IntentId, decode_lock, lock_key};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::{SHARD_PREFIX, ShardRecord};
@@ -58,14 +56,14 @@ impl<'v, 's> LinkRecords<'v, 's> {
             return Ok(None);
         }
         let lock = self.get(&lock_key(&StateKey::new(namespace, key)))?;
-        Ok(lock.and_then(|lock| codec::decode(&lock.value, MAX_KEY_BYTES).ok()))
+        Ok(lock.and_then(|lock| decode_lock(&lock.value).ok()))
     }
 
     /// The sharded namespaces by name, with this ledger's part of each. Only administrators can add one.
     pub(crate) fn shards(&self) -> Result<Vec<(String, ShardRecord)>, StoreError> {
         let decode = |entry: &StateEntry| {
-            let name = str::from_utf8(&entry.key).ok()?.strip_prefix(SHARD_PREFIX)?;
-            Some((name.to_owned(), ShardRecord::decode(&entry.value).ok()?))
+            let namespace = ShardRecord::namespace_of(&entry.key)?;
+            Some((namespace.into(), ShardRecord::decode(&entry.value).ok()?))
         };
         let page = self.scan(SHARD_PREFIX, None, (usize::MAX, usize::MAX))?;
         Ok(page.items.iter().filter_map(decode).collect())

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::codec::DecodeError;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::governance::GovernanceAction;
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{RING_PREFIX, Ring};
 use quipu_ledger::system::system_namespace;
@@ -198,11 +198,8 @@ async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, Cli
         .await?
         .items
     {
-        let name = String::from_utf8_lossy(entry.key.get(RING_PREFIX.len()..).unwrap_or_default());
-        let (ring, record) = (
-            Ring::decode(&entry.value)?,
-            own.shard_record(&Namespace::new(name)?).await?,
-        );
+        let namespace = Ring::namespace_of(&entry.key).ok_or(DecodeError::Malformed)?;
+        let (ring, record) = (Ring::decode(&entry.value)?, own.shard_record(&namespace).await?);
         let is_settled =
             record.is_none_or(|record| record.outgoing.is_none() && record.serving == ring.buckets_of(own.network()));
         let are_shards = ring.ledgers.contains(&other) && ring.ledgers.contains(&own.network());
