@@ -99,10 +99,12 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
             .quipu(&format!("receipt verify {file} --genesis genesis.toml"))
             .expect(0);
     }
-    let fetched = nodes
-        .iter()
-        .map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
-    assert!(fetched.sum::<u64>() >= old.len() as u64);
+    // A read that waits too long for a killed peer fails, but fills the cache for the client's next attempt.
+    let reads = ["fetched", "cached"].map(|result| {
+        let name = format!(r#"quipu_archive_reads_total{{result="{result}"}}"#);
+        nodes.iter().map(|node| metric(node, &name)).sum::<u64>()
+    });
+    assert!(reads.iter().sum::<u64>() >= old.len() as u64, "{reads:?}");
     let place = consortium.place("delta-0");
     let audited = consortium
         .quipu(&format!("audit {place} --genesis genesis.toml"))
