@@ -8,6 +8,7 @@
 mod components;
 pub mod force_recover;
 mod identity;
+mod initial_status;
 pub mod load;
 pub mod reload;
 mod rollback_check;

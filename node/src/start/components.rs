@@ -7,12 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
-use quipu_client::protocol::{ClockStatus, CloseCode, DiskStatus, NodeStatus};
-use quipu_consensus::engine::Role;
+use quipu_client::protocol::CloseCode;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Governance;
-use quipu_ledger::membership::Node;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{Executor, Store};
 use tokio::sync::{oneshot, watch};
@@ -20,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 use super::identity::NodeIdentity;
 use super::load::StartupState;
 use super::rollback_check::LoadedWatermark;
-use super::{PreparedNode, StartError, state_sync};
+use super::{PreparedNode, StartError, initial_status, state_sync};
 use crate::api::admin::health::NodeHandles;
 use crate::api::http::{HttpError, HttpNodeInfo, HttpServer};
 use crate::api::service::ClientService;
@@ -90,15 +88,11 @@ impl Components {
             events: event_queue,
             admitted: admitted_queue,
         };
+        let evidence = EvidenceFiles::open(store.clone());
+        let status = initial_status::starting(prepared, node, &store, &evidence, &startup, &watermark);
         let shared = SharedHandles {
             members: publisher.members(),
-            status: Arc::new(
-                SharedStatus::new(
-                    initial_status(prepared, &identity.node, &startup, &watermark),
-                    startup.beginning.executed_time,
-                )
-                .with_engine(prepared.extra.engine),
-            ),
+            status: Arc::new(status),
             signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
             corruption: CorruptionReporter::new(store.clone(), events.clone()),
             stages: Arc::new(PipelineLatencies::default()),
@@ -138,6 +132,7 @@ impl Components {
         let loop_handles = shared.spawn_workers(
             executor,
             watermark.file,
+            evidence,
             &events,
             tip_updates,
             (network.peers(), publisher),
@@ -463,6 +458,7 @@ impl SharedHandles {
         self,
         executor: Executor,
         watermark: WatermarkFile,
+        evidence_files: EvidenceFiles,
         events: &Sender<LoopEvent>,
         tip_updates: DropOldestQueue<TipUpdate>,
         (peers, publisher): (Peers, MembershipPublisher),
@@ -479,8 +475,10 @@ impl SharedHandles {
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
-        let (files, evidence_status) = (EvidenceFiles::open(store.clone()), Arc::clone(&status));
-        spawn("evidence", move || files.run(&evidence_queue, &evidence_status));
+        let evidence_status = Arc::clone(&status);
+        spawn("evidence", move || {
+            evidence_files.run(&evidence_queue, &evidence_status)
+        });
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
         let writer = LogWriter {
             store: store.clone(),
@@ -554,47 +552,5 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
         tracing::error!(name, %error, "cannot start a thread; exiting");
         crate::telemetry::logging::flush();
         std::process::exit(1);
-    }
-}
-
-fn initial_status(
-    prepared: &PreparedNode,
-    node: &Node,
-    startup: &StartupState,
-    watermark: &LoadedWatermark,
-) -> NodeStatus {
-    let engine = startup.beginning.engine.status();
-    debug_assert_ne!(engine.role, Role::Leader, "a node never starts as leader");
-    NodeStatus {
-        network: prepared.genesis.network_id(),
-        slot: node.slot,
-        name: node.name.clone(),
-        role: "waiting".to_owned(),
-        term: engine.term,
-        leader: engine.leader,
-        tip: engine.tip,
-        commit: engine.commit.height,
-        certified: startup
-            .beginning
-            .certificate
-            .as_ref()
-            .map_or(Height::ZERO, |newest| newest.height),
-        executed: startup
-            .beginning
-            .executed
-            .values()
-            .next_back()
-            .copied()
-            .unwrap_or_default(),
-        waiting: 0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        disk: DiskStatus {
-            floor: prepared.config.min_free(),
-            lost: watermark.lost,
-            ..DiskStatus::default()
-        },
-        clock: ClockStatus::default(),
-        arriving: None,
-        accused: Vec::new(),
     }
 }

@@ -26,7 +26,7 @@ use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
 
 use super::identity::NodeIdentity;
-use super::{PreparedNode, StartError, identity, syncing_service};
+use super::{PreparedNode, StartError, identity, initial_status, syncing_service};
 use crate::config::node_dir::INCARNATION_FILE;
 use crate::config::{DATA_DIR, STATE_SYNC_DIR};
 use crate::evidence;
@@ -74,7 +74,7 @@ pub(super) async fn run(
     };
     let stored = identity::membership_at(&store, store.tip().height).map_err(|error| store_error(error.to_string()))?;
     let latest = node_identity.peer_membership.as_ref().unwrap_or(&stored);
-    let status = Arc::new(syncing_service::joining_status(prepared, node_identity, &store));
+    let status = Arc::new(initial_status::joining(prepared, &node_identity.node, &store));
     let listener = syncing_service::serve_status(prepared, node_identity, &stored, &store, Arc::clone(&status))?;
     let stop = StopOnDrop(Arc::default());
     let job = StateSyncJob {
@@ -395,7 +395,7 @@ impl StateSyncJob {
         Ok(environment.free_space(download)? >= needed)
     }
 
-    /// Publishes the progress in the node's status, and logs it periodically.
+    /// Publishes the progress and the free space in the node's status, and logs the progress periodically.
     fn report_progress(&self, download: &SnapshotDownload, needed: &NextFetch, logged_at: &mut Instant, now: Instant) {
         let (chunks, missing) = download.chunks();
         let snapshot_height = download
@@ -413,8 +413,11 @@ impl StateSyncJob {
             ),
             NextFetch::Nothing => (SyncPhase::Execution, 0, 0),
         };
-        self.status
-            .set(|node| node.arriving = Some(SyncProgress { step, done, total }));
+        let free = download.free_space().ok();
+        self.status.set(|node| {
+            node.arriving = Some(SyncProgress { step, done, total });
+            node.disk.free = free.unwrap_or(node.disk.free);
+        });
         if now.saturating_duration_since(*logged_at) >= PROGRESS_LOG_INTERVAL {
             *logged_at = now;
             tracing::info!(step = step.name(), done, total, "state sync in progress");

@@ -6,10 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use quipu_client::protocol::{
-    ClockStatus, DiskStatus, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, NodeStatus, RequestBody,
-    ResponseBody, Unavailable,
+    ExtendedRequestBody, ExtendedResponseBody, NodeLevels, RequestBody, ResponseBody, Unavailable,
 };
-use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::governance::Level;
 use quipu_ledger::store::Store;
@@ -59,30 +57,6 @@ impl RequestHandler for StatusOnlyHandler {
         };
         Box::pin(ready(response))
     }
-}
-
-/// The initial status of a node in state sync, with the role `joining`.
-pub(super) fn joining_status(prepared: &PreparedNode, identity: &NodeIdentity, store: &Store) -> SharedStatus {
-    let executed = store.view().ok().and_then(|view| view.executed()).unwrap_or_default();
-    let node = NodeStatus {
-        network: prepared.genesis.network_id(),
-        slot: identity.node.slot,
-        name: identity.node.name.clone(),
-        role: "joining".to_owned(),
-        term: store.tip().term,
-        leader: None,
-        tip: store.tip(),
-        commit: executed.height,
-        executed,
-        waiting: 0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        disk: DiskStatus::default(),
-        clock: ClockStatus::default(),
-        certified: Height::ZERO,
-        arriving: None,
-        accused: Vec::new(),
-    };
-    SharedStatus::new(node, TimeMs::ZERO).with_engine(prepared.extra.engine)
 }
 
 /// Starts the status-only listener. Peers may connect, but their messages are discarded, so the node looks slow to

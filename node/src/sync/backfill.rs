@@ -25,6 +25,15 @@ use crate::telemetry::status::SharedStatus;
 /// Pause before the peers are tried again, after none of them could supply blocks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The progress to report until the [`Backfiller`] has started, or `None` if `store` lacks no blocks.
+pub(crate) fn initial_progress(store: &Store) -> Option<SyncProgress> {
+    store.gap().map(|gap| SyncProgress {
+        step: SyncPhase::History,
+        done: 0,
+        total: gap.last.height.get(),
+    })
+}
+
 /// Downloads the blocks that state sync skipped.
 pub struct Backfiller {
     /// The store to backfill.

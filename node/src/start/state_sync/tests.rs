@@ -10,8 +10,10 @@ use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::codec;
 use quipu_ledger::limits::FULL_CHUNK_BYTES;
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::snapshot::StateSnapshot;
 
 use super::*;
+use crate::evidence::EvidenceFiles;
 use crate::network::tests::key;
 use crate::sync::peer_set::tests::chain::{Chain, LAST, small};
 use crate::sync::peer_set::tests::{Manner, World, arrived, honest, left_out, status};
@@ -87,6 +89,39 @@ fn a_node_that_hears_nobody_at_first_asks_again_and_not_for_ever() {
         assert_eq!(kept.is_none(), is_brought_up, "silent for {silent_for:?}");
         assert!(world.took() < 15 * SECOND, "{:?}", world.took());
     }
+}
+
+#[test]
+fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_free_space() {
+    let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+    let node = &chain.blocks[0].membership().unwrap().nodes[0];
+    let first_status = |store: &Store| initial_status::from_disk(node, store, &EvidenceFiles::open(store.clone()), MIB);
+    let job = job(dir.path());
+    let (data, joining) = (job.data.clone(), Arc::clone(&job.status));
+    let own = chain.begun(&data, Height::ZERO);
+    std::fs::write(own.dir().join(INCARNATION_FILE), own.incarnation().to_string()).unwrap();
+    let before = first_status(&own);
+    assert_eq!((before.arriving, before.accused), (None, Vec::new()));
+
+    // Small batches, so that state sync stops at the replay window and leaves the older blocks to the backfill.
+    let small_batches: Manner<'_> = Box::new(|_, mut answer| {
+        if let ResponseBody::Supply(SyncResponse::Blocks(blocks)) = &mut answer {
+            blocks.truncate(10);
+        }
+        (Some(answer), Duration::ZERO)
+    });
+    let world = World::new(&chain.store, &job.dir, vec![small_batches, honest()]);
+    assert!(job.run(own, world.suppliers()).unwrap().is_none());
+    assert!(joining.get().disk.free > 0, "state sync publishes the free space");
+    let snapshot = StateSnapshot::take(&chain.store).unwrap().unwrap();
+    evidence::save_invalid_snapshot(dir.path(), Slot(2), &snapshot.manifest().clone().sign(&key(2))).unwrap();
+
+    let store = Store::open_with(&data, &small()).unwrap();
+    let after = first_status(&store);
+    let (step, total) = (SyncPhase::History, store.gap().unwrap().last.height.get());
+    assert_eq!(after.arriving, Some(SyncProgress { step, done: 0, total }));
+    assert_eq!(Vec::from_iter(after.accused.iter().map(|node| node.slot)), [Slot(2)]);
+    assert!(after.disk.free > 0 && after.disk.floor == MIB, "{:?}", after.disk);
 }
 
 #[test]
