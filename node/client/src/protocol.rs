@@ -399,7 +399,7 @@ pub struct NodeStatus {
     pub clock: ClockStatus,
     /// The height of the last block for which the node has a certificate, or 0 if it has none. Block 0 needs none.
     pub certified: Height,
-    /// The progress of state sync or backfill, or `None` if neither is running.
+    /// The progress of state sync or backfill, or `None` if neither is running or pending.
     pub arriving: Option<SyncProgress>,
     /// The nodes against which this node holds evidence of misbehaviour.
     pub accused: Vec<MisbehavingNode>,

@@ -1,8 +1,8 @@
 //! The status that a node publishes when it starts to listen.
 //!
-//! Background threads update the status later, and on a busy machine much later. Everything that can be read from the
-//! disk must therefore be correct from the start: a default value would claim that the chain is complete, that no node
-//! has misbehaved, or that the disk has no space.
+//! Background threads update the status later, and on a busy machine much later. `arriving`, `accused` and `disk.free`
+//! are therefore read here: their defaults would claim that the chain is complete, that no node has misbehaved, and
+//! that the disk has no space. `disk.full` stays false until the free-space monitor makes the node refuse blocks.
 
 use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus, SyncPhase, SyncProgress};
 use quipu_consensus::engine::Role;
@@ -61,7 +61,7 @@ pub(super) fn starting(
     SharedStatus::new(status, state.executed_time).with_engine(prepared.extra.engine)
 }
 
-/// The part of the status that does not depend on the consensus engine or the executor.
+/// A status with the fields that are read from disk, and placeholders for those of consensus and execution.
 pub(super) fn from_disk(node: &Node, store: &Store, evidence: &EvidenceFiles, min_free: u64) -> NodeStatus {
     NodeStatus {
         network: store.network(),
@@ -77,7 +77,7 @@ pub(super) fn from_disk(node: &Node, store: &Store, evidence: &EvidenceFiles, mi
         waiting: 0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk: DiskStatus {
-            // If the query fails, the free-space monitor halts the node with the reason.
+            // If the query fails, the free-space monitor halts the node with the reason once it runs.
             free: store.free_space().unwrap_or_default(),
             floor: min_free,
             ..DiskStatus::default()

@@ -25,7 +25,7 @@ use crate::telemetry::status::SharedStatus;
 /// Pause before the peers are tried again, after none of them could supply blocks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The progress to report until the [`Backfiller`] has started, or `None` if `store` lacks no blocks.
+/// The progress to report until the [`Backfiller`] has started, or `None` if there is nothing to backfill.
 pub(crate) fn initial_progress(store: &Store) -> Option<SyncProgress> {
     store.gap().map(|gap| SyncProgress {
         step: SyncPhase::History,

@@ -170,9 +170,10 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     network.stop_all();
     std::fs::create_dir(network.dir(2).join("arrival")).unwrap();
     network.launch(2);
-    network
+    let joining = network
         .status_of(client, 2, "joining", |status| status.role == "joining")
         .await;
+    assert!(joining.arriving.is_some() && joining.disk.free > 0, "{joining:?}");
     let levels = client.node_levels(slots[2], WAIT).await.unwrap().unwrap();
     assert_eq!((levels.chain, levels.highest), (Level::POLICIES, Level::HIGHEST));
     assert_fences(&endpoints[2], &node_key(&network, 0)).await;
