@@ -477,7 +477,7 @@ impl SharedHandles {
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
         let evidence_status = Arc::clone(&status);
         spawn("evidence", move || {
-            evidence_files.run(&evidence_queue, &evidence_status)
+            evidence_files.run(&evidence_queue, &evidence_status);
         });
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
         let writer = LogWriter {
