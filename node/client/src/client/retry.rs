@@ -5,6 +5,8 @@
 //!   know of the earlier attempt. Rejections that depend only on the transaction's bytes are the exception.
 //! - An attempt that cannot have reached the ledger never leads to [`ClientError::Unresolved`].
 
+use std::time::Duration;
+
 use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
 
@@ -90,6 +92,15 @@ impl<'a> RetryState<'a> {
     /// Whether a node may have accepted the transaction.
     pub(crate) const fn is_maybe_accepted(&self) -> bool {
         self.maybe_accepted
+    }
+
+    /// Whether to retry with `remaining` left until the deadline.
+    ///
+    /// A submission that the deadline interrupts has an unknown outcome. So a transaction that was refused, and that no
+    /// node may have accepted, is sent again only if at least `reserve` remains for the response.
+    pub(crate) fn has_time_to_retry(&self, remaining: Duration, reserve: Duration) -> bool {
+        let is_refused = self.transaction.is_some() && !self.maybe_accepted && self.last_response.is_some();
+        !is_refused || remaining >= reserve
     }
 
     /// Records that the deadline interrupted an attempt at `node`. `sent` is whether the request had been sent, and
@@ -278,4 +289,30 @@ const fn is_stateless_rejection(rejection: &Rejection) -> bool {
         rejection,
         Rejection::TooLarge { .. } | Rejection::Malformed(_) | Rejection::WrongNetwork { .. } | Rejection::BadSignature
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::hash::Hash;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_transaction_is_not_sent_again_just_before_the_deadline() {
+        let is_retried = |transaction, response: &ResponseBody, remaining_ms| {
+            let mut attempts = RetryState::new(std::iter::empty(), transaction);
+            attempts.on_attempt_result(0, true, Ok(response.clone()));
+            attempts.has_time_to_retry(Duration::from_millis(remaining_ms), Duration::from_millis(400))
+        };
+        let id = Some(TransactionId(Hash::from_bytes([1; 32])));
+        let full = ResponseBody::Unavailable(Unavailable::DiskFull { node: "node1".into() });
+        let busy = ResponseBody::Rejected(Rejection::Busy { retry_after_ms: 50 });
+        for refusal in [&full, &busy] {
+            assert!(!is_retried(id, refusal, 399), "{refusal:?}");
+            assert!(is_retried(id, refusal, 400), "{refusal:?}");
+        }
+        // A read, or a transaction whose outcome is already unknown, loses nothing by a late retry.
+        assert!(is_retried(None, &full, 1));
+        assert!(is_retried(id, &ResponseBody::Pending, 1));
+    }
 }

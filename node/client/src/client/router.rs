@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::dial::Dialler;
 use super::remote_node::{AttemptError, EncodedRequest, RemoteNode};
@@ -141,7 +141,7 @@ impl RequestRouter {
                     return Err(RoutingError::KeysChanged);
                 }
                 RetryAction::RetryAfter(wait) => {
-                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), deadline).await?;
+                    back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), attempts, deadline).await?;
                 }
                 RetryAction::TryNextNode => {
                     let other = index
@@ -158,7 +158,7 @@ impl RequestRouter {
                         if std::mem::take(&mut timed_out) {
                             request.double_timeout();
                         }
-                        back_off(backoff, deadline).await?;
+                        back_off(backoff, attempts, deadline).await?;
                         backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
                     }
                 }
@@ -233,7 +233,7 @@ impl RequestRouter {
             if attempts.should_give_up() {
                 return Err(RoutingError::GaveUp);
             }
-            back_off(backoff, deadline).await?;
+            back_off(backoff, attempts, deadline).await?;
             backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
         }
     }
@@ -312,9 +312,13 @@ pub(super) fn instant_after(timeout: Duration) -> Instant {
         .unwrap_or(now)
 }
 
-/// Sleeps for `backoff` with jitter. Fails if the deadline comes first.
-async fn back_off(backoff: Duration, deadline: Instant) -> Result<(), RoutingError> {
-    timeout_at(deadline, sleep(jittered(backoff)))
-        .await
-        .map_err(|_| RoutingError::GaveUp)
+/// Sleeps for `backoff` with jitter. Fails at the deadline if that leaves no time for a retry.
+async fn back_off(backoff: Duration, attempts: &RetryState<'_>, deadline: Instant) -> Result<(), RoutingError> {
+    let pause = timeout_at(deadline, sleep(jittered(backoff))).await;
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    if pause.is_ok() && attempts.has_time_to_retry(remaining, backoff.min(MAX_BACKOFF)) {
+        return Ok(());
+    }
+    sleep_until(deadline).await;
+    Err(RoutingError::GaveUp)
 }
