@@ -48,40 +48,42 @@
 //!
 //! # Modules
 //!
-//! | Module | Contents |
-//! | --- | --- |
-//! | [`transaction`], [`operation`] | What a member signs: puts, deletes and conditions |
-//! | [`block`] | The kinds of block, their headers and their hashes |
-//! | [`membership`] | Nodes, organisations, members, namespaces and parameters |
-//! | [`vote`], [`certificate`] | Signed election votes and commit certificates |
-//! | [`voter_set`], [`quorum`] | The voters of a membership, and quorum checks over their signatures |
-//! | [`recovery`] | Forced recovery after a permanent loss of quorum |
-//! | [`codec`], [`limits`] | The canonical encoding, and the size and count limits |
-//! | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
-//! | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
-//! | [`execute`], [`state`], [`result`] | The effects of a block, the state digest and the results chain |
-//! | [`governance`], [`policy`], [`asset`] | Protocol levels, namespace policies and assets |
-//! | [`link`], [`intent`], [`step`] | Light clients of other ledgers, atomic transactions across them, and their transactions |
-//! | [`shard`] | Namespaces that are spread over linked ledgers, and the moves of their buckets |
-//! | [`system`] | The namespace that holds the records of governance, links and intents |
-//! | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
-//! | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
-//! | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
-//! | [`export`] | The file format for a whole chain |
-//! | [`recorded`] | Blocks with their recorded outcomes, and following a chain of them without executing it |
-//! | [`sync`] | The data that nodes exchange during state sync |
-//! | [`range`], [`display`] | The key range of a scan, and safe display of keys and values |
+//! The source has seven folders, and each imports only from those above it in this table. The folders are private:
+//! other crates name a module directly, as in `quipu_ledger::block`.
 //!
-//! The remaining modules need the feature `store`, which is on by default. Without it, RocksDB is not built.
+//! | Folder | Module | Contents |
+//! | --- | --- | --- |
+//! | `encoding` | [`codec`], [`limits`] | The canonical encoding, and the size and count limits |
+//! | | [`display`] | Safe display of keys and values |
+//! | `chain` | [`transaction`], [`operation`] | What a member signs: puts, deletes and conditions |
+//! | | [`state`], [`result`], [`range`] | Values and the state digest, the results chain, and the key range of a scan |
+//! | | [`block`] | The kinds of block, their headers and their hashes |
+//! | | [`membership`] | Nodes, organisations, members, namespaces and parameters |
+//! | | [`vote`], [`certificate`] | Signed election votes and commit certificates |
+//! | | [`voter_set`], [`quorum`] | The voters of a membership, and quorum checks over their signatures |
+//! | | [`recovery`] | Forced recovery after a permanent loss of quorum |
+//! | | [`rules`] | Whether a block may extend a [`rules::ChainTip`], and batch verification of its transactions |
+//! | | [`system`] | The namespace that holds the records of governance, links and intents |
+//! | `proofs` | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
+//! | | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
+//! | | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
+//! | `applications` | [`policy`], [`asset`] | Namespace policies and assets |
+//! | | [`link`], [`intent`], [`step`] | Light clients of other ledgers, atomic transactions across them, and their transactions |
+//! | | [`shard`] | Namespaces that are spread over linked ledgers, and the moves of their buckets |
+//! | `execution` | [`governance`] | Protocol levels, and the requests that change them |
+//! | | [`recorded`] | Blocks with their recorded outcomes, and following a chain of them without executing it |
+//! | | [`execute`] | The effects of a block |
+//! | `storage` | [`atomic_file`] | Crash-safe file writes, for this crate and those above it |
+//! | | [`sync`] | The data that nodes exchange during state sync |
+//! | | `store` | The chain, the derived data and Raft's durable state, in one RocksDB database |
+//! | | `prover` | Building receipts, state proofs and evidence from a store |
+//! | `copies` | [`export`] | The file format for a whole chain |
+//! | | `snapshot` | State sync: filling a store with headers, a state snapshot and old blocks from peers |
+//! | | `backup` | The manifest of a backup, and the check of its files |
+//! | | `verify` | Offline verification of a store or any `BlockSource`: the rules, a replay and every stored record |
+//! | | `transfer` | Export and import between a store and a file |
 //!
-//! | Module | Contents |
-//! | --- | --- |
-//! | `store` | The chain, the derived data and Raft's durable state, in one RocksDB database |
-//! | `prover` | Building receipts, state proofs and evidence from a store |
-//! | `snapshot` | State sync: filling a store with headers, a state snapshot and old blocks from peers |
-//! | `backup` | The manifest of a backup, and the check of its files |
-//! | `transfer` | Export and import between a store and a file |
-//! | `verify` | Offline verification of a store or any `BlockSource`: the rules, a replay and every stored record |
+//! The modules without a link need the feature `store`, which is on by default. Without it, RocksDB is not built.
 //!
 //! # The path of a transaction
 //!
@@ -126,58 +128,28 @@
 #![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
-pub mod asset;
-pub mod atomic_file;
-#[cfg(feature = "store")]
-pub mod backup;
-pub mod block;
-pub mod certificate;
-mod change;
-pub mod codec;
+mod applications;
+mod chain;
 mod compat;
-pub mod display;
-pub mod evidence;
-pub mod execute;
-pub mod export;
-pub mod governance;
-pub mod intent;
-pub mod journal;
-pub mod limits;
-pub mod link;
-pub mod membership;
-pub mod operation;
-pub mod policy;
-pub mod proof;
-#[cfg(feature = "store")]
-pub mod prover;
-pub mod quorum;
-pub mod range;
-pub mod receipt;
-pub mod recorded;
-pub mod recovery;
-pub mod result;
-pub mod rules;
-pub mod shard;
-#[cfg(feature = "store")]
-pub mod snapshot;
-pub mod state;
-pub mod step;
-#[cfg(feature = "store")]
-#[expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the store does I/O, and decides no result"
-)]
-pub mod store;
-pub mod sync;
-pub mod system;
-pub mod transaction;
-#[cfg(feature = "store")]
-pub mod transfer;
-#[cfg(feature = "store")]
-pub mod verify;
-pub mod vote;
-pub mod voter_set;
+mod copies;
+mod encoding;
+mod execution;
+mod proofs;
+mod storage;
 
+pub use crate::applications::{asset, intent, link, policy, shard, step};
+pub use crate::chain::{
+    block, certificate, membership, operation, quorum, range, recovery, result, rules, state, system, transaction,
+    vote, voter_set,
+};
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
+pub use crate::copies::export;
+#[cfg(feature = "store")]
+pub use crate::copies::{backup, snapshot, transfer, verify};
+pub use crate::encoding::{codec, display, limits};
+pub use crate::execution::{execute, governance, recorded};
+pub use crate::proofs::{evidence, journal, proof, receipt};
+pub use crate::storage::{atomic_file, sync};
+#[cfg(feature = "store")]
+pub use crate::storage::{prover, store};

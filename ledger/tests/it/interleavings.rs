@@ -4,7 +4,7 @@
 //! unordered accesses to one of them.
 
 #[allow(dead_code, unreachable_pub)]
-#[path = "../../src/execute/locks.rs"]
+#[path = "../../src/execution/execute/locks.rs"]
 mod locks;
 
 /// What the file under test is built of.

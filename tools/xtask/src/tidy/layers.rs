@@ -97,30 +97,59 @@ const LAYERS: &[Layers] = &[
         source: "ledger/src",
         parent: &[],
         order: &[
-            "transfer",
-            "verify",
-            "backup prover snapshot",
-            "store",
-            "sync",
-            "evidence execute export",
-            "recorded",
-            "governance",
-            "step",
-            "intent link shard",
-            "asset proof",
-            "journal receipt",
-            "rules system",
-            "change policy",
-            // These types contain one another.
-            "block+certificate+membership+quorum+recovery+voter_set range",
-            "state transaction",
-            "operation result vote",
-            "atomic_file codec display limits",
+            "copies",
+            "storage",
+            "execution",
+            "applications",
+            "proofs",
+            "chain",
+            "encoding",
         ],
     },
     Layers {
         source: "ledger/src",
-        parent: &["store"],
+        parent: &["copies"],
+        order: &["transfer", "verify", "backup export snapshot"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["storage"],
+        order: &["prover", "store", "atomic_file sync"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["execution"],
+        order: &["execute", "recorded", "governance"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["applications"],
+        order: &["step", "intent link shard", "asset", "policy"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["proofs"],
+        order: &["evidence proof", "journal receipt"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["chain"],
+        order: &[
+            "rules system change",
+            // These types contain one another.
+            "block+certificate+membership+quorum+recovery+voter_set range",
+            "state transaction",
+            "operation result vote",
+        ],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["encoding"],
+        order: &["codec display limits"],
+    },
+    Layers {
+        source: "ledger/src",
+        parent: &["storage", "store"],
         order: &[
             "ingest checkpoint",
             "state",
@@ -190,6 +219,12 @@ impl Layers {
         })
     }
 
+    /// Whether the crate's root can have `name` only as a re-export from a folder, which would bypass the layers.
+    fn is_re_export(&self, name: &str) -> bool {
+        let mut tables = LAYERS.iter().filter(|layers| layers.source == self.source);
+        self.parent.is_empty() && self.position(name).is_none() && tables.any(|layers| layers.position(name).is_some())
+    }
+
     fn check_file(&self, file: &str, source: &str) -> anyhow::Result<Vec<String>> {
         let Some(module) = self.module_of(file) else {
             return Ok(Vec::new());
@@ -208,10 +243,8 @@ impl Layers {
         imports.visit_file(&syn::parse_file(source).with_context(|| format!("cannot parse {file}"))?);
         let problems = imports.found.iter().filter_map(|(line, path)| {
             let to = self.child(path)?;
-            if to == "compat" {
-                return Some(format!(
-                    "{file}:{line}: use the item's current path instead of `compat`"
-                ));
+            if to == "compat" || self.is_re_export(to) {
+                return Some(format!("{file}:{line}: use the item's current path instead of `{to}`"));
             }
             // Any other name is an item of the parent module.
             let (to_depth, to_group) = self.position(to)?;
@@ -329,5 +362,17 @@ mod tests {
             let found = SAMPLE.check_file(file, source).unwrap();
             assert_eq!(found.len(), problems, "{file}: {source}: {found:?}");
         }
+    }
+
+    #[test]
+    fn a_re_export_at_the_root_does_not_bypass_the_layers() {
+        let problems = |source| {
+            let found = LAYERS
+                .iter()
+                .map(|layers| layers.check_file("ledger/src/chain/vote.rs", source));
+            found.map(|problems| problems.unwrap().len()).sum::<usize>()
+        };
+        assert_eq!(problems("use crate::store::Store;"), 1);
+        assert_eq!(problems("use crate::encoding::codec;"), 0);
     }
 }

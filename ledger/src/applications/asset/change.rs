@@ -1,0 +1,115 @@
+//! What an applied instruction does to each of its records, stated for one record at a time.
+//!
+//! [`Instruction::apply`] needs all of an instruction's records, because it also decides whether the instruction
+//! succeeds. Once that is known, each record can be followed on its own, which lets an audit partition them by key.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Amount, AssetAction, Balance, Instruction, InstructionId, OpenHold};
+use crate::applications::policy::Name;
+use crate::encoding::codec;
+
+/// The change of one record.
+pub(crate) enum RecordChange {
+    Create(Vec<u8>),
+    Remove,
+    Balance(BalanceChange),
+}
+
+/// The change of one account. It is opaque, and applied with [`RunningBalance::apply`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BalanceChange(Step);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Step {
+    Open {
+        credit_limit: Option<Amount>,
+    },
+    Credit(Amount),
+    Debit(Amount),
+    Hold(Name, Amount),
+    /// Ends a hold. What was not paid becomes available again.
+    Release {
+        hold: Name,
+        paid: Option<Amount>,
+    },
+}
+
+/// An account's balance as its changes give it. It keeps the amount of each open hold, which a release does not state.
+#[derive(Debug, Default)]
+pub struct RunningBalance {
+    balance: Balance,
+    holds: BTreeMap<Name, i128>,
+}
+
+impl RunningBalance {
+    /// Applies the account's next change, and returns the new value of its record. If the change is one that execution
+    /// would have refused, the value is arbitrary.
+    pub fn apply(&mut self, change: BalanceChange) -> Vec<u8> {
+        let (total, held) = match change.0 {
+            Step::Open { credit_limit } => {
+                self.balance.credit_limit = credit_limit;
+                (0, 0)
+            }
+            Step::Credit(amount) => (amount.units(), 0),
+            Step::Debit(amount) => (amount.units().saturating_neg(), 0),
+            Step::Hold(hold, amount) => {
+                self.holds.insert(hold, amount.units());
+                (0, amount.units())
+            }
+            Step::Release { hold, paid } => {
+                let held = self.holds.remove(&hold).unwrap_or_default();
+                (paid.map_or(0, Amount::units).saturating_neg(), held.saturating_neg())
+            }
+        };
+        self.balance.available = self.balance.available.saturating_add(total.saturating_sub(held));
+        self.balance.held = self.balance.held.saturating_add(held);
+        codec::encode(&self.balance)
+    }
+}
+
+impl Instruction {
+    /// The change of each record that the instruction writes, in the order of [`Self::record_keys`].
+    pub(crate) fn changes(&self, id: &InstructionId) -> Vec<RecordChange> {
+        let account = |step| RecordChange::Balance(BalanceChange(step));
+        let release = |hold: &Name, paid| {
+            let hold = hold.clone();
+            account(Step::Release { hold, paid })
+        };
+        match &self.action {
+            AssetAction::Define(definition) => {
+                let credit_limit = Some(definition.cap.unwrap_or(Amount::MAX));
+                vec![
+                    RecordChange::Create(codec::encode(definition)),
+                    account(Step::Open { credit_limit }),
+                ]
+            }
+            AssetAction::Open(_) => vec![account(Step::Open { credit_limit: None })],
+            AssetAction::Transfer(payment) => {
+                vec![
+                    account(Step::Debit(payment.amount)),
+                    account(Step::Credit(payment.amount)),
+                ]
+            }
+            AssetAction::Hold { payment, deadline } => {
+                let open = OpenHold {
+                    asset: self.asset.clone(),
+                    payment: payment.clone(),
+                    deadline: *deadline,
+                };
+                vec![
+                    RecordChange::Create(codec::encode(&open)),
+                    account(Step::Hold(id.id.clone(), payment.amount)),
+                ]
+            }
+            AssetAction::Post { hold, payment } => vec![
+                RecordChange::Remove,
+                release(hold, Some(payment.amount)),
+                account(Step::Credit(payment.amount)),
+            ],
+            AssetAction::Void { hold, .. } => vec![RecordChange::Remove, release(hold, None)],
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Copies of a ledger: exports, backups and snapshots, and the offline verification of any copy.
+
+#[cfg(feature = "store")]
+pub mod backup;
+pub mod export;
+#[cfg(feature = "store")]
+pub mod snapshot;
+#[cfg(feature = "store")]
+pub mod transfer;
+#[cfg(feature = "store")]
+pub mod verify;

@@ -1,0 +1,225 @@
+//! Header batches, which carry the chain without its bodies, and their verification.
+//!
+//! A batch ends with a certified block, so every header that is accepted is proven final. Membership blocks include
+//! their bodies, from which the receiver learns who may sign.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::Height;
+
+use super::backfill::header;
+use crate::chain::block::{Block, BlockError, BlockKind, Header};
+use crate::chain::certificate::{self, Certificate, CertificateError};
+use crate::chain::membership::Membership;
+use crate::chain::rules::{Ancestors, BlockValidationError, ChainTip, ProposerSignatures};
+use crate::encoding::codec;
+use crate::encoding::limits::{BLOCK_BATCH_BYTES, MAX_HEADER_BATCH, MAX_HEADER_BYTES};
+use crate::storage::store::schema::{Family, decode_height_key, height_key};
+use crate::storage::store::{Store, StoreError};
+use crate::storage::sync::{HeaderBatch, HeaderLink};
+
+/// Why a header batch is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HeaderBatchError {
+    /// The batch is empty.
+    #[error("the batch has no headers")]
+    Empty,
+    /// A header or a membership block is malformed.
+    #[error("header {height}: {error}")]
+    Form {
+        /// The height of the malformed header or block.
+        height: Height,
+        /// The decoding or structural error.
+        error: BlockError,
+    },
+    /// A header breaks a rule of the chain.
+    #[error("header {height}: {fault}")]
+    Rule {
+        /// The height of the invalid header.
+        height: Height,
+        /// The rule that it breaks.
+        fault: Box<BlockValidationError>,
+    },
+    /// The certificate does not prove the last header final.
+    #[error("the certificate of header {height}: {fault}")]
+    Certificate {
+        /// The height of the last header.
+        height: Height,
+        /// Why the certificate is invalid.
+        fault: CertificateError,
+    },
+}
+
+/// A header batch that has passed verification.
+pub(crate) struct VerifiedHeaderBatch {
+    /// The chain tip after the last header.
+    pub(crate) tip: ChainTip,
+    /// The verified headers, in ascending order of height.
+    pub(crate) links: Vec<(Height, Hash, HeaderLink)>,
+    /// The commit certificate of the last header.
+    pub(crate) certificate: Certificate,
+    /// The same headers in decoded form, for verifying later batches.
+    pub(super) decoded: VerifiedHeaders,
+}
+
+impl Store {
+    /// Reads a batch of headers from `first` up to a certified block. Returns `None` if no block within
+    /// [`MAX_HEADER_BATCH`] headers has a certificate.
+    ///
+    /// # Errors
+    /// If a record is corrupt.
+    pub fn header_run(&self, first: Height) -> Result<Option<HeaderBatch>, StoreError> {
+        let (mut max_headers, mut oversized) = (MAX_HEADER_BATCH, None);
+        while let Some(batch) = self.header_batch_up_to(first, max_headers)? {
+            if max_headers == 1 || batch.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
+                return Ok(Some(batch));
+            }
+            // Membership blocks can be large. Try a shorter batch, and fall back to this one if that has no
+            // certificate.
+            oversized = Some(batch);
+            max_headers /= 2;
+        }
+        Ok(oversized)
+    }
+
+    fn header_batch_up_to(&self, first: Height, max_headers: usize) -> Result<Option<HeaderBatch>, StoreError> {
+        let max_headers = u64::try_from(max_headers).unwrap_or(u64::MAX);
+        let mut last = None;
+        // End at the last certificate in the first half of the range or, failing that, at the first one after it.
+        for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
+            let height = decode_height_key(&record?.0).map_or(Height(u64::MAX), |height| height);
+            let length = height.since(first).saturating_add(1);
+            if length > max_headers || (last.is_some() && length > max_headers.div_ceil(2)) {
+                break;
+            }
+            last = Some(height);
+        }
+        let Some(last) = last.filter(|last| *last <= self.tip().height) else {
+            return Ok(None);
+        };
+        let Some(certificate) = self.certificate(last)? else {
+            return Ok(None);
+        };
+        let mut links = Vec::new();
+        let mut height = first;
+        while height <= last {
+            links.push(self.header_link(height)?);
+            height = height.next();
+        }
+        Ok(Some(HeaderBatch { links, certificate }))
+    }
+
+    fn header_link(&self, height: Height) -> Result<HeaderLink, StoreError> {
+        let record = self.header_record(height)?;
+        let kind = header(self, height)?.kind;
+        let body = match kind {
+            BlockKind::Membership => self.block(height)?.map(|block| block.body_bytes().to_vec().into()),
+            BlockKind::Opening | BlockKind::Transactions => None,
+        };
+        Ok(HeaderLink {
+            header: record.header,
+            signature: record.signature,
+            body,
+        })
+    }
+}
+
+impl HeaderBatch {
+    /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
+    pub(crate) fn verify(
+        self,
+        tip: &ChainTip,
+        stored: &dyn Ancestors,
+    ) -> Result<VerifiedHeaderBatch, HeaderBatchError> {
+        let mut tip = tip.clone();
+        let mut ancestors = ExtendedAncestors::new(stored);
+        let mut signatures = ProposerSignatures::default();
+        let mut links = Vec::with_capacity(self.links.len());
+        for link in self.links {
+            let height = tip.id().height.next();
+            let form_error = |error| HeaderBatchError::Form { height, error };
+            let rule_error = |fault: BlockValidationError| HeaderBatchError::Rule {
+                height,
+                fault: Box::new(fault),
+            };
+            tip = if let Some(body) = &link.body {
+                let block =
+                    Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form_error)?;
+                if block.header().kind != BlockKind::Membership {
+                    return Err(form_error(BlockError::WrongKind));
+                }
+                tip.check_with_ancestors(&block, &ancestors).map_err(rule_error)?
+            } else {
+                let error = |error| form_error(BlockError::Decode { part: "header", error });
+                let header: Header = codec::decode(&link.header, MAX_HEADER_BYTES).map_err(error)?;
+                let hash = Hash::of(Context::Header, &[&link.header]);
+                let next = tip.check_header(&header, hash).map_err(rule_error)?;
+                signatures
+                    .push(tip.membership(), &header, hash, link.signature)
+                    .map_err(rule_error)?;
+                next
+            };
+            ancestors.extend(&tip);
+            links.push((height, tip.id().hash, link));
+        }
+        let height = links
+            .last()
+            .map(|(height, ..)| *height)
+            .ok_or(HeaderBatchError::Empty)?;
+        signatures.check().map_err(|(height, fault)| HeaderBatchError::Rule {
+            height,
+            fault: Box::new(fault),
+        })?;
+        certificate::verify(&self.certificate, tip.header(), tip.membership())
+            .map_err(|fault| HeaderBatchError::Certificate { height, fault })?;
+        Ok(VerifiedHeaderBatch {
+            tip,
+            links,
+            certificate: self.certificate,
+            decoded: ancestors.verified,
+        })
+    }
+}
+
+/// Verified headers and the memberships among them, by height.
+#[derive(Default)]
+pub(super) struct VerifiedHeaders {
+    pub(super) headers: BTreeMap<Height, (Hash, Header)>,
+    pub(super) memberships: BTreeMap<Height, Arc<Membership>>,
+}
+
+/// The stored chain, extended by the headers verified so far.
+struct ExtendedAncestors<'a> {
+    stored: &'a dyn Ancestors,
+    verified: VerifiedHeaders,
+}
+
+impl<'a> ExtendedAncestors<'a> {
+    fn new(stored: &'a dyn Ancestors) -> Self {
+        let verified = VerifiedHeaders::default();
+        Self { stored, verified }
+    }
+
+    fn extend(&mut self, tip: &ChainTip) {
+        let id = tip.id();
+        self.verified.headers.insert(id.height, (id.hash, tip.header().clone()));
+        if tip.header().kind == BlockKind::Membership {
+            let membership = Arc::clone(tip.membership());
+            self.verified.memberships.insert(id.height, membership);
+        }
+    }
+}
+
+impl Ancestors for ExtendedAncestors<'_> {
+    fn header(&self, height: Height) -> Option<(Hash, Header)> {
+        let verified = self.verified.headers.get(&height).cloned();
+        verified.or_else(|| self.stored.header(height))
+    }
+
+    fn membership(&self, height: Height) -> Option<Arc<Membership>> {
+        let verified = self.verified.memberships.get(&height).cloned();
+        verified.or_else(|| self.stored.membership(height))
+    }
+}

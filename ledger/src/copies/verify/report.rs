@@ -1,0 +1,463 @@
+//! The options and outputs of verification: the report, its findings, progress and errors.
+//!
+//! Finding codes are stable, but their messages may change. A finding identifies a height or a key whenever possible.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+
+use crate::chain::block::{Block, Items};
+use crate::chain::membership::MembershipRecord;
+use crate::chain::recovery::RecoverySummary;
+use crate::chain::rules::BlockValidationError;
+use crate::copies::backup::BackupError;
+use crate::storage::store::StoreError;
+
+/// How thoroughly a chain is verified. Each level includes the checks of the previous one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Checks the hash chain from the genesis, elections, membership changes and the newest certificate, which covers
+    /// all earlier blocks. Checks the proposer's signature on blocks that no certificate covers. Reads no transactions.
+    Headers,
+    /// Also checks every certificate, and that every transaction matches its header and is signed by its sender.
+    /// Executes nothing, so the results in the headers are not checked.
+    Bodies,
+    /// Also executes every transaction, and compares the outcome with the headers and with the stored results, state,
+    /// key history and indexes.
+    #[default]
+    Replay,
+}
+
+impl Level {
+    /// The level's name on the command line and in reports.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Headers => "headers",
+            Self::Bodies => "bodies",
+            Self::Replay => "replay",
+        }
+    }
+
+    /// Describes what this level does not check.
+    pub(super) const fn unchecked_note(self) -> Option<&'static str> {
+        match self {
+            Self::Headers => {
+                Some("transactions, results and state: only headers, elections and membership changes were read")
+            }
+            Self::Bodies => Some("results and state: no transaction was executed"),
+            Self::Replay => None,
+        }
+    }
+}
+
+/// The options of a verification.
+#[derive(Clone, Debug)]
+pub struct VerifyOptions {
+    /// How thoroughly to verify.
+    pub level: Level,
+    /// A directory for the replay and saved progress, so that an interrupted verification can resume. Its contents are
+    /// trusted, so other users must have no access. If `None`, a temporary directory is used and removed afterwards.
+    pub scratch: Option<PathBuf>,
+    /// The height and hash of a block that the copy must contain.
+    pub expect: Option<(Height, Hash)>,
+    /// The maximum number of findings to report.
+    pub max_findings: usize,
+}
+
+impl Default for VerifyOptions {
+    fn default() -> Self {
+        Self {
+            level: Level::Replay,
+            scratch: None,
+            expect: None,
+            max_findings: 100,
+        }
+    }
+}
+
+/// A progress update of a verification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerifyProgress {
+    /// The current phase, which determines the unit of `done` and `total`.
+    pub step: VerifyPhase,
+    /// The units completed.
+    pub done: u64,
+    /// The total number of units, as far as it is known.
+    pub total: u64,
+}
+
+/// A phase of verification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VerifyPhase {
+    /// Checking and replaying blocks. Progress counts blocks.
+    Blocks,
+    /// Comparing derived records with the replay. Progress counts column families.
+    Records,
+    /// Reading the files of a backup. Progress counts bytes.
+    Files,
+}
+
+/// The result of verifying a chain or a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifyReport {
+    /// The level of the verification.
+    pub level: Level,
+    /// The height of the last valid block.
+    pub height: Height,
+    /// The hash of the last valid block.
+    pub tip: Hash,
+    /// The number of transactions up to that block.
+    pub transactions: u64,
+    /// The height up to which the work of an earlier run was reused, or zero.
+    pub resumed: Height,
+    /// The height up to which the copy has executed the chain, or zero.
+    pub executed: Height,
+    /// Height that the copy knows to be committed.
+    pub committed: Height,
+    /// Height of the newest certificate, if there is one.
+    pub certified: Option<Height>,
+    /// The forced recoveries in the chain, in order. At each, the chain continues on the organisations' authority
+    /// alone, and later certificates prove nothing about blocks that were lost there.
+    pub recoveries: Vec<RecoverySummary>,
+    /// The problems found. Those in the chain come before those in stored records, each group by height or key.
+    pub findings: Vec<AuditFinding>,
+    /// The number of blocks with transactions above the newest certificate, for which only their proposer's signature
+    /// vouches. Zero if the network makes no certificates.
+    pub on_trust: u64,
+    /// Whether this level needs bodies that the copy has pruned or not backfilled yet, so that verification is
+    /// incomplete.
+    pub partial: bool,
+    /// Descriptions of what was not checked, because of the level or because the copy lacks data.
+    pub unchecked: Vec<String>,
+}
+
+/// A [`VerifyReport`] together with the chain's protocol level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChainAudit {
+    /// What was verified and found.
+    pub report: VerifyReport,
+    /// The level after the last valid block. `None` if the transactions that would show it were not read.
+    pub protocol_level: Option<crate::execution::governance::Level>,
+    /// The records of intents after the last replayed block. Empty if the chain was not replayed.
+    pub intents: crate::applications::intent::IntentRecords,
+}
+
+impl From<VerifyReport> for ChainAudit {
+    fn from(report: VerifyReport) -> Self {
+        Self {
+            report,
+            protocol_level: None,
+            intents: crate::applications::intent::IntentRecords::default(),
+        }
+    }
+}
+
+impl VerifyReport {
+    /// The report before any block is verified.
+    pub(super) const fn empty(level: Level) -> Self {
+        Self {
+            level,
+            height: Height::ZERO,
+            tip: Hash::ZERO,
+            transactions: 0,
+            resumed: Height::ZERO,
+            executed: Height::ZERO,
+            committed: Height::ZERO,
+            certified: None,
+            recoveries: Vec::new(),
+            findings: Vec::new(),
+            on_trust: 0,
+            partial: false,
+            unchecked: Vec::new(),
+        }
+    }
+
+    /// The report for a copy that was rejected before any block was verified.
+    #[must_use]
+    pub fn refused(level: Level, findings: Vec<AuditFinding>) -> Self {
+        Self {
+            findings,
+            ..Self::empty(level)
+        }
+    }
+
+    /// Adds validated blocks to the transaction count, the certified height and the list of recoveries.
+    pub(super) fn add_blocks(&mut self, blocks: &[Block]) {
+        for block in blocks {
+            let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
+            self.transactions = self.transactions.saturating_add(count);
+            self.certified = self.certified.max(certified_by(block));
+            self.recoveries.extend(RecoverySummary::of(block));
+        }
+    }
+
+    /// Whether there are no findings.
+    #[must_use]
+    pub fn ok(&self) -> bool {
+        self.findings.is_empty()
+    }
+
+    /// The number of blocks above the newest certified one, or of all blocks if none is certified.
+    #[must_use]
+    pub fn not_certified(&self) -> u64 {
+        match self.certified {
+            Some(certified) => self.height.since(certified),
+            None => self.height.next().get(),
+        }
+    }
+
+    /// The number of blocks that the copy has not executed, and for which it has no state to compare.
+    #[must_use]
+    pub fn not_executed(&self) -> u64 {
+        self.height.since(self.executed)
+    }
+
+    /// How many blocks the copy does not know to be committed; they may still be replaced.
+    #[must_use]
+    pub fn not_committed(&self) -> u64 {
+        self.height.since(self.committed)
+    }
+}
+
+/// The greatest height certified by a certificate inside this validated block.
+fn certified_by(block: &Block) -> Option<Height> {
+    let carried = block.body().certificate.as_ref().map(|certificate| certificate.height);
+    let in_membership = match &block.body().items {
+        Items::Membership(record) => match record.as_ref() {
+            MembershipRecord::Final { certificate, .. } => Some(certificate.height),
+            MembershipRecord::Genesis(_) | MembershipRecord::Joint { .. } | MembershipRecord::Recovery { .. } => None,
+        },
+        Items::Votes(_) | Items::Transactions(_) => None,
+    };
+    carried.max(in_membership)
+}
+
+/// A problem that verification found in the chain or the copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditFinding {
+    /// The block, record or file that is affected.
+    pub place: FindingLocation,
+    /// A stable code: that of a broken chain rule, or a [`FindingKind::code`].
+    pub kind: &'static str,
+    /// A human-readable description.
+    pub detail: String,
+}
+
+impl AuditFinding {
+    /// The finding for a block that breaks a chain rule.
+    pub(super) fn from_rule_violation(height: Height, error: &BlockValidationError) -> Self {
+        Self {
+            place: FindingLocation::Height(height),
+            kind: error.code(),
+            detail: error.to_string(),
+        }
+    }
+
+    /// The height, if the finding is about a block.
+    #[must_use]
+    pub const fn height(&self) -> Option<Height> {
+        match &self.place {
+            FindingLocation::Height(height) => Some(*height),
+            FindingLocation::Key(_) | FindingLocation::File(_) | FindingLocation::Copy => None,
+        }
+    }
+
+    /// The key, if the finding is about a record.
+    #[must_use]
+    pub fn key(&self) -> Option<&str> {
+        match &self.place {
+            FindingLocation::Key(key) => Some(key),
+            FindingLocation::Height(_) | FindingLocation::File(_) | FindingLocation::Copy => None,
+        }
+    }
+}
+
+impl fmt::Display for AuditFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.place {
+            FindingLocation::Height(height) => write!(f, "block {height}: {}", self.detail),
+            FindingLocation::Key(key) => write!(f, "{key}: {}", self.detail),
+            FindingLocation::File(name) => write!(f, "file {name}: {}", self.detail),
+            FindingLocation::Copy => f.write_str(&self.detail),
+        }
+    }
+}
+
+/// What a finding is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FindingLocation {
+    /// A block, or its results.
+    Height(Height),
+    /// A record: `namespace/key` in the state, a transaction id, or a column family and key such as `meta/format`.
+    Key(String),
+    /// A file of a backup.
+    File(String),
+    /// The copy as a whole.
+    Copy,
+}
+
+/// The kinds of findings other than broken chain rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FindingKind {
+    /// The copy belongs to a different network than the genesis file.
+    WrongNetwork,
+    /// The genesis file shares node keys with the copy's network, but is not the file that founded it.
+    WrongGenesis,
+    /// Blocks are missing, or the copy's records disagree about where the chain ends.
+    Truncated,
+    /// The copy ends before the expected block.
+    Cut,
+    /// The copy has a different block at the expected block's height.
+    UnexpectedBlock,
+    /// Two chains have different blocks at this height, and both claim to be final.
+    Fork,
+    /// A header or body is corrupt, or they do not match each other.
+    DamagedBlock,
+    /// A header's execution commitment differs from the replay or from the stored data.
+    WrongExecuted,
+    /// A record that the copy should have is missing.
+    MissingRecord,
+    /// The copy has a record that it should not have.
+    ExtraRecord,
+    /// A record does not have the expected value.
+    ChangedRecord,
+    /// A separately stored certificate is invalid.
+    WrongCertificate,
+    /// A block's body is absent, and no certificate proves its header final.
+    NotCertified,
+    /// The database cannot read its own files.
+    DamagedDatabase,
+    /// A backup's manifest is missing or incomplete, or does not match its store.
+    WrongManifest,
+    /// A file listed in a backup's manifest is missing.
+    MissingFile,
+    /// A backup has a file that its manifest does not list.
+    ExtraFile,
+    /// A file of a backup has a different size or hash than its manifest says.
+    ChangedFile,
+}
+
+impl FindingKind {
+    /// The stable code that reports use for this kind.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::WrongNetwork => "other_network",
+            Self::WrongGenesis => "wrong_genesis",
+            Self::Truncated => "truncated",
+            Self::Cut => "cut",
+            Self::UnexpectedBlock => "unexpected_block",
+            Self::Fork => "fork",
+            Self::DamagedBlock => "damaged_block",
+            Self::WrongExecuted => "wrong_executed",
+            Self::MissingRecord => "missing_record",
+            Self::ExtraRecord => "extra_record",
+            Self::ChangedRecord => "changed_record",
+            Self::WrongCertificate => "wrong_stored_certificate",
+            Self::NotCertified => "not_certified",
+            Self::DamagedDatabase => "damaged_database",
+            Self::WrongManifest => "wrong_manifest",
+            Self::MissingFile => "missing_file",
+            Self::ExtraFile => "extra_file",
+            Self::ChangedFile => "changed_file",
+        }
+    }
+
+    pub(crate) fn at_height(self, height: Height, detail: impl Into<String>) -> AuditFinding {
+        self.at(FindingLocation::Height(height), detail)
+    }
+
+    pub(crate) fn at_key(self, key: impl Into<String>, detail: impl Into<String>) -> AuditFinding {
+        self.at(FindingLocation::Key(key.into()), detail)
+    }
+
+    pub(crate) fn at(self, location: FindingLocation, detail: impl Into<String>) -> AuditFinding {
+        AuditFinding {
+            place: location,
+            kind: self.code(),
+            detail: detail.into(),
+        }
+    }
+}
+
+/// Why verification could not be carried out.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    /// There is no data in the directory.
+    #[error("{} is neither a node's directory nor its data directory", dir.display())]
+    NoStore {
+        /// The directory that was to be verified.
+        dir: PathBuf,
+    },
+    /// Reading the copy failed for an outside reason: no permission, too many open files, no memory, or an I/O error.
+    /// This says nothing about the copy's validity.
+    #[error("{} cannot be read: {reason}", path.display())]
+    Forbidden {
+        /// The file or directory.
+        path: PathBuf,
+        /// The error message from the system.
+        reason: String,
+    },
+    /// A running node is using the directory.
+    #[error("{} is in use: stop the node first, or verify a copy", dir.display())]
+    InUse {
+        /// The directory that was to be verified.
+        dir: PathBuf,
+    },
+    /// The copy has a format version that this program does not support.
+    #[error("{} has format {found}, this program verifies format {known}", dir.display())]
+    Format {
+        /// The directory that was to be verified.
+        dir: PathBuf,
+        /// The copy's format version.
+        found: u32,
+        /// The format version that this program supports.
+        known: u32,
+    },
+    /// The given genesis block is invalid.
+    #[error("the genesis file does not produce a valid block 0: {0}")]
+    Genesis(BlockValidationError),
+    /// The file is not an export, or could not be read.
+    #[error(transparent)]
+    Export(crate::copies::export::ExportError),
+    /// A file of a backup could not be read, or this program is too old for the chain ([`Self::is_upgrade_needed`]).
+    /// This says nothing about the backup's or the chain's validity.
+    #[error(transparent)]
+    Backup(BackupError),
+    /// The scratch directory holds progress from a different or longer chain.
+    #[error(
+        "{} holds progress from verifying another chain, or a longer one, with block {hash} at height \
+             {height}: use another directory, or remove it",
+        dir.display()
+    )]
+    OtherScratch {
+        /// The scratch directory.
+        dir: PathBuf,
+        /// The height of the last block verified there.
+        height: Height,
+        /// The hash of that block.
+        hash: Hash,
+    },
+    /// A second read of the copy returned different data.
+    #[error("the copy changed during verification, or its disk is failing: {0}")]
+    Changed(String),
+    /// The scratch directory or the replay in it failed. This says nothing about the copy's validity.
+    #[error("the scratch directory cannot be used: {0}")]
+    Scratch(String),
+}
+
+impl VerifyError {
+    pub(super) fn upgrade_needed(error: StoreError) -> Self {
+        Self::Backup(BackupError::Store(error.into()))
+    }
+
+    /// Whether verification stopped at a valid upgrade to a level that this program does not implement.
+    #[must_use]
+    pub fn is_upgrade_needed(&self) -> bool {
+        matches!(self, Self::Backup(BackupError::Store(error)) if error.is_upgrade_needed())
+    }
+}

@@ -1,0 +1,451 @@
+//! The execution plan of a block, and the logic that runs a single transaction.
+//!
+//! The plan contains everything that does not depend on key values: expiry, duplicates, and the keys of each
+//! transaction. Sequential and parallel execution both run transactions through [`ExecutionPlan::execute_transaction`],
+//! which touches only the transaction's own keys. The membership is constant within a block, so reading it needs no
+//! lock.
+
+use std::ops::Range;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::TimeMs;
+use quipu_crypto::lthash::LtHash;
+
+use super::ReplayKey;
+use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer};
+use super::locks::{LockRequest, Mode};
+use super::rights::{Failure, permitted_sender};
+use super::rule::{Rule, RuleContext};
+use super::trial::Trial;
+use crate::applications::policy::Detail;
+use crate::chain::block::Block;
+use crate::chain::membership::{Member, Membership};
+use crate::chain::operation::{Operation, Version};
+use crate::chain::result::{Outcome, Reason, TransactionResult};
+use crate::chain::state::{DigestMode, StateKey};
+use crate::chain::transaction::SignedTransaction;
+use crate::execution::governance::Governance;
+
+/// What the chain's level and policies add to a block. The default adds nothing.
+#[derive(Default)]
+pub(super) struct BlockRules<'g> {
+    pub(super) governance: Option<&'g Governance>,
+    /// The operations that have a rule, in block order.
+    pub(super) operations: Vec<RuledOperation>,
+    /// The valid upgrades, by the index of their transaction, in block order.
+    pub(super) upgrades: Vec<(usize, UpgradeOutcome)>,
+    /// Whether the caller needs only the outcomes, so that the state hash can be skipped.
+    pub(super) outcomes_only: bool,
+}
+
+/// The rule of one operation.
+pub(super) struct RuledOperation {
+    /// The index of the transaction in the block.
+    pub(super) transaction: usize,
+    /// The index of the operation in the transaction.
+    pub(super) operation: u32,
+    pub(super) rule: Rule,
+}
+
+/// The outcome of a valid upgrade, which needs no grant.
+#[derive(Clone, Copy)]
+pub(super) enum UpgradeOutcome {
+    /// It raises the level. It is applied even if its id has failed before, because nodes act on an upgrade before they
+    /// can know that.
+    Applied,
+    /// It changes nothing.
+    Refused(Detail),
+}
+
+/// A block's distinct keys, and where its operations and rules find theirs.
+pub(super) struct BlockKeys {
+    /// For each operation of the block, in order, the index of its key's cell.
+    operands: Vec<usize>,
+    /// For each entry of [`BlockRules::operations`], the indexes of its keys' cells.
+    rule_operands: Vec<Vec<usize>>,
+}
+
+impl BlockKeys {
+    /// Returns the distinct keys in sorted order, which is also the order of the cells.
+    pub(super) fn collect(block: &Block, rules: &BlockRules<'_>) -> (Vec<StateKey>, Self) {
+        let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
+        let given = operations.map(|operation| (operation.namespace().as_str(), operation.key()));
+        let derived = rules.operations.iter().flat_map(|ruled| &ruled.rule.keys);
+        let named = given.chain(derived.map(|key| (key.namespace(), key.key())));
+        // The length first, as in the order of `StateKey`.
+        let mut sorted: Vec<_> = named.map(|(name, key)| (name.len(), name, key)).zip(0..).collect();
+        sorted.sort_unstable();
+        let mut operands = vec![0; sorted.len()];
+        let mut keys: Vec<StateKey> = Vec::with_capacity(sorted.len());
+        let mut last = None;
+        for (named @ (_, namespace, key), at) in sorted {
+            if last.replace(named) != Some(named) {
+                keys.push(StateKey::from_parts(namespace, key));
+            }
+            if let Some(operand) = operands.get_mut::<usize>(at) {
+                *operand = keys.len().saturating_sub(1);
+            }
+        }
+        let split = |ruled: &RuledOperation| operands.split_off(operands.len().saturating_sub(ruled.rule.keys.len()));
+        let mut rule_operands: Vec<Vec<usize>> = rules.operations.iter().rev().map(split).collect();
+        rule_operands.reverse();
+        (
+            keys,
+            Self {
+                operands,
+                rule_operands,
+            },
+        )
+    }
+
+    pub(super) const fn operation_count(&self) -> usize {
+        self.operands.len()
+    }
+
+    /// The indexes of the cells whose values rules read, sorted.
+    pub(super) fn read_by_rules(&self, rules: &BlockRules<'_>) -> Vec<usize> {
+        let operands = self.rule_operands.iter().zip(&rules.operations);
+        let records = operands.flat_map(|(cells, ruled)| cells.iter().take(ruled.rule.record_count()));
+        let mut cells: Vec<usize> = records.copied().collect();
+        cells.sort_unstable();
+        cells
+    }
+}
+
+/// A transaction in an execution plan.
+pub(super) struct PlannedTransaction<'b> {
+    transaction: &'b SignedTransaction,
+    position: u32,
+    /// The reason for failure, if the transaction is expired or a duplicate.
+    early_failure: Option<Reason>,
+    /// The transaction's range of [`BlockKeys::operands`].
+    operands: Range<usize>,
+    /// The transaction's range of [`BlockRules::operations`].
+    rules: Range<usize>,
+    upgrade: Option<UpgradeOutcome>,
+}
+
+/// The result of a transaction, with its Merkle leaf.
+pub(super) struct TransactionOutput {
+    pub(super) result: TransactionResult,
+    pub(super) leaf: Hash,
+    pub(super) detail: Option<Detail>,
+}
+
+/// The transactions' outputs in block order, the cells, and the difference of the state hash.
+pub(super) type RunOutput<'b> = (Vec<TransactionOutput>, Vec<KeyCell<'b>>, LtHash);
+
+/// The output of running all transactions of a block.
+pub(super) struct BlockOutput<'b> {
+    pub(super) outputs: Vec<TransactionOutput>,
+    pub(super) cells: Vec<KeyCell<'b>>,
+    pub(super) difference: LtHash,
+    /// See [`super::Effects::first`].
+    pub(super) first: Vec<u32>,
+    /// See [`super::Effects::expired`].
+    pub(super) expired: Vec<u32>,
+}
+
+/// Everything that is known about a block before its transactions run.
+pub(super) struct ExecutionPlan<'b, 'r> {
+    block: &'b Block,
+    time: TimeMs,
+    pub(super) digest_mode: DigestMode,
+    membership: &'b Membership,
+    pub(super) transactions: Vec<PlannedTransaction<'b>>,
+    rules: &'r BlockRules<'r>,
+    keys: BlockKeys,
+    /// The positions of transactions that are neither expired nor duplicates; see [`super::Effects::first`].
+    pub(super) first: Vec<u32>,
+    /// The positions of expired transactions; see [`super::Effects::expired`].
+    pub(super) expired: Vec<u32>,
+}
+
+impl<'b, 'r> ExecutionPlan<'b, 'r> {
+    /// Plans a block and marks expired and duplicate transactions. `ids` and `seen` have one entry
+    /// for each transaction.
+    pub(super) fn new(
+        block: &'b Block,
+        membership: &'b Membership,
+        rules: &'r BlockRules<'r>,
+        keys: BlockKeys,
+        ids: &[ReplayKey],
+        seen: &[bool],
+    ) -> Self {
+        let mut plan = Self {
+            block,
+            time: block.header().time,
+            digest_mode: block.header().digesting(),
+            membership,
+            transactions: Vec::with_capacity(ids.len()),
+            rules,
+            keys,
+            first: Vec::new(),
+            expired: Vec::new(),
+        };
+        let repeated = mark_duplicates(ids);
+        let replay_info = ids.iter().zip(seen.iter().zip(repeated));
+        let mut start: usize = 0;
+        for ((transaction, position), (entry, (seen, repeated))) in
+            block.transactions().iter().zip(0..).zip(replay_info)
+        {
+            let end = start.saturating_add(transaction.body().operations.len());
+            let early_failure = plan.check_expiry_and_replay(*entry, position, *seen, repeated);
+            let index = plan.transactions.len();
+            let first_rule = rules.operations.partition_point(|ruled| ruled.transaction < index);
+            let end_of_rules = rules.operations.partition_point(|ruled| ruled.transaction <= index);
+            let upgrade = rules
+                .upgrades
+                .binary_search_by_key(&index, |(transaction, _)| *transaction);
+            let upgrade = upgrade
+                .ok()
+                .and_then(|at| rules.upgrades.get(at))
+                .map(|(_, upgrade)| *upgrade);
+            plan.transactions.push(PlannedTransaction {
+                transaction,
+                position,
+                early_failure: early_failure.filter(|_| !matches!(upgrade, Some(UpgradeOutcome::Applied))),
+                operands: start..end,
+                rules: first_rule..end_of_rules,
+                upgrade,
+            });
+            start = end;
+        }
+        plan
+    }
+
+    fn check_expiry_and_replay(
+        &mut self,
+        entry: ReplayKey,
+        position: u32,
+        seen: bool,
+        repeated: bool,
+    ) -> Option<Reason> {
+        if self.time >= entry.expires_at {
+            if !repeated {
+                self.expired.push(position);
+            }
+            return Some(Reason::Expired);
+        }
+        if seen || repeated {
+            return Some(Reason::Duplicate);
+        }
+        self.first.push(position);
+        None
+    }
+
+    /// The lock requests of all transactions that need to run, in block order. A transaction requests each of its keys
+    /// once, exclusively if it writes the key.
+    pub(super) fn lock_requests(&self) -> Vec<LockRequest> {
+        let mut requests: Vec<LockRequest> = Vec::with_capacity(self.keys.operands.len());
+        let running = self
+            .transactions
+            .iter()
+            .enumerate()
+            .filter(|(_, planned)| planned.early_failure.is_none());
+        for (transaction, planned) in running {
+            let from = requests.len();
+            let given = planned
+                .operations()
+                .map(Operation::writes)
+                .zip(self.operands_of(planned));
+            let derived = self.rules_of(planned).flat_map(|(ruled, cells)| {
+                let writes = (0..).map(|index| index < ruled.rule.written);
+                writes.zip(cells)
+            });
+            requests.extend(given.chain(derived).map(|(writes, lock)| LockRequest {
+                transaction,
+                lock: *lock,
+                mode: if writes { Mode::Exclusive } else { Mode::Shared },
+            }));
+            dedup_requests(&mut requests, from);
+        }
+        requests
+    }
+
+    pub(super) const fn hashes_state(&self) -> bool {
+        !self.rules.outcomes_only
+    }
+
+    fn operands_of(&self, planned: &PlannedTransaction<'_>) -> &[usize] {
+        self.keys.operands.get(planned.operands.clone()).unwrap_or_default()
+    }
+
+    /// The transaction's rules, each with the indexes of its keys' cells.
+    fn rules_of(&self, planned: &PlannedTransaction<'_>) -> impl Iterator<Item = (&RuledOperation, &Vec<usize>)> {
+        let rules = self.rules.operations.get(planned.rules.clone()).unwrap_or_default();
+        let cells = self.keys.rule_operands.get(planned.rules.clone()).unwrap_or_default();
+        rules.iter().zip(cells)
+    }
+
+    /// Executes one transaction. No other thread may modify its keys meanwhile.
+    pub(super) fn execute_transaction(
+        &self,
+        planned: &PlannedTransaction<'b>,
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> TransactionOutput {
+        let failure = match planned.early_failure {
+            Some(reason) => Some(reason.into()),
+            None => self.check_and_apply(planned, cells, buffer).err(),
+        };
+        let result = TransactionResult {
+            id: planned.transaction.id(),
+            outcome: failure.map_or(Outcome::Applied, |failure| Outcome::Failed(failure.reason)),
+        };
+        TransactionOutput {
+            result,
+            leaf: result.leaf(),
+            detail: failure.and_then(|failure| failure.detail),
+        }
+    }
+
+    /// Runs the checks from [`Reason::ExpiryTooFar`] onwards, and then the operations.
+    fn check_and_apply(
+        &self,
+        planned: &PlannedTransaction<'b>,
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Failure> {
+        let body = planned.transaction.body();
+        let furthest = self.membership.parameters.end_of_lifetime(self.time);
+        if body.expires_at > furthest {
+            return Err(Reason::ExpiryTooFar.into());
+        }
+        let mut rules = self.rules_of(planned).peekable();
+        let system = rules.next_if(|(ruled, _)| ruled.rule.as_system().is_some());
+        let sender = match planned.upgrade {
+            None if system.is_some() => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
+            None => permitted_sender(body, self.membership, self.rules.governance)?,
+            Some(UpgradeOutcome::Applied) => self.membership.member(&body.sender).ok_or(Reason::UnknownMember)?,
+            Some(UpgradeOutcome::Refused(detail)) => return Err(Failure::by_policy(detail, 0)),
+        };
+        let version = Version {
+            height: self.block.header().height,
+            position: planned.position,
+        };
+        if let Some(rule) = system {
+            buffer.reset(version);
+            let checked = self.check_system_rule(rule, cells, buffer);
+            checked.map_err(|detail| Failure::by_policy(detail, 0))?;
+        }
+        buffer.reset(version);
+        for ((operation, cell), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
+            if let Some(rule) = rules.next_if(|(ruled, _)| ruled.operation == index) {
+                self.apply_rule(rule, sender, *cell, cells, buffer)?;
+            }
+            match operation {
+                Operation::Put { value, .. } => buffer.write(*cell, index, NewValue::Given(Some(value))),
+                Operation::Delete { .. } => buffer.write(*cell, index, NewValue::Given(None)),
+                // The conditions of an intent were checked by a system rule.
+                Operation::Require { .. } if system.is_some() => {}
+                Operation::Require { condition, .. } => {
+                    if !buffer.satisfies(cells, *cell, condition, self.digest_mode) {
+                        return Err(Reason::RequirementFailed { operation: index }.into());
+                    }
+                }
+            }
+        }
+        buffer.commit(cells);
+        Ok(())
+    }
+
+    /// Checks the rule of a system transaction. It leaves the writes of its trial run in `buffer`.
+    fn check_system_rule(
+        &self,
+        (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Detail> {
+        let (rule, governance) = ruled
+            .rule
+            .as_system()
+            .zip(self.rules.governance)
+            .ok_or(Detail::Malformed)?;
+        let context = RuleContext {
+            header: self.block.header(),
+            transactions: self.block.transactions(),
+            membership: self.membership,
+            governance,
+        };
+        let mut state = Trial {
+            rule: &ruled.rule,
+            rule_cells,
+            cells,
+            buffer,
+            digest_mode: self.digest_mode,
+        };
+        rule.check(context, &mut state)
+    }
+
+    /// Checks the rule of the operation whose own key is in `own_cell`, and buffers the records that the rule writes.
+    fn apply_rule(
+        &self,
+        (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
+        sender: &Member,
+        own_cell: usize,
+        cells: &mut impl KeyCells<'b>,
+        buffer: &mut WriteBuffer<'b>,
+    ) -> Result<(), Failure> {
+        let mut exists = |cell: &usize| buffer.read(cells, *cell, |current| current.is_some());
+        let (rule_cells, locks) = rule_cells.split_at(ruled.rule.record_count().min(rule_cells.len()));
+        if locks.iter().any(&mut exists) {
+            return Err(Failure::by_policy(Detail::Locked, ruled.operation));
+        }
+        let key_exists = exists(&own_cell);
+        let read = |cell: &usize| buffer.read(cells, *cell, |current| current?.to_bytes());
+        let mut records: Vec<Option<Vec<u8>>> = rule_cells.iter().map(read).collect();
+        let applied = ruled
+            .rule
+            .apply((sender, self.membership), self.time, key_exists, &mut records);
+        applied.map_err(|detail| Failure::by_policy(detail, ruled.operation))?;
+        for (cell, record) in rule_cells.iter().zip(records).take(ruled.rule.written) {
+            buffer.write(*cell, ruled.operation, NewValue::Computed(record));
+        }
+        Ok(())
+    }
+
+    /// Joins the plan with what running it produced.
+    pub(super) fn into_output(self, (outputs, cells, difference): RunOutput<'b>) -> BlockOutput<'b> {
+        BlockOutput {
+            outputs,
+            cells,
+            difference,
+            first: self.first,
+            expired: self.expired,
+        }
+    }
+}
+
+impl<'b> PlannedTransaction<'b> {
+    fn operations(&self) -> impl Iterator<Item = &'b Operation> {
+        self.transaction.body().operations.iter()
+    }
+}
+
+/// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
+fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
+    let mut sorted: Vec<(&ReplayKey, usize)> = ids.iter().zip(0..).collect();
+    sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
+    let mut repeated = vec![false; ids.len()];
+    for pair in sorted.windows(2) {
+        let [(before, _), (entry, at)] = pair else { continue };
+        if before.id == entry.id
+            && let Some(repeated) = repeated.get_mut(*at)
+        {
+            *repeated = true;
+        }
+    }
+    repeated
+}
+
+/// Deduplicates `requests[from..]`, keeping the strongest mode for each lock.
+fn dedup_requests(requests: &mut Vec<LockRequest>, from: usize) {
+    if requests.len().saturating_sub(from) < 2 {
+        return;
+    }
+    let mut tail = requests.split_off(from);
+    tail.sort_unstable_by_key(|request| (request.lock, std::cmp::Reverse(request.mode)));
+    tail.dedup_by_key(|request| request.lock);
+    requests.append(&mut tail);
+}

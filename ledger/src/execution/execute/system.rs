@@ -1,0 +1,151 @@
+//! System transactions: steps, and the governance requests of level 2 and above.
+//!
+//! The first operation of such a transaction determines all the others. One rule checks that, and decides from the
+//! state whether the transaction applies. Its operations then take effect without further checks.
+
+mod intent;
+mod legs;
+mod moves;
+mod request;
+
+use std::collections::BTreeSet;
+
+use quipu_crypto::id::NetworkId;
+
+use self::intent::IntentRule;
+use self::moves::MoveRule;
+use self::request::RequestRule;
+use super::GovernedView;
+use super::rule::{Rule, RuleContext};
+use crate::applications::link::Link;
+use crate::applications::policy::{Detail, ensure};
+use crate::applications::shard::Batch;
+use crate::applications::step::{Step, is_step};
+use crate::chain::operation::{Condition, Operation};
+use crate::chain::state::StateKey;
+use crate::chain::system::{leading_put, system_key};
+use crate::execution::governance::Level;
+use crate::proofs::receipt::CertifiedHeader;
+
+/// The state as a system transaction's rule sees it. Only the keys in its [`KeySet`] are available.
+pub(super) trait TrialState {
+    /// The value of one of [`KeySet::records`].
+    fn record(&mut self, key: &StateKey) -> Option<Vec<u8>>;
+
+    /// Whether a condition holds for a key.
+    fn satisfies(&mut self, key: &StateKey, condition: &Condition) -> bool;
+
+    /// Changes a key for the later reads of this rule. The change is discarded afterwards.
+    fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>);
+
+    fn exists(&mut self, key: &StateKey) -> bool {
+        self.satisfies(key, &Condition::Present)
+    }
+
+    /// The link to another ledger.
+    fn link(&mut self, network: NetworkId) -> Result<Link, Detail> {
+        let record = self.record(&link_key(network)).ok_or(Detail::NotLinked)?;
+        Link::decode(&record).map_err(|_| Detail::Malformed)
+    }
+
+    /// The value that `proof` shows a key of another ledger's system namespace to have had.
+    fn proven(&mut self, network: NetworkId, proof: &[u8], key: &[u8]) -> Result<Vec<u8>, Detail> {
+        let value = self.link(network)?.proven_value(proof, &system_key(key));
+        value.ok_or(Detail::NotProven)
+    }
+}
+
+/// The keys that a rule reads.
+#[derive(Default)]
+pub(super) struct KeySet {
+    /// Keys whose values it needs.
+    pub(super) records: BTreeSet<StateKey>,
+    /// Keys on which it only checks conditions.
+    pub(super) probes: BTreeSet<StateKey>,
+}
+
+/// The rule of a system transaction.
+pub(super) enum SystemRule {
+    /// The transaction fails whatever the state is.
+    Refuse(Detail),
+    Request(RequestRule),
+    Advance(Link, Box<CertifiedHeader>),
+    Intent(Box<IntentRule>),
+    Move(Box<MoveRule>),
+}
+
+impl SystemRule {
+    /// The rules of a system transaction with the indexes of their operations. `None` for any other transaction.
+    pub(super) fn plan<V: GovernedView>(
+        operations: &[Operation],
+        context: RuleContext<'_>,
+        view: &V,
+    ) -> Result<Option<Vec<(u32, Rule)>>, V::Error> {
+        if context.governance.level() < Level::LINKS || leading_put(operations).is_none() {
+            return Ok(None);
+        }
+        if !is_step(operations) {
+            let rule = RequestRule::plan(operations, context, view)?;
+            return Ok(rule.map(|rule| vec![(0, rule.into_rule())]));
+        }
+        let Some((step, batch)) = read_step(operations, context) else {
+            return Ok(Some(vec![(0, Self::Refuse(Detail::Malformed).into_rule())]));
+        };
+        // The legs were checked when they were prepared, or are checked by this rule. Only their effects remain.
+        let applied = (0..).zip(operations).filter(|_| step.applies_legs());
+        let effects = applied.filter_map(|(index, operation)| Some((index, Rule::settling(operation, context)?)));
+        let effects: Vec<(u32, Rule)> = effects.collect();
+        let rule = match step {
+            Step::Advance(link, header) => Self::Advance(link, header),
+            Step::Move(step) => Self::Move(Box::new(MoveRule::new(*step, batch, view)?)),
+            _ => Self::Intent(Box::new(IntentRule::new(step, context))),
+        };
+        Ok(Some([(0, rule.into_rule())].into_iter().chain(effects).collect()))
+    }
+
+    fn into_rule(self) -> Rule {
+        let mut keys = KeySet::default();
+        match &self {
+            Self::Refuse(_) => {}
+            Self::Request(rule) => rule.add_keys(&mut keys),
+            Self::Advance(link, _) => keys.records.extend([link_key(link.network)]),
+            Self::Intent(rule) => rule.add_keys(&mut keys),
+            Self::Move(rule) => rule.add_keys(&mut keys),
+        }
+        Rule::system(self, keys)
+    }
+
+    /// Decides whether the transaction applies.
+    pub(super) fn check(&self, context: RuleContext<'_>, state: &mut dyn TrialState) -> Result<(), Detail> {
+        match self {
+            Self::Refuse(detail) => Err(*detail),
+            Self::Request(rule) => rule.check(state),
+            Self::Advance(link, header) => {
+                let advanced = state.link(link.network)?.advanced_by(header);
+                ensure(advanced.as_ref() == Some(link), Detail::NotProven)
+            }
+            Self::Intent(rule) => rule.check(context, state),
+            Self::Move(rule) => rule.check(context, state),
+        }
+    }
+}
+
+/// The transaction's step, and its batch if it is a move. `None` unless the step is within its limits, the chain's
+/// level has it, and the transaction has exactly its operations.
+fn read_step(operations: &[Operation], context: RuleContext<'_>) -> Option<(Step, Batch)> {
+    let step = Step::of(operations).filter(|step| step.intent().is_none_or(|intent| intent.check().is_ok()))?;
+    let expected = step.operations(context.header.network, &|namespace| {
+        context.governance.policy(namespace)
+    });
+    let rest = operations.strip_prefix(expected.as_slice())?;
+    let batch = match &step {
+        Step::Move(step) if context.governance.level() >= Level::SHARDS => step.batch_in(rest)?,
+        Step::Move(_) => return None,
+        _ => rest.is_empty().then(Batch::default)?,
+    };
+    Some((step, batch))
+}
+
+fn link_key(network: NetworkId) -> StateKey {
+    system_key(&Link::key(network))
+}

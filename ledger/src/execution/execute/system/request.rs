@@ -1,0 +1,114 @@
+//! The rule of a governance request whose operations include its effects: links, rings, and the forced end of an intent.
+
+use super::{KeySet, SystemRule, TrialState, link_key};
+use crate::applications::intent::{lock_prefix, open_prefix};
+use crate::applications::policy::{Detail, Policy, ensure};
+use crate::applications::shard::ShardRecord;
+use crate::chain::operation::{Condition, Operation};
+use crate::chain::state::StateKey;
+use crate::chain::system::{SYSTEM_NAMESPACE, leading_put, policy_key, system_key};
+use crate::execution::execute::GovernedView;
+use crate::execution::execute::rule::RuleContext;
+use crate::execution::governance::{Approved, GovernanceAction, GovernanceRequest, Level};
+
+/// An authorised request.
+pub(in crate::execution::execute) struct RequestRule {
+    sequence: u64,
+    /// Conditions on records, each with the detail if it does not hold.
+    required: Vec<(StateKey, Condition, Detail)>,
+    /// What planning has found out about the action.
+    verdict: Result<(), Detail>,
+}
+
+impl RequestRule {
+    /// `None` unless the first operation puts a request of level 2 or above that the chain's level allows.
+    pub(super) fn plan<V: GovernedView>(
+        operations: &[Operation],
+        context: RuleContext<'_>,
+        view: &V,
+    ) -> Result<Option<SystemRule>, V::Error> {
+        let Some((key, value)) = leading_put(operations) else {
+            return Ok(None);
+        };
+        let levels = Level::LINKS..=context.governance.level();
+        let approved = Approved::<GovernanceRequest>::decode(value).ok();
+        let Some(approved) = approved.filter(|found| levels.contains(&found.request.action.level())) else {
+            return Ok(None);
+        };
+        let request = ensure(approved.operations() == operations, Detail::Malformed)
+            .and_then(|()| GovernanceRequest::from_put(key, value, context.header, context.membership));
+        Ok(Some(match request {
+            Ok(request) => SystemRule::Request(Self::of(&request, context, view)?),
+            Err(detail) => SystemRule::Refuse(detail),
+        }))
+    }
+
+    fn of<V: GovernedView>(request: &GovernanceRequest, context: RuleContext<'_>, view: &V) -> Result<Self, V::Error> {
+        let (mut required, parameters) = (Vec::new(), &context.membership.parameters);
+        let verdict = match &request.action {
+            GovernanceAction::Link(link, _) => ensure(link.network != request.network, Detail::Malformed).and(ensure(
+                parameters.certificates && parameters.state_proofs,
+                Detail::NoProofs,
+            )),
+            GovernanceAction::Unlink(network) => {
+                required.push((link_key(*network), Condition::Present, Detail::NotLinked));
+                let is_in_use = context.is_in_use(&system_key(&open_prefix(*network)), view)?;
+                ensure(!is_in_use, Detail::LinkInUse)
+            }
+            GovernanceAction::EndIntent(..) => Ok(()),
+            GovernanceAction::Shard(namespace, ring, _) => {
+                required.push((
+                    system_key(&ShardRecord::key(namespace)),
+                    Condition::Absent,
+                    Detail::NamespaceInUse,
+                ));
+                // A policy that an earlier transaction of the block has set is not in force yet.
+                let policy = match context.governance.policy(namespace) {
+                    Some(Policy::WriteOnce) => Condition::Present,
+                    _ => Condition::Absent,
+                };
+                required.push((policy_key(namespace), policy, Detail::PolicyExists));
+                let has_keys = context.is_in_use(&StateKey::new(namespace, &[]), view)?;
+                let has_locks = context.is_in_use(&system_key(&lock_prefix(namespace)), view)?;
+                let is_allowed = Policy::is_allowed_for(namespace) && namespace.as_str() != SYSTEM_NAMESPACE;
+                ensure(ring.is_valid_on(request.network), Detail::Malformed)
+                    .and(ensure(is_allowed, Detail::ReservedName))
+                    .and(ensure(!has_keys && !has_locks, Detail::NamespaceInUse))
+            }
+            GovernanceAction::SetRing(namespace, ring) => {
+                required.push((
+                    system_key(&ShardRecord::key(namespace)),
+                    Condition::Present,
+                    Detail::NotSharded,
+                ));
+                ensure(ring.is_valid_on(request.network), Detail::Malformed)
+            }
+            GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
+        };
+        Ok(Self {
+            sequence: request.sequence,
+            required,
+            verdict,
+        })
+    }
+
+    pub(super) fn add_keys(&self, keys: &mut KeySet) {
+        let sequences = [Some(self.sequence), self.sequence.checked_sub(1)];
+        keys.probes.extend(sequences.into_iter().flatten().map(request_key));
+        keys.probes.extend(self.required.iter().map(|(key, ..)| key.clone()));
+    }
+
+    pub(super) fn check(&self, state: &mut dyn TrialState) -> Result<(), Detail> {
+        let mut exists = |sequence| state.exists(&request_key(sequence));
+        let is_next = !exists(self.sequence) && self.sequence.checked_sub(1).is_none_or(exists);
+        ensure(is_next, Detail::WrongSequence)?;
+        for (key, condition, detail) in &self.required {
+            ensure(state.satisfies(key, condition), *detail)?;
+        }
+        self.verdict
+    }
+}
+
+pub(super) fn request_key(sequence: u64) -> StateKey {
+    system_key(&GovernanceRequest::key(sequence))
+}

@@ -1,0 +1,51 @@
+//! The state as the rule of a system transaction sees it: the block's cells, looked up by key.
+
+use super::cell::{KeyCells, NewValue, WriteBuffer, is_satisfied};
+use super::rule::Rule;
+use super::system::TrialState;
+use crate::chain::operation::Condition;
+use crate::chain::state::{DigestMode, StateKey};
+
+/// The cells of one rule. Writes stay in `buffer`, which the caller resets.
+pub(super) struct Trial<'t, 'b, C> {
+    pub(super) rule: &'t Rule,
+    /// The index of the cell of each of the rule's keys.
+    pub(super) rule_cells: &'t [usize],
+    pub(super) cells: &'t mut C,
+    pub(super) buffer: &'t mut WriteBuffer<'b>,
+    pub(super) digest_mode: DigestMode,
+}
+
+impl<C> Trial<'_, '_, C> {
+    fn cell(&self, key: &StateKey) -> Option<usize> {
+        let (records, probes) = self.rule.keys.split_at_checked(self.rule.record_count())?;
+        let among_probes = || probes.binary_search(key).ok()?.checked_add(records.len());
+        let index = records.binary_search(key).ok().or_else(among_probes);
+        debug_assert!(
+            index.is_some(),
+            "a rule uses only the keys that it has listed, not {key}"
+        );
+        self.rule_cells.get(index?).copied()
+    }
+}
+
+impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, 'b, C> {
+    fn record(&mut self, key: &StateKey) -> Option<Vec<u8>> {
+        let cell = self.cell(key)?;
+        self.buffer.read(self.cells, cell, |current| current?.to_bytes())
+    }
+
+    fn satisfies(&mut self, key: &StateKey, condition: &Condition) -> bool {
+        let Some(cell) = self.cell(key) else { return false };
+        let digest_mode = self.digest_mode;
+        self.buffer.read(self.cells, cell, |current| {
+            is_satisfied(condition, current, digest_mode)
+        })
+    }
+
+    fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>) {
+        if let Some(cell) = self.cell(key) {
+            self.buffer.write(cell, 0, NewValue::Computed(value));
+        }
+    }
+}

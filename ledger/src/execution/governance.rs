@@ -1,0 +1,231 @@
+//! The protocol level and the policies of a chain, and the requests that change them.
+//!
+//! Both are records in the system namespace, so the state digest, proofs and snapshots cover them. A request needs as
+//! many approvals as a membership change, travels as the value of a put, and takes effect from the next block.
+//!
+//! | Key | Value | Written by |
+//! | --- | --- | --- |
+//! | `level/1` | An approved [`Upgrade`] | A put |
+//! | `request/` and 20 digits | An approved [`GovernanceRequest`] with that sequence number | A put |
+//! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
+//! | `link/NETWORK`, `contact/NETWORK` | A [`Link`](crate::link::Link) and its contact | Puts that follow a request |
+//! | `linked` | Nothing. It shows that writes must check for locks. | A put that follows a request |
+//!
+//! The rules and encodings of a level never change, because chains have been executed by them.
+
+mod request;
+mod upgrades;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::request::is_approved_request;
+pub use self::request::{Approved, GovernanceAction, GovernanceRequest, REQUEST_PREFIX, Upgrade};
+pub(crate) use self::upgrades::is_unapproved_upgrade;
+pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
+use crate::applications::policy::Policy;
+use crate::chain::membership::Membership;
+use crate::chain::operation::{Namespace, Operation};
+pub(crate) use crate::chain::system::POLICY_PREFIX;
+pub use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
+
+/// The start of the key of every upgrade.
+pub(crate) const LEVEL_PREFIX: &str = "level/";
+
+/// The version of the rules by which a chain is executed. It only rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Level(pub u32);
+
+impl Level {
+    /// The level of a chain that was never upgraded.
+    pub const INITIAL: Self = Self(0);
+    /// Adds governance requests, namespace policies and assets.
+    pub const POLICIES: Self = Self(1);
+    /// Adds links between ledgers, and intents.
+    pub const LINKS: Self = Self(2);
+    /// Adds sharded namespaces.
+    pub const SHARDS: Self = Self(3);
+    /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
+    pub const HIGHEST: Self = Self::SHARDS;
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The level and the policies that are in force for a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Governance {
+    level: Level,
+    /// Permanently false once a membership has listed the system namespace at level 0. Members could then write any
+    /// bytes under its keys, which a later level would mistake for records.
+    is_upgradable: bool,
+    namespaces: BTreeMap<Namespace, NamespaceKind>,
+    pub(crate) links: LinkState,
+}
+
+/// What links add to the rules of ordinary transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LinkState {
+    /// Permanently true once the ledger has had a link.
+    pub(crate) is_linked: bool,
+    /// The namespaces that are spread over several ledgers.
+    pub(crate) sharded: BTreeSet<Namespace>,
+}
+
+/// What a namespace is, if it is not an ordinary one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NamespaceKind {
+    System,
+    WriteOnce,
+    Owned {
+        owners: Namespace,
+    },
+    Assets {
+        balances: Namespace,
+    },
+    /// The companion of an owned namespace.
+    Owners {
+        of: Namespace,
+    },
+    /// The companion of an assets namespace.
+    Balances {
+        of: Namespace,
+    },
+}
+
+impl Governance {
+    /// The governance of a new chain with this membership in its genesis.
+    #[must_use]
+    pub fn genesis(membership: &Membership) -> Self {
+        let mut governance = Self {
+            level: Level::INITIAL,
+            is_upgradable: true,
+            namespaces: BTreeMap::new(),
+            links: LinkState::default(),
+        };
+        governance.on_membership(membership);
+        governance
+    }
+
+    /// The governance of a chain that was upgraded to `level`, without its policies.
+    #[cfg(feature = "store")]
+    pub(crate) fn upgraded(level: Level) -> Self {
+        Self {
+            level,
+            is_upgradable: true,
+            namespaces: BTreeMap::from([(system_namespace(), NamespaceKind::System)]),
+            links: LinkState::default(),
+        }
+    }
+
+    /// Rebuilds a governance from what its accessors return.
+    pub(crate) fn restore(level: Level, is_upgradable: bool, policies: &[(Namespace, Policy)]) -> Self {
+        let mut governance = Self {
+            level: Level::INITIAL,
+            is_upgradable,
+            namespaces: BTreeMap::new(),
+            links: LinkState::default(),
+        };
+        if level > Level::INITIAL {
+            governance.on_upgrade(level);
+        }
+        for (namespace, policy) in policies {
+            governance.on_policy(namespace, *policy);
+        }
+        governance
+    }
+
+    /// The chain's protocol level.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        self.level
+    }
+
+    /// False if a membership listed the system namespace while the level was 0. Such a chain stays at level 0.
+    #[must_use]
+    pub const fn is_upgradable(&self) -> bool {
+        self.is_upgradable
+    }
+
+    /// Whether the ledger has ever had a link. Only then can a key be locked, and writes check for that.
+    #[must_use]
+    pub const fn is_linked(&self) -> bool {
+        self.links.is_linked
+    }
+
+    /// Whether `namespace` is spread over several ledgers.
+    #[must_use]
+    pub fn is_sharded(&self, namespace: &Namespace) -> bool {
+        self.links.sharded.contains(namespace)
+    }
+
+    /// The policy of `namespace`, if it has one.
+    #[must_use]
+    pub fn policy(&self, namespace: &Namespace) -> Option<Policy> {
+        match self.kind(namespace)? {
+            NamespaceKind::WriteOnce => Some(Policy::WriteOnce),
+            NamespaceKind::Owned { .. } => Some(Policy::Owned),
+            NamespaceKind::Assets { .. } => Some(Policy::Assets),
+            NamespaceKind::System | NamespaceKind::Owners { .. } | NamespaceKind::Balances { .. } => None,
+        }
+    }
+
+    /// Every namespace that has a policy, sorted by name.
+    pub fn policies(&self) -> impl Iterator<Item = (&Namespace, Policy)> {
+        let namespaces = self.namespaces.keys();
+        namespaces.filter_map(|namespace| Some((namespace, self.policy(namespace)?)))
+    }
+
+    /// `None` for an ordinary namespace. At level 0, every namespace is one.
+    pub(crate) fn kind(&self, namespace: &Namespace) -> Option<&NamespaceKind> {
+        self.namespaces.get(namespace)
+    }
+
+    pub(crate) fn on_membership(&mut self, membership: &Membership) {
+        if self.level == Level::INITIAL && membership.rights(&system_namespace()).is_some() {
+            self.is_upgradable = false;
+        }
+    }
+
+    pub(crate) fn on_upgrade(&mut self, level: Level) {
+        self.level = self.level.max(level);
+        self.namespaces.insert(system_namespace(), NamespaceKind::System);
+    }
+
+    /// Takes account of a transaction that was applied at level 1 or above.
+    pub(crate) fn on_applied(&mut self, operations: &[Operation]) {
+        match GovernanceRequest::of(operations).map(|request| request.action) {
+            Some(GovernanceAction::SetPolicy(namespace, policy)) => self.on_policy(&namespace, policy),
+            Some(GovernanceAction::Link(..)) => self.links.is_linked = true,
+            Some(GovernanceAction::Shard(namespace, ..)) => self.links.sharded.extend([namespace]),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn on_policy(&mut self, namespace: &Namespace, policy: Policy) {
+        let of = namespace.clone();
+        let kind = match (policy, policy.companion(namespace)) {
+            (Policy::Owned, Some(owners)) => {
+                self.namespaces.insert(owners.clone(), NamespaceKind::Owners { of });
+                NamespaceKind::Owned { owners }
+            }
+            (Policy::Assets, Some(balances)) => {
+                self.namespaces.insert(balances.clone(), NamespaceKind::Balances { of });
+                NamespaceKind::Assets { balances }
+            }
+            // A name that allows a policy has room for its companion.
+            (Policy::WriteOnce | Policy::Owned | Policy::Assets, _) => NamespaceKind::WriteOnce,
+        };
+        self.namespaces.insert(namespace.clone(), kind);
+    }
+}
+
+/// The key in the system namespace of the upgrade to `level`.
+pub(crate) fn level_key(level: Level) -> Vec<u8> {
+    format!("{LEVEL_PREFIX}{level}").into_bytes()
+}

@@ -1,0 +1,263 @@
+//! Blocks with their recorded outcomes, and the context that follows from them without any state.
+//!
+//! Given the outcomes, the membership, the policies and the results chain after a block follow from those before it.
+//! An archive can therefore be written, cut into segments and read without executing a transaction. The outcomes are
+//! claims: a header's execution commitment shows that the voters agreed on them, and only execution that they are true.
+
+use std::sync::Arc;
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::Height;
+use quipu_crypto::merkle::Frontier;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::applications::policy::Policy;
+use crate::chain::block::{Block, ExecutionCommitment, Header};
+use crate::chain::operation::{Namespace, Operation};
+use crate::chain::result::{BlockResults, Outcome, TransactionResult};
+use crate::chain::rules::{BlockValidationError, ChainTip};
+use crate::chain::transaction::SignedTransaction;
+use crate::encoding::codec::{self, DecodeError};
+use crate::encoding::limits::MAX_BLOCK_BYTES;
+use crate::execution::governance::{Governance, GovernanceRequest, Level, LinkState};
+
+/// The maximum size of an encoded [`ChainContext`] in bytes: a membership block and about 45,000 policies.
+pub const MAX_CONTEXT_BYTES: usize = 4 * MAX_BLOCK_BYTES;
+
+/// A block, and one outcome for each of its transactions.
+#[derive(Clone, Debug)]
+pub struct RecordedBlock {
+    block: Block,
+    outcomes: Vec<Outcome>,
+}
+
+/// The error returned if a block and its outcomes differ in number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("it has {transactions} transactions, but {outcomes} outcomes")]
+pub struct OutcomeCountError {
+    transactions: usize,
+    outcomes: usize,
+}
+
+impl RecordedBlock {
+    /// Pairs a block with the outcomes of its transactions, in order.
+    ///
+    /// # Errors
+    /// If there is not exactly one outcome for each transaction.
+    pub fn new(block: Block, outcomes: Vec<Outcome>) -> Result<Self, OutcomeCountError> {
+        let transactions = block.transactions().len();
+        if transactions != outcomes.len() {
+            let outcomes = outcomes.len();
+            return Err(OutcomeCountError { transactions, outcomes });
+        }
+        Ok(Self { block, outcomes })
+    }
+
+    /// The block.
+    #[must_use]
+    pub const fn block(&self) -> &Block {
+        &self.block
+    }
+
+    /// The block's height.
+    #[must_use]
+    pub fn height(&self) -> Height {
+        self.block.header().height
+    }
+
+    /// The outcomes, in block order.
+    #[must_use]
+    pub fn outcomes(&self) -> &[Outcome] {
+        &self.outcomes
+    }
+
+    /// Each transaction with its position and its outcome.
+    pub fn transactions(&self) -> impl Iterator<Item = (u32, &SignedTransaction, Outcome)> {
+        let pairs = self.block.transactions().iter().zip(&self.outcomes);
+        (0..)
+            .zip(pairs)
+            .map(|(position, (transaction, outcome))| (position, transaction, *outcome))
+    }
+
+    /// What the block adds to the results chain.
+    #[must_use]
+    pub fn results(&self) -> BlockResults {
+        let leaf = |(_, transaction, outcome): (u32, &SignedTransaction, Outcome)| {
+            let id = transaction.id();
+            TransactionResult { id, outcome }.leaf()
+        };
+        BlockResults::of(&self.transactions().map(leaf).collect::<Vec<_>>())
+    }
+
+    /// The operations of the block's applied governance requests.
+    fn applied_requests(&self) -> impl Iterator<Item = &[Operation]> {
+        let applied = self.transactions().filter(|(.., outcome)| *outcome == Outcome::Applied);
+        let operations = applied.map(|(_, transaction, _)| transaction.body().operations.as_slice());
+        operations.filter(|operations| GovernanceRequest::of(operations).is_some())
+    }
+}
+
+/// Everything but the state that is needed to check and interpret the next block. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ChainContext {
+    tip: ChainTip,
+    membership_block: Block,
+    governance: Arc<Governance>,
+    results_chain: Hash,
+}
+
+/// Why there is no context after a block.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ContextError {
+    /// The block is not a genesis block or does not follow the previous one.
+    #[error(transparent)]
+    Invalid(#[from] BlockValidationError),
+    /// The block has a valid upgrade to a level above [`Level::HIGHEST`].
+    #[error("upgrade needed: the chain moves to protocol level {0}, which this version does not implement")]
+    UpgradeNeeded(Level),
+}
+
+/// The encoding of a context. The membership block is whole in a segment, and only a hash in the digest.
+#[derive(Serialize, Deserialize)]
+struct ContextRecord<M> {
+    header: Header,
+    frontier: Frontier,
+    membership_block: M,
+    level: Level,
+    is_upgradable: bool,
+    policies: Vec<(Namespace, Policy)>,
+    results_chain: Hash,
+}
+
+impl ChainContext {
+    /// The context after `recorded`, given that before it, which is `None` for block 0. This checks only that the block
+    /// links to the previous one. The other rules are left to [`ChainTip::check_with_ancestors`].
+    ///
+    /// # Errors
+    /// If the block does not link to the previous one, or this program is too old for what follows it.
+    pub fn after(before: Option<&Self>, recorded: &RecordedBlock) -> Result<Self, ContextError> {
+        let block = recorded.block();
+        let Some(before) = before else {
+            let tip = ChainTip::genesis(block)?;
+            return Ok(Self {
+                governance: Arc::new(Governance::genesis(tip.membership())),
+                tip,
+                membership_block: block.clone(),
+                results_chain: ExecutionCommitment::genesis().results_chain,
+            });
+        };
+        before.tip.check_parent_link(block.header())?;
+        let tip = before.tip.extend(block)?;
+        let appended = before.governance.after_append(block, tip.membership());
+        let mut governance = appended.map_or_else(|| Arc::clone(&before.governance), Arc::new);
+        if governance.level() > Level::HIGHEST {
+            return Err(ContextError::UpgradeNeeded(governance.level()));
+        }
+        if before.governance.level() >= Level::POLICIES {
+            for operations in recorded.applied_requests() {
+                Arc::make_mut(&mut governance).on_applied(operations);
+            }
+        }
+        let is_membership = block.membership().is_some();
+        Ok(Self {
+            tip,
+            membership_block: if is_membership { block } else { &before.membership_block }.clone(),
+            governance,
+            results_chain: recorded.results().link(&before.results_chain),
+        })
+    }
+
+    /// The last block, with the frontier and the membership after it.
+    #[must_use]
+    pub const fn tip(&self) -> &ChainTip {
+        &self.tip
+    }
+
+    /// The height of the last block.
+    #[must_use]
+    pub const fn height(&self) -> Height {
+        self.tip.header().height
+    }
+
+    /// The membership block that is in force.
+    #[must_use]
+    pub const fn membership_block(&self) -> &Block {
+        &self.membership_block
+    }
+
+    /// The level and the policies that are in force for the next block.
+    #[must_use]
+    pub fn governance(&self) -> &Governance {
+        &self.governance
+    }
+
+    /// The results chain over the recorded outcomes up to the last block.
+    #[must_use]
+    pub const fn results_chain(&self) -> Hash {
+        self.results_chain
+    }
+
+    /// A [`ContextRecord`], followed by the [`LinkState`] unless that is the default.
+    fn record(&self, membership_block: impl Serialize) -> Vec<u8> {
+        let (policies, links) = (self.governance.policies(), &self.governance.links);
+        let record = ContextRecord {
+            header: self.tip.header().clone(),
+            frontier: self.tip.frontier().clone(),
+            membership_block,
+            level: self.governance.level(),
+            is_upgradable: self.governance.is_upgradable(),
+            policies: policies.map(|(name, policy)| (name.clone(), policy)).collect(),
+            results_chain: self.results_chain,
+        };
+        if *links == LinkState::default() {
+            codec::encode(&record)
+        } else {
+            codec::encode(&(record, links))
+        }
+    }
+
+    /// A hash that is equal for two contexts only if they are.
+    #[must_use]
+    pub fn digest(&self) -> Hash {
+        let record = self.record(self.membership_block.hash());
+        Hash::of(Context::ChainContext, &[&record])
+    }
+
+    /// The bytes with which a segment of an archive stores the context.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        self.record(ByteBuf::from(self.membership_block.encode()))
+    }
+
+    /// Decodes the output of [`Self::encode`]. The result is a claim until its digest has been compared with that of a
+    /// context that was derived from the genesis.
+    ///
+    /// # Errors
+    /// If the bytes are malformed or contradict each other.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (record, links): (ContextRecord<ByteBuf>, LinkState) = match codec::decode(bytes, MAX_CONTEXT_BYTES) {
+            Ok(record) => (record, LinkState::default()),
+            Err(error) => codec::decode(bytes, MAX_CONTEXT_BYTES)
+                .ok()
+                .filter(|(_, links)| *links != LinkState::default())
+                .ok_or(error)?,
+        };
+        let membership_block = Block::decode(&record.membership_block).map_err(|_| DecodeError::Malformed)?;
+        let hash = record.header.hash();
+        let tip = ChainTip::restore(record.header, hash, record.frontier, &membership_block);
+        let mut governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
+        governance.links = links;
+        let listed = record.policies.iter().map(|(namespace, policy)| (namespace, *policy));
+        if !governance.policies().eq(listed) {
+            return Err(DecodeError::NotCanonical);
+        }
+        Ok(Self {
+            tip: tip.map_err(|_| DecodeError::Malformed)?,
+            membership_block,
+            governance: Arc::new(governance),
+            results_chain: record.results_chain,
+        })
+    }
+}

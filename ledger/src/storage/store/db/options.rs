@@ -1,0 +1,220 @@
+//! RocksDB tuning, with the reason for each setting.
+//!
+//! `atomic_flush` must stay on: derived column families bypass the WAL, and must be flushed together with the executed
+//! height. The other settings affect cost, not the stored records.
+
+use std::path::Path;
+
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle, DBCompressionType,
+    DBRecoveryMode, LogLevel, Options, UniversalCompactOptions,
+};
+
+use super::open_files;
+use crate::storage::store::schema::Family;
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * 1024;
+/// The largest memtable of one family. Its Bloom filter is allocated up front, in proportion to this size.
+const MAX_MEMTABLE: usize = 1024 * MIB;
+/// The largest overlay. Execution and the log wait for a drain, and a larger overlay does not raise throughput.
+const MAX_OVERLAY: usize = 16 * MIB;
+/// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
+/// it by a size in bytes.
+const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
+
+/// The store settings that an operator can tune.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreOptions {
+    /// The size of the block cache, in bytes. The state's Bloom filters and indexes take about 5 more bytes per key,
+    /// outside the cache.
+    pub block_cache: usize,
+    /// The total size of the memtables of all column families, in bytes. The overlay in front of them holds an eighth
+    /// of that, up to 16 MiB, and needs about three times as much memory while it is drained.
+    pub write_buffers: usize,
+    /// The WAL size, in bytes, at which all column families are flushed. It bounds the replay after a crash.
+    pub max_wal: u64,
+    /// The maximum number of open files. The store never uses more than a quarter of the process's limit.
+    pub max_open_files: i32,
+    /// The number of level-0 tables of a column family that triggers a compaction. A higher value reduces write
+    /// amplification but slows scans. Bloom filters keep point reads fast.
+    pub merge_at: i32,
+}
+
+impl Default for StoreOptions {
+    fn default() -> Self {
+        Self {
+            block_cache: 256 * MIB,
+            write_buffers: 192 * MIB,
+            max_wal: 256 * 1024 * 1024,
+            max_open_files: 2048,
+            merge_at: 12,
+        }
+    }
+}
+
+/// The size at which the overlay is drained, in bytes.
+pub(super) fn overlay_capacity(options: &StoreOptions) -> usize {
+    (options.write_buffers / 8).min(MAX_OVERLAY)
+}
+
+/// The database-wide options. RocksDB's info log goes to `log_dir`, if given.
+pub(crate) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Options {
+    let mut database = Options::default();
+    database.set_atomic_flush(true);
+    // After a crash, the WAL ends at its last complete record; a torn write was never acknowledged. If the disk loses
+    // acknowledged writes from the active WAL file, the store opens with a shorter log and does not notice. A closed
+    // WAL file that is missing, or shorter than the MANIFEST says, is an error.
+    database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    database.set_track_and_verify_wals_in_manifest(true);
+    database.set_max_total_wal_size(options.max_wal);
+    database.set_db_write_buffer_size(options.write_buffers);
+    open_files::limit(&mut database, options.max_open_files);
+    database.set_max_background_jobs(2);
+    // Let Linux read ahead when the preceding pages are cached. A hot table is then loaded in a few large reads, while
+    // a cold one is still read page by page.
+    database.set_advise_random_on_open(false);
+    // Sync table files incrementally, so that a WAL fsync never waits behind one large burst.
+    database.set_bytes_per_sync(1024 * 1024);
+    database.set_keep_log_file_num(4);
+    database.set_max_log_file_size(8 * MIB);
+    database.set_log_level(LogLevel::Warn);
+    if let Some(dir) = log_dir {
+        database.set_db_log_dir(dir);
+    }
+    database
+}
+
+/// The descriptors of all column families, which share one block cache.
+pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
+    let cache = Cache::new_lru_cache(options.block_cache);
+    let describe = |family: Family| ColumnFamilyDescriptor::new(family.name(), self::family(family, options, &cache));
+    Family::ALL.into_iter().map(describe).collect()
+}
+
+fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
+    let mut settings = Options::default();
+    let mut table = table(family, cache);
+    // An automatic compaction that meets a corrupt table stops all writes. `compactor` checks the tables first.
+    settings.set_disable_auto_compactions(is_log(family));
+    // Leave it to `db_write_buffer_size` to trigger flushes, so that no single family flushes much earlier.
+    settings.set_write_buffer_size(options.write_buffers.min(MAX_MEMTABLE));
+    // Each family allocates memory in blocks, and a block counts in full from its first record. With the default size,
+    // the twelve first blocks alone would exceed a small budget, and every write would cause a flush.
+    settings.set_arena_block_size((options.write_buffers / 128).clamp(4 * KIB, MIB));
+    settings.set_level_compaction_dynamic_level_bytes(true);
+    settings.set_max_bytes_for_level_base(u64::try_from(options.write_buffers).unwrap_or(u64::MAX));
+    settings.set_target_file_size_base(32 * 1024 * 1024);
+    settings.set_compression_type(DBCompressionType::Lz4);
+    match family {
+        Family::State => {
+            enable_bloom_filters(&mut settings, &mut table);
+            // Blobs are compressed one by one, which gains little on small values and takes a quarter of a flush's
+            // time. Large compressible values take more space as a result, but are still compressed in the log.
+            enable_blob_files(&mut settings, 128, DBCompressionType::None, cache);
+            // While blob garbage collection is enabled, compactions relocate values out of the oldest quarter of the
+            // files.
+            settings.set_blob_gc_age_cutoff(0.25);
+        }
+        Family::Transactions | Family::Recent | Family::Places => enable_bloom_filters(&mut settings, &mut table),
+        Family::Bodies => enable_blob_files(&mut settings, 4 * 1024, DBCompressionType::Lz4, cache),
+        Family::Meta
+        | Family::Headers
+        | Family::Certificates
+        | Family::Results
+        | Family::History
+        | Family::Journal
+        | Family::Pieces => {}
+    }
+    // Ids are random, so they do not compress.
+    if matches!(family, Family::Transactions | Family::Recent) {
+        settings.set_compression_type(DBCompressionType::None);
+    }
+    settings.set_block_based_table_factory(&table);
+    configure_compaction(&mut settings, family, options.merge_at);
+    settings
+}
+
+/// Whether the family is keyed by consecutive numbers and compacted only by `compactor`.
+pub(crate) const fn is_log(family: Family) -> bool {
+    matches!(family, Family::Headers | Family::Bodies | Family::Journal)
+}
+
+/// The table format and caching options of a column family.
+fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(cache);
+    table.set_format_version(6);
+    // Every new key is sought in every table of `places`, so its indexes stay whole and in memory, like its filters.
+    if !is_log(family) && family != Family::Places {
+        // Partition the index. An unpartitioned index or filter of a large table exceeds a cache shard, so it would
+        // never stay cached and be read again for every lookup.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    }
+    if matches!(family, Family::State | Family::Places) {
+        // Every read probes the filter of every table, and a cache lookup would cost many times more than the probe. So
+        // these filters stay unpartitioned and outside the cache, at 10 bits per record.
+        table.set_cache_index_and_filter_blocks(false);
+        // Use small blocks, because reading one record decompresses a whole block.
+        table.set_block_size(2 * KIB);
+        // Small blocks make the index large. Prefix compression lets it fit in the cache.
+        table.set_index_block_restart_interval(8);
+        table.set_metadata_block_size(16 * KIB);
+    } else {
+        table.set_cache_index_and_filter_blocks(true);
+        table.set_partition_filters(!is_log(family));
+        table.set_block_size(8 * KIB);
+    }
+    // Every executed block or client read probes the level-0 tables of these families.
+    let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
+    table
+}
+
+/// Sets the compaction style and triggers.
+fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
+    let merge_at = match family {
+        // These are never scanned, so more tables cost little.
+        Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
+        // Every new key needs a predecessor lookup in all tables, so keep them few.
+        Family::Places => merge_at / 2,
+        _ => merge_at,
+    };
+    settings.set_level_zero_file_num_compaction_trigger(merge_at);
+    // Stall writes only long after a compaction was due: at RocksDB's defaults, or later if the trigger is high.
+    settings.set_level_zero_slowdown_writes_trigger(merge_at.saturating_mul(2).max(20));
+    settings.set_level_zero_stop_writes_trigger(merge_at.saturating_mul(3).max(36));
+    // Universal compaction has less write amplification than levelled compaction.
+    if matches!(
+        family,
+        Family::State | Family::Transactions | Family::Recent | Family::History | Family::Places
+    ) {
+        settings.set_compaction_style(DBCompactionStyle::Universal);
+    }
+    // A full compaction frees overwritten records, but these families overwrite none, and any compaction drops expired
+    // `recent` entries. So merge only tables of similar size, and never because of their age.
+    if matches!(family, Family::Transactions | Family::Recent | Family::History) {
+        let mut universal = UniversalCompactOptions::default();
+        universal.set_max_size_amplification_percent(UNLIMITED_SIZE_AMPLIFICATION);
+        settings.set_universal_compaction_options(&universal);
+        settings.set_periodic_compaction_seconds(0);
+        settings.set_ttl(0);
+    }
+}
+
+/// Enables Bloom filters in memtables and tables, for families where most lookups miss (new keys, unseen ids).
+fn enable_bloom_filters(settings: &mut Options, table: &mut BlockBasedOptions) {
+    table.set_bloom_filter(10.0, false);
+    settings.set_memtable_whole_key_filtering(true);
+    // A transaction takes about 700 bytes of memtable over all families, so this gives about 11 bits per key.
+    settings.set_memtable_prefix_bloom_ratio(0.002);
+}
+
+/// Stores values of at least `min_bytes` bytes in blob files, so that compaction moves only references to them.
+fn enable_blob_files(settings: &mut Options, min_bytes: u64, compression: DBCompressionType, cache: &Cache) {
+    settings.set_enable_blob_files(true);
+    settings.set_min_blob_size(min_bytes);
+    settings.set_blob_compression_type(compression);
+    settings.set_blob_file_size(64 * 1024 * 1024);
+    settings.set_blob_cache(cache);
+}

@@ -1,0 +1,154 @@
+//! Pruning of old block bodies, which take most of a chain's space.
+//!
+//! Headers, membership blocks, results, key history entries and the transaction index are never pruned. Whatever height
+//! the node asks for, a body is also kept if:
+//!
+//! - its transactions may be unexpired, so that a syncing peer needs it to rebuild the replay-protection set;
+//! - it might have to be executed again after a crash;
+//! - no certificate covers it; or
+//! - a snapshot that is being served needs it ([`SnapshotPin`]).
+
+use quipu_crypto::id::{Height, TimeMs};
+use rocksdb::WriteBatch;
+
+use crate::chain::block::Block;
+use crate::execution::execute::replay_boundary;
+use crate::storage::store::db::Durability;
+use crate::storage::store::error::StoreError;
+use crate::storage::store::schema::{Family, height_key, meta};
+use crate::storage::store::{Store, log};
+
+/// A guard that protects the blocks needed by a served snapshot from pruning.
+pub(crate) struct SnapshotPin<'s> {
+    store: &'s Store,
+    height: Height,
+}
+
+impl Drop for SnapshotPin<'_> {
+    fn drop(&mut self) {
+        let mut pins = self.store.0.snapshot_pins.lock();
+        if let Some(at) = pins.iter().position(|height| *height == self.height) {
+            pins.swap_remove(at);
+        }
+    }
+}
+
+impl Store {
+    /// Protects the blocks needed by a snapshot at `height` until the guard is dropped.
+    pub(crate) fn pin_snapshot(&self, height: Height) -> SnapshotPin<'_> {
+        self.0.snapshot_pins.lock().push(height);
+        SnapshotPin { store: self, height }
+    }
+
+    /// The last block with transactions at or below `height`, or block 0. The state is the same from there to `height`.
+    pub(crate) fn last_change(&self, mut height: Height) -> Result<Height, StoreError> {
+        while let Some(below) = height.previous() {
+            if self.header(height)?.is_none_or(|header| header.has_transactions()) {
+                break;
+            }
+            height = below;
+        }
+        Ok(height)
+    }
+
+    /// The first block that a peer needs in order to sync from a snapshot at `height`.
+    fn first_needed(&self, height: Height) -> Result<Height, StoreError> {
+        let snapshot_height = self.last_change(height)?;
+        let boundary = replay_boundary(self.time_at(snapshot_height)?);
+        let first = self.first_since(TimeMs(boundary.get().saturating_sub(self.replay_window_ms()?)))?;
+        // Results are verified in ranges between heights that headers commit to, so keep the whole range containing
+        // `first`.
+        let header = self.header(first)?.ok_or_else(|| log::missing_header(first))?;
+        Ok(snapshot_height.min(first).min(header.executed.height.next()))
+    }
+
+    /// The height below which [`Self::prune`] would remove the bodies now, if asked for those below `below`.
+    ///
+    /// # Errors
+    /// If a header or a certificate is corrupt.
+    pub fn prunable(&self, below: Height) -> Result<Height, StoreError> {
+        self.prunable_at(self.view()?.height(), below)
+    }
+
+    fn prunable_at(&self, executed: Height, below: Height) -> Result<Height, StoreError> {
+        let oldest = self.0.snapshot_pins.lock().iter().copied().min();
+        let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
+        Ok(below.min(needed).min(self.first_uncertified()?))
+    }
+
+    /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height.
+    ///
+    /// # Errors
+    /// If a table is corrupt or the database fails. A failed write poisons the store.
+    pub fn prune(&self, below: Height) -> Result<Height, StoreError> {
+        let executed = self.view()?.height();
+        // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
+        self.flush()?;
+        let below = self.prunable_at(executed, below)?;
+        let from = self.pruned();
+        if below <= from {
+            return Ok(from);
+        }
+        let database = &self.0.database;
+        let (first, end) = (height_key(from), height_key(below));
+        // Compacting a corrupt table would stop all writes permanently, so check first.
+        database.check_tables(Family::Bodies, (&first, &end), || true)?;
+        let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
+        batch.delete_range_cf(bodies, first, end);
+        let mut at = below.previous();
+        while let Some(height) = at.filter(|height| *height >= from) {
+            let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
+            if membership_height >= from {
+                let block = self
+                    .block(membership_height)?
+                    .ok_or_else(|| log::missing_header(membership_height))?;
+                batch.put_cf(bodies, height_key(membership_height), block.body_bytes());
+            }
+            at = membership_height.previous();
+        }
+        batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, end);
+        // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
+        self.0.missing.lock().pruned = below;
+        let written = database.write(batch, Durability::Synced);
+        written.map_err(|error| self.poison(error))?;
+        // Compact from block 0, because a shutdown may have interrupted the previous compaction.
+        database.compact(Family::Bodies, &height_key(Height::ZERO), &end)?;
+        Ok(below)
+    }
+
+    /// The first height that no certificate covers. Such blocks keep their bodies, because only the votes in them prove
+    /// that their leader was elected. Returns `Height::MAX` in a network without certificates.
+    fn first_uncertified(&self) -> Result<Height, StoreError> {
+        let in_force = self
+            .header(self.tip().height)?
+            .map_or(Height::ZERO, |tip| tip.membership);
+        let in_force = self.block(in_force)?;
+        let membership = in_force.as_ref().and_then(Block::membership);
+        if membership.is_some_and(|membership| !membership.parameters.certificates) {
+            return Ok(Height::MAX);
+        }
+        let newest = self.newest_certificate()?;
+        Ok(newest.map_or(Height::ZERO, |newest| newest.height.next()))
+    }
+
+    /// The first block whose time is at least `time`, or the tip if all are older. Block times never decrease.
+    ///
+    /// # Errors
+    /// If a header is corrupt.
+    pub fn first_since(&self, time: TimeMs) -> Result<Height, StoreError> {
+        let (mut older, mut since) = (Height::ZERO, self.tip().height);
+        while since.since(older) > 1 {
+            let middle = older.plus(since.since(older).div_euclid(2));
+            if self.time_at(middle)? < time {
+                older = middle;
+            } else {
+                since = middle;
+            }
+        }
+        Ok(if self.time_at(older)? < time { since } else { older })
+    }
+
+    fn time_at(&self, height: Height) -> Result<TimeMs, StoreError> {
+        Ok(self.header(height)?.ok_or_else(|| log::missing_header(height))?.time)
+    }
+}

@@ -1,0 +1,447 @@
+//! The executor, which executes committed blocks and writes the derived data.
+//!
+//! The state, results, key history, indexes and replay-protection set of a block are written at once with its
+//! height, to the [overlay](crate::store::db::overlay), and bypass the WAL. A crash reverts all of them to the same
+//! earlier height, and the remaining blocks are executed again from the log. The executed height never exceeds the tip.
+//! The caller must pass only committed blocks.
+
+use std::sync::Arc;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height, TimeMs};
+use quipu_crypto::lthash::{LTHASH_LENGTH, LtHash};
+use quipu_crypto::merkle::Frontier;
+
+use super::batch::{DerivedReader, DerivedWriter};
+use super::exec_pool::ExecutionPool;
+use super::pre_state::PreState;
+use super::{journal, tx_index};
+use crate::applications::policy::Detail;
+use crate::chain::block::{Block, BlockKind, ExecutionCommitment};
+use crate::chain::membership::Membership;
+use crate::chain::operation::Version;
+use crate::chain::result::TransactionResult;
+use crate::encoding::codec;
+use crate::execution::execute::{self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange};
+use crate::execution::governance::{Governance, Level};
+use crate::proofs::journal::Journal;
+use crate::storage::store::error::{BlockCorruption, RecordCorruption, StoreError};
+use crate::storage::store::replay::write_only::{RESUME_STATE_KEY, RecordChecksums, ResumeState, WriteOnlyPolicy};
+use crate::storage::store::schema::{Family, HistoryRecord, RequiredLevel, ResultsRecord, height_key, meta};
+use crate::storage::store::{Store, corrupt_record, level, log, read_executed, read_meta, required, schema};
+
+/// Executes blocks in order and stores the results. A store has at most one executor at a time.
+pub struct Executor {
+    store: Store,
+    derived: DerivedWriter,
+    pool: ExecutionPool,
+    progress: ExecutionProgress,
+    frontier: Frontier,
+    /// None in a network without state proofs.
+    journal: Option<Journal>,
+    /// The last executed block. `time` is its timestamp.
+    last: BlockId,
+    time: TimeMs,
+    /// The membership in force at the last executed block.
+    membership: Arc<Membership>,
+    /// What is in force for the next block. At level 0, older memberships are only taken into account once a block
+    /// holds an approved upgrade, so that opening a store need not read them.
+    governance: Governance,
+    /// The details of the last block that this executor has executed.
+    details: Vec<(u32, Detail)>,
+    /// Details and computed history are written from this height on. A verifier's store has that of the copy.
+    computed_from: Height,
+}
+
+/// The result of executing a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExecutedBlock {
+    /// The execution commitment after the block.
+    pub executed: ExecutionCommitment,
+    /// The result of each transaction, in block order.
+    pub results: Vec<TransactionResult>,
+}
+
+impl Executor {
+    /// Resumes execution at the store's executed height, which a crash may have lowered.
+    ///
+    /// # Errors
+    /// If the store already has an executor, or a record that it needs is corrupt.
+    pub fn open(store: &Store) -> Result<Self, StoreError> {
+        Self::open_with(store, ExecutionPool::none())
+    }
+
+    /// Like [`Self::open`], with a thread pool for parallel execution. The results are the same.
+    ///
+    /// # Errors
+    /// Like [`Self::open`].
+    pub fn open_with(store: &Store, pool: ExecutionPool) -> Result<Self, StoreError> {
+        Self::open_with_policy(store, pool, WriteOnlyPolicy::Stored)
+    }
+
+    /// Like [`Self::open_with`], with a policy for write-only records. A store that has executed before keeps its
+    /// original policy, and `policy` is ignored.
+    pub(crate) fn open_with_policy(
+        store: &Store,
+        pool: ExecutionPool,
+        policy: WriteOnlyPolicy,
+    ) -> Result<Self, StoreError> {
+        store.claim_executor()?;
+        Self::resume(store, pool, policy, None).inspect_err(|_| store.release_executor())
+    }
+
+    /// Like [`Self::open_with`], for a snapshot that is not verified yet, with the governance that it claims.
+    pub(crate) fn open_unverified(store: &Store, pool: ExecutionPool, claimed: Governance) -> Result<Self, StoreError> {
+        store.claim_executor()?;
+        Self::resume(store, pool, WriteOnlyPolicy::Stored, Some(claimed)).inspect_err(|_| store.release_executor())
+    }
+
+    fn resume(
+        store: &Store,
+        pool: ExecutionPool,
+        policy: WriteOnlyPolicy,
+        governance: Option<Governance>,
+    ) -> Result<Self, StoreError> {
+        let database = &store.0.database;
+        let Some(executed) = read_executed(database)? else {
+            return Self::execute_genesis(store, pool, policy);
+        };
+        let resume_state = ResumeState::read(database)?;
+        let lthash = read_meta(database, meta::LATTICE, decode_lthash)?;
+        let lthash = required(lthash, Family::Meta, meta::LATTICE)?;
+        let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
+        let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
+        let mismatch = |key: &[u8]| corrupt_record(Family::Meta, key, RecordCorruption::Dangling);
+        if executed.height > store.tip().height {
+            return Err(mismatch(meta::EXECUTED));
+        }
+        if lthash.digest() != executed.state_digest {
+            return Err(mismatch(meta::LATTICE));
+        }
+        if frontier.count() != executed.height.next().get() {
+            return Err(mismatch(meta::FRONTIER));
+        }
+        let header = read_required(store, executed.height, Store::header)?;
+        let last = read_required(store, executed.height, Store::block_id)?;
+        let membership = membership_of(&read_required(store, header.membership, Store::block)?)?;
+        let journal = membership
+            .parameters
+            .state_proofs
+            .then(|| journal::open(database, resume_state.as_ref()))
+            .transpose()?;
+        if executed.state_root != state_root_at(journal.as_ref(), executed.height) {
+            return Err(mismatch(meta::EXECUTED));
+        }
+        let view = store.view()?;
+        let governance = match governance {
+            Some(governance) => governance,
+            None if store.has_upgraded_format()? => view.recorded_governance(&membership)?,
+            None => Governance::genesis(&membership),
+        };
+        store.note_links(&governance);
+        Ok(Self {
+            governance,
+            details: Vec::new(),
+            computed_from: view.computed_from()?,
+            store: store.clone(),
+            derived: DerivedWriter::new(
+                store,
+                resume_state.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
+                true,
+            ),
+            pool,
+            progress: ExecutionProgress {
+                executed,
+                lattice: lthash,
+            },
+            frontier,
+            last,
+            time: header.time,
+            membership,
+            journal,
+        })
+    }
+
+    /// Executes block 0, which changes no state.
+    fn execute_genesis(store: &Store, pool: ExecutionPool, policy: WriteOnlyPolicy) -> Result<Self, StoreError> {
+        let block = read_required(store, Height::ZERO, Store::block)?;
+        let mut frontier = Frontier::new();
+        log::push_chain_leaf(&mut frontier, &block.hash());
+        let membership = membership_of(&block)?;
+        let mut derived = DerivedWriter::new(store, policy, false);
+        let has_journal = membership.parameters.state_proofs;
+        let journal = has_journal.then(|| journal::create(&mut derived)).transpose()?;
+        let mut executor = Self {
+            governance: Governance::genesis(&membership),
+            details: Vec::new(),
+            computed_from: store.view()?.computed_from()?,
+            store: store.clone(),
+            derived,
+            pool,
+            progress: ExecutionProgress::genesis(),
+            frontier,
+            last: block.id(),
+            time: block.header().time,
+            membership,
+            journal,
+        };
+        let (derived, journal) = (&mut executor.derived, executor.journal.as_ref());
+        put_progress(derived, &executor.progress, (&executor.frontier, journal), &[])?;
+        executor.derived.finish_block(Height::ZERO)?;
+        Ok(executor)
+    }
+
+    /// The execution commitment after the last executed block.
+    #[must_use]
+    pub const fn executed(&self) -> ExecutionCommitment {
+        self.progress.executed
+    }
+
+    /// The last executed block.
+    #[must_use]
+    pub const fn last(&self) -> BlockId {
+        self.last
+    }
+
+    /// The membership in force at the last executed block, which determines write permissions.
+    #[must_use]
+    pub const fn membership(&self) -> &Arc<Membership> {
+        &self.membership
+    }
+
+    /// The position and the precise cause of each transaction that a policy refused in the last call of
+    /// [`Self::execute`], in block order.
+    #[must_use]
+    pub fn details(&self) -> &[(u32, Detail)] {
+        &self.details
+    }
+
+    /// The policy for records that execution never reads back.
+    pub(crate) const fn write_only_policy(&self) -> &WriteOnlyPolicy {
+        &self.derived.write_only
+    }
+
+    /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
+    ///
+    /// # Errors
+    /// If flushing the overlay fails, which poisons the store.
+    pub(crate) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), StoreError> {
+        self.derived.prepare_scan()?;
+        let checksums = match &self.derived.write_only {
+            WriteOnlyPolicy::Checksummed(checksums) => Some(checksums),
+            WriteOnlyPolicy::Stored | WriteOnlyPolicy::Dropped => None,
+        };
+        Ok((self.derived.reader(), checksums))
+    }
+
+    /// Writes the verifier's overlay, if there is one, to the database.
+    ///
+    /// # Errors
+    /// If the write fails, which poisons the store.
+    pub(crate) fn flush_overlay(&mut self) -> Result<(), StoreError> {
+        self.derived.flush_overlay()
+    }
+
+    /// Executes the next block, which must be committed and in the log.
+    ///
+    /// # Errors
+    /// If it is not the next block, or the database fails. A failed write poisons the store. A block that
+    /// upgrades the chain beyond [`Level::HIGHEST`] changes nothing, and gives [`StoreError::is_upgrade_needed`].
+    pub fn execute(&mut self, block: &Block) -> Result<ExecutedBlock, StoreError> {
+        self.store.check_writable()?;
+        let (id, tip) = (block.id(), self.store.tip());
+        let follows = id.height == self.last.height.next() && block.header().previous == self.last.hash;
+        if !follows || id.height > tip.height {
+            let executed = self.last;
+            return Err(StoreError::NotExecutable { block: id, executed });
+        }
+        if block.header().kind == BlockKind::Membership {
+            self.membership = membership_of(block)?;
+        }
+        self.record_upgrades(block)?;
+        let pre_state = PreState::new(self.derived.reader(), self.journal.is_some());
+        let governed = execute::execute_governed(&self.pool, &pre_state, block, &self.membership, &self.governance);
+        let governed = governed.map_err(|error| execution_error(error, id.height))?;
+        let effects = &governed.effects;
+        let all_changes = (!governed.computed.is_empty()).then(|| governed.all_changes());
+        let changes = all_changes.as_deref().unwrap_or(&effects.changes);
+        let cached_entries = pre_state.into_journal_entries();
+        let mut frontier = self.frontier.clone();
+        log::push_chain_leaf(&mut frontier, &id.hash);
+
+        governed.governance.iter().for_each(|next| self.store.note_links(next));
+        let write_guard = self.store.0.derived_write_lock.lock();
+        put_state(&mut self.derived, changes)?;
+        put_history(&mut self.derived, id.height, &effects.changes)?;
+        if id.height >= self.computed_from {
+            put_computed(&mut self.derived, id.height, &governed)?;
+        }
+        self.store.0.position.lock().replay_set_complete_after = Some(block.header().time);
+        tx_index::put(&mut self.derived, block, effects, self.time)?;
+        if let Some(journal) = &mut self.journal {
+            journal::advance(&mut self.derived, journal, id.height, changes, cached_entries)?;
+        }
+        let root = state_root_at(self.journal.as_ref(), id.height);
+        let progress = self.progress.after(effects, root);
+        let trees = (&frontier, self.journal.as_ref());
+        put_progress(&mut self.derived, &progress, trees, &effects.results)?;
+        self.derived.finish_block(id.height)?;
+        drop(write_guard);
+        self.store.tick_blob_gc();
+
+        self.progress = progress;
+        self.frontier = frontier;
+        self.last = id;
+        self.time = block.header().time;
+        self.details = governed.details;
+        if let Some(governance) = governed.governance {
+            self.governance = governance;
+        }
+        Ok(ExecutedBlock {
+            executed: self.progress.executed,
+            results: governed.effects.results,
+        })
+    }
+
+    /// Ensures that the store has recorded the block's upgrades before they are executed. It already has, unless the
+    /// block came in by another way than [`Store::write_log`].
+    fn record_upgrades(&mut self, block: &Block) -> Result<(), StoreError> {
+        if !self.governance.is_upgradable() || !level::may_upgrade(block) {
+            return Ok(());
+        }
+        let approved = level::upgrades_in(block, &self.membership, &self.governance);
+        if !approved.is_empty() && self.governance.level() == Level::INITIAL {
+            self.governance = self.store.initial_governance(self.last.height)?;
+        }
+        for upgrade in approved.into_iter().filter(|_| self.governance.is_upgradable()) {
+            level::check_implemented(upgrade)?;
+            self.store.update_upgrades(|recorded| {
+                if recorded.last().is_none_or(|last| last.level < upgrade.level) {
+                    recorded.push(upgrade);
+                }
+            })?;
+        }
+        Ok(())
+    }
+}
+
+fn execution_error(error: ExecuteError<StoreError>, height: Height) -> StoreError {
+    match error {
+        ExecuteError::View(error) => error,
+        ExecuteError::UpgradeNeeded(level) => StoreError::upgrade_needed(RequiredLevel { level, height }),
+        ExecuteError::CorruptValue(key) => corrupt_record(Family::State, key.as_bytes(), RecordCorruption::Dangling),
+    }
+}
+
+/// Writes a block's state changes.
+fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
+    let values = changes.iter().filter_map(|change| match change.after {
+        Some(stored) => Some((&change.key, Some(schema::encode_state_value(stored)))),
+        None => change.before.is_some().then_some((&change.key, None)),
+    });
+    derived.put(Family::State, values)
+}
+
+/// Writes the history of the keys that a block's operations wrote.
+fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
+    let written = changes.iter().flat_map(|change| {
+        change.written.iter().map(move |written| {
+            let value = HistoryRecord {
+                deleted: written.deleted,
+                operation: written.operation,
+            };
+            let position = written.position;
+            let key = schema::history_key(&change.key, Version { height, position });
+            (key, codec::encode(&value))
+        })
+    });
+    derived.put_write_only(Family::History, written)
+}
+
+/// Writes the records that backfill cannot derive: the history of the keys that policies wrote, and the details.
+fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &GovernedEffects<'_>) -> Result<(), StoreError> {
+    let written = governed.computed.iter().flat_map(|change| {
+        let writes = change.written.iter().zip(&change.values);
+        writes.map(|(written, (version, value))| {
+            let record = HistoryRecord {
+                deleted: written.deleted,
+                operation: written.operation,
+            };
+            let value = schema::encode_computed_write(record, value.as_deref().unwrap_or_default());
+            (schema::history_key(&change.key, *version), value)
+        })
+    });
+    derived.put_write_only(Family::History, written)?;
+    let details = governed.details.iter();
+    let details = details.map(|&(position, detail)| (schema::detail_key(Version { height, position }), detail.code()));
+    derived.put_write_only(Family::Transactions, details)
+}
+
+/// Writes a block's results, and the metadata needed to resume execution after it.
+fn put_progress(
+    derived: &mut DerivedWriter,
+    progress: &ExecutionProgress,
+    (chain_frontier, journal): (&Frontier, Option<&Journal>),
+    results: &[TransactionResult],
+) -> Result<(), StoreError> {
+    let executed = progress.executed;
+    let outcomes = results.iter().map(|result| result.outcome).collect();
+    let record = ResultsRecord { executed, outcomes };
+    derived.put(
+        Family::Results,
+        [(height_key(executed.height), Some(codec::encode(&record)))],
+    )?;
+    let resume_state = derived.write_only.resume_state(journal.map(Journal::open));
+    let records = [
+        (meta::EXECUTED, codec::encode(&executed)),
+        (meta::LATTICE, progress.lattice.to_bytes().to_vec()),
+        (meta::FRONTIER, codec::encode(chain_frontier)),
+    ];
+    let resume_state = resume_state.map(|resume_state| (RESUME_STATE_KEY, codec::encode(&resume_state)));
+    let records = records.into_iter().chain(resume_state);
+    derived.put(Family::Meta, records.map(|(key, value)| (key, Some(value))))
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        self.store.release_executor();
+    }
+}
+
+impl Store {
+    /// Tells readers whether to look for locks and shard records. It must precede the write of the first one.
+    fn note_links(&self, governance: &Governance) {
+        let (has_shards, order) = (
+            !governance.links.sharded.is_empty(),
+            std::sync::atomic::Ordering::Release,
+        );
+        self.0.may_have_shards.store(has_shards, order);
+        self.0.may_have_locks.store(governance.is_linked(), order);
+    }
+}
+
+/// The state root for the execution commitment at `height`. It is zero for block 0, and without a journal.
+fn state_root_at(journal: Option<&Journal>, height: Height) -> Hash {
+    let journal = journal.filter(|_| height > Height::ZERO);
+    journal.map_or(Hash::ZERO, Journal::root)
+}
+
+fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {
+    let (height, damage) = (block.header().height, BlockCorruption::NoMembership);
+    let membership = block.membership().ok_or(StoreError::DamagedBlock { height, damage })?;
+    Ok(Arc::new(membership.clone()))
+}
+
+fn read_required<T>(
+    store: &Store,
+    height: Height,
+    read: impl FnOnce(&Store, Height) -> Result<Option<T>, StoreError>,
+) -> Result<T, StoreError> {
+    let damage = BlockCorruption::NoHeader;
+    read(store, height)?.ok_or(StoreError::DamagedBlock { height, damage })
+}
+
+fn decode_lthash(bytes: &[u8]) -> Result<LtHash, codec::DecodeError> {
+    let bytes: &[u8; LTHASH_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
+    Ok(LtHash::from_bytes(bytes))
+}
