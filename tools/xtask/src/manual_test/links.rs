@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use crate::command;
 
+const INDEX: &str = "docs/README.md";
+
 fn root() -> PathBuf {
     crate::workspace_root().unwrap()
 }
@@ -30,11 +32,29 @@ fn anchors(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_readme_is_short_and_links_to_every_page() {
+fn the_readme_is_short_and_links_to_every_group_of_pages() {
     let readme = read("README.md");
     assert!(readme.lines().count() <= 150);
-    for page in pages().iter().filter(|page| *page != "README.md") {
-        assert!(readme.contains(&format!("]({page})")), "no link to {page}");
+    let index = read(INDEX);
+    let groups = index.lines().filter(|line| line.starts_with("## "));
+    for group in groups.flat_map(anchors) {
+        assert!(readme.contains(&format!("]({INDEX}#{group})")), "no link to {group}");
+    }
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let index = read(INDEX);
+    let rows = Vec::from_iter(index.lines().filter(|line| line.starts_with('|')));
+    for page in pages().iter().filter(|page| *page != INDEX) {
+        let Some(name) = page.strip_prefix("docs/") else {
+            continue;
+        };
+        let link = format!("]({name})");
+        assert!(
+            rows.iter().any(|row| row.contains(&link)),
+            "add {page} to a table in {INDEX}"
+        );
     }
 }
 
