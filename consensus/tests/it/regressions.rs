@@ -19,7 +19,10 @@ const REGRESSIONS: &[(&str, &str)] = &[
         "d10_what_peers_remember_is_the_least_that_was_promised",
     ),
     // A peer's record of a block below the node's commit height kept a healthy node in recovery.
-    ("HeldByOldMemories", "d10_a_memory_below_the_own_commit_holds_nobody"),
+    (
+        "HeldByOldMemories",
+        "d10_a_watermark_below_the_commit_height_does_not_block_a_node",
+    ),
     // A node that restarted during recovery passed the start number that its peers remembered, and took part. The same
     // happened when a power cut lost the recovery marker, which was not fsynced.
     ("ForgetsThatItRecovers", "d04_a_restart_ends_no_recovery"),

@@ -52,7 +52,7 @@ const ONCE_BROKEN: &[(u64, &str)] = &[
     ),
     (
         5_029_733,
-        "the oracle held an old copy to a candidacy that died with its process, and of which nobody knew (I8)",
+        "the oracle held an old copy to a candidacy that died with its process, and that no other node saw (I8)",
     ),
 ];
 

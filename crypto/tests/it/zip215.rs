@@ -152,7 +152,7 @@ fn cases() -> Vec<SignedHash> {
             }
         }
     }
-    // Non-canonical encodings, also of points whose logarithm nobody knows, beside honest halves.
+    // Non-canonical encodings, also of points with an unknown logarithm, each paired with an honest half.
     let good = honest(3);
     let (good_r, good_s) = good.signature.as_bytes().split_at(32);
     for strange in non_canonical_encodings() {

@@ -45,7 +45,7 @@ fn files_of_three_organisations_become_a_genesis_that_serves() {
 }
 
 #[test]
-fn whoever_assembles_the_same_files_gets_the_same_genesis() {
+fn assembling_the_same_files_gives_the_same_genesis() {
     let mut files = organisations();
     let first = ceremony::assemble("andes", TIME, &files, Vec::new(), ceremony::default_parameters(3));
     files.rotate_left(1);
@@ -189,9 +189,9 @@ fn copies_that_were_signed_apart_are_put_together() {
     }
     assert_eq!(ceremony::merge(&mut whole, &damaged), Ok(0));
     assert_eq!(whole, signed());
-    let mut nobody = unsigned();
-    assert_eq!(ceremony::merge(&mut nobody, &damaged), Ok(0));
-    assert_eq!(nobody, unsigned());
+    let mut document = unsigned();
+    assert_eq!(ceremony::merge(&mut document, &damaged), Ok(0));
+    assert_eq!(document, unsigned());
 }
 
 #[test]

@@ -435,7 +435,7 @@ fn a_damaged_table_of_the_state_says_nothing_about_the_end_of_the_chain() {
     }
 }
 
-/// Whoever hands over a copy chooses what its files are.
+/// The supplier of a copy controls the type of each file in it.
 #[test]
 fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
     type Damage = fn(&Path);
@@ -459,7 +459,7 @@ fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
         let (tell, told) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let report = verify_at(&dir, VerifyOptions::default()).unwrap();
-            // Nobody may be waiting any more.
+            // The receiver may have timed out already.
             let _ = tell.send(report);
         });
         let report = told.recv_timeout(std::time::Duration::from_secs(20));

@@ -181,7 +181,7 @@ impl Chain {
         dir
     }
 
-    /// The same copy, in which whoever wrote it has left out the bodies below `below`, as if they had been pruned.
+    /// The same copy, in which the forger has left out the bodies below `below`, as if they had been pruned.
     fn pruned(&self, below: Height) -> VerifyReport {
         let dir = self.stored();
         let families = Family::ALL.map(Family::name);
@@ -313,7 +313,7 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
     let honest = Chain::honest();
     assert_eq!(begin(honest.request(agreed(), &administrators()), &honest), None);
     let refused = Some((Height(2), "wrong_change"));
-    // Nobody approved, or too few.
+    // No approvals, or too few.
     assert_eq!(begin(honest.request(agreed(), &[]), &honest), refused);
     assert_eq!(
         begin(honest.request(agreed(), &administrators()[..1]), &honest),
@@ -429,14 +429,14 @@ fn a_chain_goes_on_from_a_survivor_as_the_organisations_decide_and_every_audit_t
 }
 
 #[test]
-fn nobody_recovers_a_network_but_its_organisations_and_only_as_they_decided() {
+fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
     let chain = Chain::honest();
     let good = chain.lost(2, &administrators());
     let refused = Some((Height(2), "wrong_recovery"));
     let found = |request: SignedRecovery| chain.found_with(chain.recovery(request, 2, &node_key(2)));
     assert_eq!(found(good.clone()), None);
 
-    // Nobody approved, too few, or an outsider in their name.
+    // No approvals, too few, or an outsider's in the organisations' names.
     assert_eq!(found(chain.lost(2, &[])), refused);
     assert_eq!(found(chain.lost(2, &administrators()[..1])), refused);
     assert_eq!(found(chain.lost(2, &[stolen(10), stolen(11)])), refused);
@@ -511,7 +511,7 @@ fn a_request_for_a_change_recovers_nothing_and_one_for_a_recovery_changes_nothin
 }
 
 #[test]
-fn a_recovery_leads_nobody_takes_no_vote_from_others_and_its_term_is_out_of_reach() {
+fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_reach() {
     let chain = Chain::honest();
     let good = chain.recovery(chain.lost(2, &administrators()), 2, &node_key(2));
     // In a term that those who were left behind will come to.

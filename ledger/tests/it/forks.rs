@@ -198,7 +198,7 @@ fn voters_who_certified_both_are_named() {
     assert_eq!(liars(&fork), [(Slot(1), "two_stored"), (Slot(0), "two_blocks")]);
 }
 
-/// Whoever writes a chain can put certificates everywhere, and each pair of them takes time to look into.
+/// The author of a chain can put a certificate in every block, and comparing each pair takes time.
 #[test]
 fn certificates_all_along_a_fork_are_not_all_kept() {
     let common = Held::new().opened(1, 0, &[0, 1]);
@@ -212,7 +212,7 @@ fn certificates_all_along_a_fork_are_not_all_kept() {
 }
 
 #[test]
-fn nobody_is_named_for_what_he_did_not_sign() {
+fn a_node_is_not_accused_of_a_block_that_it_did_not_sign() {
     let common = Held::new().opened(1, 0, &[0, 1]).grown(1);
     let ours = common.clone().grown(2);
     let mut theirs = common.grown(3);

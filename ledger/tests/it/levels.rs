@@ -160,7 +160,7 @@ fn child_that_verifies() {
     );
 }
 
-/// One that nobody else may read, as verification demands.
+/// A directory that only its owner may read, as verification requires.
 fn closed_directory() -> TempDir {
     let closed = Permissions::from_mode(0o700);
     tempfile::Builder::new().permissions(closed).tempdir().unwrap()

@@ -176,7 +176,7 @@ fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
         check(vec![by(1), marked]),
         Err(BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2))))
     );
-    // A vote for another candidate, another term or another block elects nobody here, even beside a majority.
+    // A vote for another candidate, another term or another block is invalid, even in addition to a majority.
     let before = ChainTip::genesis(&genesis(1, membership(3))).unwrap();
     for stray in [
         vote(&tip, Term(2), Slot(0), Slot(2), &node_key(2)),
@@ -453,7 +453,7 @@ fn without_certificates_the_membership_never_changes() {
 }
 
 #[test]
-fn a_change_that_nobody_asked_for_is_refused() {
+fn a_change_that_was_not_requested_is_refused() {
     let block_0 = genesis(1, membership(3));
     let before = in_force_membership(&block_0);
     let tip = opened();

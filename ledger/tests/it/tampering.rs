@@ -175,7 +175,7 @@ fn block_at(height: Height) -> &'static Block {
 fn a_forged_signature_of_a_proposer_is_named() {
     for height in [Height(1), Height(12), SECOND_OPENING, TIP] {
         let block = block_at(height);
-        for signature in [None, Some(key_of_nobody().sign(&block.hash()))] {
+        for signature in [None, Some(unknown_key().sign(&block.hash()))] {
             let forged = Block::new(block.header().clone(), signature, block.body().clone()).unwrap();
             let raw = Raw::new();
             replace(&raw, &forged);
@@ -196,7 +196,7 @@ fn a_forged_signature_of_a_proposer_is_named() {
     raw.finds("damaged_block", &FindingLocation::Height(Height::ZERO));
 }
 
-fn key_of_nobody() -> quipu_crypto::key::SecretKey {
+fn unknown_key() -> quipu_crypto::key::SecretKey {
     fixture::key(250)
 }
 

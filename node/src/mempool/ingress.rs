@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn who_floods_the_door_is_told_so_and_keeps_nobody_out() {
+    fn a_flooding_sender_is_refused_and_other_senders_are_still_queued() {
         let (door, inside) = opened();
         let (flooding, modest) = (key(1), key(2));
         let _waiting: Vec<_> = (0..FLOOD).map(|_| offer(&door, flooding, vec![1; 100])).collect();
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_member_keeps_out_nobody_behind_the_same_peer_and_the_peer_hears_what_found_no_room() {
+    fn a_busy_member_does_not_block_others_behind_the_same_peer_and_the_peer_learns_what_was_refused() {
         let (door, inside) = opened();
         let refused = forward(&door, 1, 1, FLOOD);
         assert_eq!(refused.len(), FLOOD / 2, "half of the room is for others");
@@ -495,7 +495,7 @@ mod tests {
         assert_eq!(first.iter().filter(|admission| names(admission, 2)).count(), 10);
         let of_two =
             |admission: &&QueuedTransaction| matches!(admission.bringer, Submitter::Peer { slot: Slot(2), .. });
-        assert_eq!(first.iter().filter(of_two).count(), 10, "whoever forwards it");
+        assert_eq!(first.iter().filter(of_two).count(), 10, "whichever peer forwards it");
     }
 
     #[test]

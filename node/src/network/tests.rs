@@ -272,7 +272,7 @@ impl Raw {
     }
 }
 
-/// Nobody but these members.
+/// A directory with these members and no peers.
 pub(crate) fn directory_of(members: &[u32]) -> ConnectionDirectory {
     ConnectionDirectory {
         peers: vec![],

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_who_takes_costs_no_more_than_the_bound() {
+    fn without_a_consumer_the_queue_keeps_only_the_newest_items() {
         let queue = DropOldestQueue::new(3);
         let other_end = queue.clone();
         (0..10).for_each(|item| queue.push(item));

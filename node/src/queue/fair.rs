@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn who_floods_leaves_room_for_whoever_comes_new() {
+    fn flooding_senders_leave_capacity_for_a_new_sender() {
         let mut queue = FairQueue::new(LIMIT);
         let shares = [1, 2, 3].map(|sender| flood(&mut queue, sender));
         assert_eq!(shares, [60, 30, 15], "each half of what was free");
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_with_little_is_served_among_those_who_wait_with_much() {
+    fn a_sender_with_a_short_queue_is_served_among_senders_with_long_ones() {
         let mut queue = FairQueue::new(Capacity {
             items: 10_000,
             bytes: 1 << 24,

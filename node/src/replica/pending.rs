@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_for_the_transaction_of_another_takes_nothing_of_its_room() {
+    fn waiting_for_another_senders_transaction_uses_none_of_that_senders_quota() {
         let mut waiting = PendingTransactions::default();
         let (sender, other) = (key(1).public(), key(2).public());
         let first = transaction(1, 100);

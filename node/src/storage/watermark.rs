@@ -311,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn what_nobody_wrote_is_not_read(bytes in proptest::collection::vec(any::<u8>(), 0..2 * SLOT_BYTES)) {
+        fn random_bytes_do_not_decode_as_a_slot(bytes in proptest::collection::vec(any::<u8>(), 0..2 * SLOT_BYTES)) {
             prop_assert_eq!(WatermarkSlot::decode(&bytes), None);
         }
 

@@ -59,7 +59,7 @@ fn status(founding: &Founding) -> NodeStatus {
 }
 
 #[test]
-fn a_peer_that_forwards_what_its_sender_has_not_signed_speaks_for_nobody_any_more() {
+fn a_peer_that_forwards_a_forged_transaction_is_no_longer_trusted_about_senders() {
     let founding = Founding::new(1);
     let dir = tempfile::tempdir().unwrap();
     let membership = Arc::new(founding.genesis.membership().clone());

@@ -71,7 +71,7 @@ fn a_sole_voter_that_boots_with_a_wrong_clock_does_not_move_the_chain_there() {
 #[test]
 fn an_uncommitted_block_from_the_future_does_not_become_final_through_an_election() {
     let (mut cluster, leader, follower, down) = one_down();
-    // Both running clocks are wrong for long enough that the leader makes one block, which reaches nobody.
+    // Both running clocks are wrong for long enough that the leader makes one block, which reaches no peer.
     cluster.clocks_ahead.extend([(leader, DAY), (follower, DAY)]);
     cluster.run(12_000);
     let leader = cluster.run_until_leader();

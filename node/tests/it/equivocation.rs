@@ -87,7 +87,7 @@ fn kept_by(cluster: &Cluster, node: usize) -> Vec<String> {
 
 /// The liar is in a majority with either of the two others, and tells neither of them of the other one's blocks.
 #[test]
-fn whoever_hears_of_another_certified_history_of_a_leader_stops_and_names_the_liar() {
+fn a_node_that_learns_of_a_certified_fork_halts_and_accuses_the_leader() {
     let (mut cluster, liar, [one, other]) = three_with_a_liar();
     cluster.cut(liar, other);
     cluster.cut(other, liar);
@@ -105,7 +105,7 @@ fn whoever_hears_of_another_certified_history_of_a_leader_stops_and_names_the_li
     cluster.run(10);
     assert_eq!(cluster.receipt(liar, ticket).version.height, end.id().height);
     assert!(cluster.certified(one) >= end.id().height);
-    assert_eq!(cluster.contradicted, [], "nobody has heard of both");
+    assert_eq!(cluster.contradicted, [], "no node has seen both histories");
 
     cluster.run(1_500);
     let (node, found) = cluster.contradicted.first().cloned().unwrap();
@@ -154,9 +154,9 @@ fn a_leader_that_makes_two_blocks_for_one_place_is_named_and_the_others_go_on() 
     assert_eq!(cluster.contradicted, []);
 }
 
-/// Whoever would have another one accused must have its key.
+/// A forger cannot get another node accused without that node's key.
 #[test]
-fn a_forged_block_accuses_nobody() {
+fn a_forged_block_accuses_no_node() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.run_until_leader();
     let (forger, victim) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -175,7 +175,7 @@ fn a_forged_block_accuses_nobody() {
         certificate: Box::new(Certificate { hash, ..certificate }),
         header: Some(Box::new(forged)),
     };
-    // The cluster lets nobody suspect anybody here.
+    // The test cluster fails if any node raises a suspicion here.
     cluster.shown(forger, victim, frame);
     assert_eq!(cluster.accused.len(), 0);
 }
@@ -217,7 +217,7 @@ fn a_block_needs_its_proposers_signature_and_those_of_all_senders() {
 fn a_voter_for_two_candidates_of_one_term_is_named() {
     let (mut cluster, leader, others) = three_with_a_liar();
     let slots = others.map(|node| cluster.slot(node));
-    // Whoever elected the leader votes for the third one as well.
+    // The voter that elected the leader also votes for the third node.
     let chain = cluster.store(leader);
     let (term, first) = chain.terms().unwrap().into_iter().next_back().unwrap();
     let opening = chain.block(first).unwrap().unwrap();
@@ -285,7 +285,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
     let (honest, false_one) = (said(tip.id().hash), said(Hash::from_bytes([5; 32])));
     cluster.shown(liar, leader, honest);
     assert_eq!(accused_by(&cluster, leader), []);
-    // Whatever another one says meanwhile, nobody forgets this.
+    // Another node's statements must not evict this one from the detector.
     for height in 1..2_000 {
         let block = BlockId {
             height: Height(height),
@@ -385,7 +385,7 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
 
 /// What a leader without a majority had others sign is given up lawfully, and they sign anew for the next one.
 #[test]
-fn whoever_signs_another_block_in_another_term_is_no_liar() {
+fn signing_another_block_in_another_term_is_not_equivocation() {
     let mut cluster = Cluster::start(5);
     let former = cluster.run_until_leader();
     let others: Vec<usize> = (0..5).filter(|node| *node != former).collect();

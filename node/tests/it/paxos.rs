@@ -186,7 +186,7 @@ fn a_candidate_adopts_no_block_that_a_follower_would_refuse() {
 }
 
 #[test]
-fn a_candidate_that_computes_wrong_results_halts_and_accuses_nobody() {
+fn a_candidate_that_computes_wrong_results_halts_and_accuses_no_peer() {
     // With one block per piece, the certificate that proves the divergence is in a later piece.
     let (mut cluster, _, hub, _) = outdated_hub(EngineSettings {
         append_bytes: 1,

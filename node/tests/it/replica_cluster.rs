@@ -50,7 +50,7 @@ fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever(
 }
 
 #[test]
-fn three_nodes_execute_the_same_chain_whoever_takes_the_transaction() {
+fn three_nodes_execute_the_same_chain_whichever_receives_the_transaction() {
     let mut cluster = Cluster::start(3);
     cluster.run_until_leader();
     let tickets: Vec<_> = (0..30)
@@ -305,7 +305,7 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
         Ok(Message::VoteAnswer(answer)) => assert!(!answer.granted),
         other => panic!("{other:?}"),
     }
-    vote(genesis.id()).expect_err("it is signed by nobody");
+    vote(genesis.id()).expect_err("it has no valid signature");
 }
 
 /// The tip of the genesis, and a chain of three opening blocks.
@@ -390,7 +390,7 @@ fn an_answer_to_an_earlier_process_confirms_no_read() {
     assert_eq!(cluster.read_answer(follower, ticket), None);
 }
 
-/// M-7: it alone has the block that leaves it out, so nobody else can win. It brings the others that block, and goes.
+/// M-7: only the removed node has the block that removes it, so no other can win. It replicates that block and leaves.
 ///
 /// Regression: a node that had removed itself, and was the only one that could win, halted after each win while the
 /// others waited forever.

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_to_nobody_has_no_answer() {
+    fn a_missing_or_failing_program_has_no_output() {
         assert_eq!(output_of("no-such-program-here", ["x"]), None);
         assert_eq!(output_of("sh", ["-c", "echo yes; exit 1"]), None);
         assert_eq!(output_of("sh", ["-c", "echo ' yes '"]), Some("yes".to_owned()));

@@ -82,9 +82,9 @@ where
         if step % 3 == 0 {
             bus.pass(10);
         }
-        // A node that the liar can hold in recovery counts as a second fault: five bear it, three do not, not even at
-        // their first start. Nobody bears several (d10_a_liar_can_hold_all_who_start_at_once): at the first start of
-        // all it does not know their processes, so what it remembers of them is void.
+        // A node that the liar can hold in recovery counts as a second fault: five nodes tolerate it, three do not,
+        // not even at their first start. No network tolerates several (d10_a_liar_can_hold_all_who_start_at_once). At
+        // the first start of all nodes the liar does not know their processes, so what it remembers of them is void.
         if step < 200 {
             bus.processes.clear();
         } else if count > 3 && step == 200 {
@@ -120,7 +120,7 @@ where
         bus.drain();
         bus.tell(slot, |liar| liar.false_start().into());
         bus.pass(1000);
-        // Whoever believed it takes part again after a block of a later term.
+        // A node that believed the lie becomes active again after a block of a later term.
         let leader = bus.leads("after a lie at a start")?;
         bus.queue.push_back((leader, ProcessEvent::Transfer(None)));
         bus.pass(1000);
@@ -250,7 +250,7 @@ impl<P: SimProcess<Image = EngineDisk, Message: Forgeable>> Bus<P> {
         }
         self.leader().ok_or_else(|| Violation {
             invariant: "L1",
-            detail: format!("{when} nobody of {} leads", self.nodes.len()),
+            detail: format!("{when} none of the {} nodes leads", self.nodes.len()),
         })
     }
 

@@ -575,7 +575,7 @@ impl<R: Decides> Model for Network<R> {
             Property::always("adoption only of a better chain", |_, state: &State<R>| {
                 !state.history.adopts_worse_chain
             }),
-            Property::always("nobody halts", |_, state: &State<R>| state.keeps("halt")),
+            Property::always("no node halts", |_, state: &State<R>| state.keeps("halt")),
         ];
         if self.setup.engines == Engines::Raft {
             properties.extend(self.occurrences());

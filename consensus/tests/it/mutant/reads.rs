@@ -19,7 +19,7 @@ mutants! {
         fn confirms(&self, echoed: u64, round: u64) -> bool { echoed.saturating_add(1) >= round }
     }
     /// C-7r: a leader that steps down does not fail its pending reads.
-    LosesReadsSilently, Ordinary 1, "C-7r", "c07r_whoever_waits_gets_an_answer": {
+    LosesReadsSilently, Ordinary 1, "C-7r", "c07r_every_pending_read_gets_an_answer": {
         fn tells_lost_reads(&self) -> bool { false }
     }
     /// C-2r: a read is confirmed by the response to a heartbeat that was sent before the read began.

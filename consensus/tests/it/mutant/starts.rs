@@ -25,7 +25,7 @@ mutants! {
         fn has_forgotten(&self, _started: bool, _voted: bool, accepted: bool) -> bool { accepted }
     }
     /// A single response ends the startup handshake.
-    WaitsForNobody, Forgetful 3, "I3", "d10_a_false_memory_holds_nobody_for_ever": {
+    WaitsForOneResponse, Forgetful 3, "I3", "d10_a_false_watermark_does_not_block_a_node_permanently": {
         fn ends_wait(&self, _all: bool, _waited: bool, _quorum: bool) -> bool { true }
     }
     /// Recovery ends once all peers have responded, even if blocks are still missing.
@@ -57,7 +57,7 @@ mutants! {
         fn claims_while_it_asks(&self) -> bool { true }
     }
     /// A watermark below its own commit height keeps a healthy node in recovery.
-    HeldByOldMemories, Forgetful 301, "L2", "d10_a_memory_below_the_own_commit_holds_nobody": {
+    HeldByOldMemories, Forgetful 301, "L2", "d10_a_watermark_below_the_commit_height_does_not_block_a_node": {
         fn settles(&self, _committed: Height, promised: Height) -> bool { promised == Height::ZERO }
     }
     /// Two nodes that lost their disks at the same time end each other's recovery.

@@ -126,7 +126,7 @@ mutants! {
         fn weighed(&self, _tip: BlockId, durable: BlockId) -> BlockId { durable }
     }
     /// V-10: grants votes although it has a live leader.
-    DeposesLiveLeaders, Ordinary 1, "V-10", "v10_a_stranger_with_huge_terms_disturbs_nobody": {
+    DeposesLiveLeaders, Ordinary 1, "V-10", "v10_a_partitioned_node_with_huge_terms_does_not_depose_the_leader": {
         fn keeps_to_leader(&self, _silence_ms: u64, _election_min_ms: u64, _transfer: bool) -> bool { false }
     }
     /// V-12: campaigns on a `TimeoutNow` from any node.

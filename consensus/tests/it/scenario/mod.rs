@@ -302,7 +302,7 @@ impl<R: BallotRules + Clone> Script<R> {
                 arguments.slot(0),
                 ProcessEvent::Read(arguments.number("number").unwrap_or(1)),
             ),
-            // transfer N to=M: the operator wants M to lead, or whoever fits best.
+            // transfer N to=M: the operator wants M to lead. Without `to`, the leader picks its successor.
             "transfer" => {
                 let to = arguments.value("to").map(|slot| Slot(slot.parse().unwrap()));
                 self.event(arguments.slot(0), ProcessEvent::Transfer(to));

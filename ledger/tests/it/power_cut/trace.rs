@@ -258,7 +258,7 @@ impl<'d> Follower<'d> {
                 self.boundary();
                 file
             }
-            None => return Err(format!("opens {name}, which nobody has made")),
+            None => return Err(format!("opens {name}, which the trace never created")),
         };
         let appends = how.contains("O_APPEND");
         let position = if appends { self.disk.length(file) } else { 0 };

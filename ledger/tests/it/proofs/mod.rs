@@ -36,7 +36,7 @@ impl Chain {
         }
     }
 
-    /// What the proof shows to whoever reads its bytes.
+    /// What a verifier learns from the encoded proof.
     pub(crate) fn proven(&self, proof: &StateProof) -> VerifiedState {
         let read = StateProof::decode(&proof.encode()).unwrap();
         read.verify(&self.genesis, &VerifyPolicy::default()).unwrap()

@@ -97,7 +97,7 @@ fn no_byte_of_evidence_can_be_changed() {
 }
 
 #[test]
-fn nobody_is_accused_with_a_key_that_is_not_his_nor_in_another_network() {
+fn evidence_with_another_key_or_from_another_network_accuses_no_node() {
     let chain = Chain::founded(1);
     let strangers = [1, 2].map(|block| stored(&chain, 1, 5, block, &key(99)));
     let lie = Misbehaviour::in_stored(Slot(1), strangers[0], strangers[1]).unwrap();
@@ -142,7 +142,7 @@ fn evidence_leads_to_the_keys_of_nodes_that_came_and_went() {
     });
     assert_eq!(steps, [0, 1, 2]);
 
-    // Who forges a membership of his own accuses nobody.
+    // Evidence that rests on a forged membership accuses no node.
     let said = [7, 8].map(|block| stored(&chain, 1, 5, block, &node_key(3)));
     let lie = Misbehaviour::in_stored(Slot(3), said[0], said[1]).unwrap();
     let (mut forged, _) = chain.store.evidence(lie).unwrap().unwrap();

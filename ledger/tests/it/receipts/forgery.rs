@@ -66,7 +66,7 @@ fn an_outsider_signs_in_vain() {
 
 /// Needs no key but his own: under a true block that stands on block 0, he writes another block 0 with his voters.
 #[test]
-fn nobody_brings_other_voters_for_block_0() {
+fn a_receipt_cannot_replace_the_voters_of_block_0() {
     let mut honest = Chain::founded(1);
     honest.put(&by(&[0, 1]));
     let trusted = honest.tip.header();

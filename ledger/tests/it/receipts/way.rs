@@ -92,7 +92,7 @@ fn new_members_cost_a_receipt_nothing_and_new_voters_little() {
 
 /// The keys of all founders were stolen after they had left. Nothing but a later block that the reader knows helps.
 #[test]
-fn voters_who_left_deceive_nobody_who_knows_a_later_block() {
+fn former_voters_cannot_deceive_a_verifier_that_knows_a_later_block() {
     let mut honest = Chain::founded(1);
     honest.put(&by(&[0, 1]));
     replace_founders(&mut honest);
@@ -213,7 +213,7 @@ fn no_step_leads_over_a_recovery() {
 /// One voter begins a change that was approved long ago, on a header that he made up: its term is so high that no later
 /// one seems to be that of a recovery.
 #[test]
-fn a_term_that_nobody_signed_hides_no_recovery() {
+fn an_unsigned_term_cannot_hide_a_recovery() {
     let mut chain = Chain::founded(1);
     (0..5).for_each(|_| chain.idle());
     chain.recover(0);
@@ -261,7 +261,7 @@ fn evidence_stays_short_after_a_recovery() {
 /// The organisations approved a change and a leader began it, but too few signed that. Those who would have come have
 /// the majority that they would have had.
 #[test]
-fn who_never_came_speaks_for_nobody() {
+fn a_node_that_never_joined_cannot_certify_blocks() {
     let begin = |chain: &mut Chain| {
         let mut own = with_newcomer(9);
         own.nodes = [0, 8, 9].map(|slot| node(slot, &node_key(slot))).to_vec();

@@ -132,7 +132,7 @@ fn block(height: u64) -> Hash {
 
 /// The evidence is the manifest itself.
 #[test]
-fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
+fn a_copy_of_the_chain_exposes_a_false_manifest_and_its_signer() {
     type Change = fn(&mut SnapshotManifest);
     let newcomer = Newcomer::new();
     let store = newcomer.join();
@@ -146,7 +146,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
     assert_eq!(
         StateSnapshot::take(&store).unwrap().unwrap().manifest(),
         &honest,
-        "whoever came later offers the same"
+        "a node that joined later offers the same manifest"
     );
     drop(store);
     let judged = |change: Change, key: SecretKey| {
@@ -170,7 +170,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
     ];
     for (lie, height) in lies {
         let SnapshotVerdict::False(guilty) = judged(lie, node_key(1)) else {
-            panic!("nobody is guilty")
+            panic!("the verdict accuses no node")
         };
         let words = format!("a false snapshot of the state after block {height} {}", block(height));
         assert_eq!((guilty.slot, guilty.said.code()), (Slot(1), "false_image"));
@@ -189,7 +189,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
 
 #[test]
 fn a_manifest_that_somebody_else_signed_is_refused() {
-    /// Names a key that did not sign; or has made one that is nobody's, and would never be blamed.
+    /// Names a key that did not sign, or signs with a key that belongs to no node and so cannot be blamed.
     struct Liar(Option<SecretKey>);
     impl Peer for Liar {
         fn manifest(&self, mut honest: SignedManifest) -> SignedManifest {

@@ -96,7 +96,7 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
     assert!(asked.len() > 10, "{asked:?}");
     // Put together, and interrupted before it takes the place of the old store.
     let RestoreOutcome::Whole(whole) = arrival.assemble(&own, &small(), ExecutionPool::none()).unwrap() else {
-        panic!("nobody lied")
+        panic!("the snapshot of honest peers is rejected")
     };
     let arrival = newcomer.killed(whole, &own);
     assert_eq!(own.tip().height, Height(0), "the old store is as it was");
@@ -267,7 +267,7 @@ fn a_store_whose_place_was_taken_is_not_gone_on_with() {
     let newcomer = Newcomer::new();
     let other = Newcomer::new();
     with_blocks(&other, 50, &source().filled.blocks[1..=60]);
-    // A kill came between the exchange and the removal of the old store, whose last blocks may be nobody else's.
+    // A kill came between the exchange and the removal of the old store, whose last blocks may exist nowhere else.
     let arrival = newcomer.dir.path().join("arrival");
     std::fs::create_dir(&arrival).unwrap();
     assert!(copy_all(&other.data(), &arrival.join("store")));

@@ -233,7 +233,7 @@ fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), StateSyncError> {
     Ok(())
 }
 
-/// Record for record the same, but for digests that nobody could tell it.
+/// Asserts that `store` has the same records as the source, except for digests that no peer can supply.
 fn assert_equal(store: &Store, families: &[Family]) {
     for family in families {
         let mut theirs = source().store.records(*family).unwrap().map(Result::unwrap);

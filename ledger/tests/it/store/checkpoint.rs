@@ -128,7 +128,7 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
         "vote",
     ];
     assert_eq!(keys, kept);
-    // It has voted for nobody, and is not behind its own chain.
+    // The checkpoint records no vote, and its term is that of its tip.
     let vote = VoteRecord {
         term: tip.term,
         voted_for: None,

@@ -287,7 +287,7 @@ fn what_rots_behind_the_caches_is_seen_on_the_disk() {
     assert!(looked().iter().all(|found| matches!(found, Ok(OnDisk::Sound(_)))));
 }
 
-/// While tables are made, the database has noted logs of writes that whoever looks at the tables does not see.
+/// During a flush, the database has recorded write-ahead logs that a reader of its tables does not see.
 #[test]
 fn the_disk_can_be_looked_at_while_much_is_written() {
     let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -25,7 +25,7 @@ use crate::protocol::peer::{
 const MEMBER: u32 = 100;
 const STRANGER: u32 = 200;
 
-/// Node 5, which knows peers 1 and 9 (that nobody answers for) and one member.
+/// Node 5, which knows peers 1 and 9 (which are not running) and one member.
 fn node() -> Node {
     Node::start_at(loopback(), 5, directory(), Arc::new(Echo))
 }

@@ -195,7 +195,7 @@ async fn a_node_that_swallows_packets_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_answers_nobody_is_left() {
+async fn the_client_leaves_a_node_that_never_responds() {
     let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
     let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);

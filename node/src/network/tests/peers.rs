@@ -108,7 +108,7 @@ async fn a_closing_node_reports_down_on_both_sides() {
 async fn a_peer_that_takes_nothing_fills_bounded_queues_and_loses_no_order() {
     let (one, first, mut two, second) = pair().await;
     let big = |number: u64| encode_frame(&PeerFrame::Forward(vec![numbered(number, 1_000_000)]));
-    // Nobody takes the events of node 2: its event queue, its windows and node 1's queue fill, in that order.
+    // The test does not read node 2's events: its event queue, its windows and node 1's queue fill, in that order.
     let mut accepted = 0;
     let mut refused_since = None;
     while refused_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {

@@ -76,7 +76,7 @@ fn join(peers: Vec<Manner<'_>>) -> Joined {
 }
 
 #[test]
-fn a_node_that_hears_nobody_at_first_asks_again_and_not_for_ever() {
+fn a_node_whose_peers_are_silent_retries_for_a_limited_time() {
     let chain = Chain::new();
     for (silent_for, is_brought_up) in [(5 * SECOND, true), (Duration::MAX, false)] {
         let dir = tempfile::tempdir().unwrap();
@@ -126,7 +126,7 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
 
 #[test]
 fn who_takes_over_for_a_silent_liar_does_not_answer_for_what_that_has_sent() {
-    // It changes what came of the latest block, which nobody can judge before the next one is here. Then it is silent.
+    // The liar alters the latest block's results, which only the next block can expose. Then it stops responding.
     let lied = Cell::new(false);
     let liar: Manner<'_> = Box::new(|wanted, answer| match (wanted, answer) {
         _ if lied.get() => (None, SECOND),
@@ -177,7 +177,7 @@ fn unready<'w>(until: Duration) -> Manner<'w> {
 }
 
 #[test]
-fn one_that_is_never_ready_holds_nobody_up_for_long() {
+fn a_peer_that_is_never_ready_delays_the_sync_only_briefly() {
     let joined = join(vec![unready(Duration::MAX), honest()]);
     assert!(joined.whole && joined.took < 240 * SECOND, "{:?}", joined.took);
 }
@@ -194,7 +194,7 @@ fn an_image_that_takes_minutes_is_waited_for_and_silence_is_not() {
 }
 
 #[test]
-fn one_that_sends_tiny_pieces_as_slowly_as_it_may_holds_nobody_up_for_long() {
+fn a_peer_that_sends_tiny_pieces_as_slowly_as_allowed_delays_the_sync_only_briefly() {
     let chain = Chain::new();
     let certificates = chain.store.clone();
     let slow: Manner<'_> = Box::new(move |_, answer| {

@@ -135,7 +135,7 @@ fn a_node_that_starts_again_knows_its_newest_certificate_and_signs_nothing_else_
 }
 
 #[test]
-fn without_certificates_in_the_genesis_nobody_signs() {
+fn without_certificates_in_the_genesis_no_node_signs() {
     let mut cluster = Cluster::of(Founding::with(3, false));
     let leader = cluster.run_until_leader();
     cluster.put(leader, "key", "value");
@@ -179,7 +179,7 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
         signature,
     };
     assert!(matches!(cluster.shown(one, leader, as_outgoing), FrameRoute::Faulty(_)));
-    // What names a block that is not here comes late, or early: nobody is to blame.
+    // A signature for an unknown block may be late or early, so its sender is not at fault.
     let unknown = BlockId {
         term: Term(99),
         ..block
@@ -220,7 +220,7 @@ fn one_voter_that_signs_again_and_again_makes_no_majority() {
 }
 
 #[test]
-fn a_false_certificate_is_believed_by_nobody_whoever_spreads_it() {
+fn a_false_certificate_is_rejected_whichever_node_sends_it() {
     let mut cluster = Cluster::start(3);
     cluster.lies = true;
     let leader = cluster.run_until_leader();
