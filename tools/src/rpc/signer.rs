@@ -10,6 +10,7 @@ use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::codec::DecodeError;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
@@ -17,6 +18,12 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::chain_time;
 use crate::session::Session;
+
+/// Half of the network's maximum lifetime. That leaves a margin for block times that lag behind this machine's clock,
+/// and lets the sender find out reasonably soon that a lost transaction will never be executed.
+const fn default_lifetime(membership: &Membership) -> Duration {
+    Duration::from_millis(membership.parameters.max_lifetime_ms / 2)
+}
 
 /// Signs transactions for one sender and network.
 #[derive(Clone)]
@@ -32,17 +39,12 @@ pub(crate) struct TransactionSigner {
 }
 
 impl TransactionSigner {
-    /// Creates a signer with the session's key. Transactions expire after `lifetime`, by default half of the network's
-    /// maximum.
-    ///
-    /// Half leaves a margin for block times that lag behind this machine's clock, and lets the sender find out
-    /// reasonably soon that a lost transaction will never be executed.
+    /// Creates a signer with the session's key. Transactions expire after `lifetime`, or else [`default_lifetime`].
     pub(crate) fn new(session: &Session, lifetime: Option<Duration>) -> Self {
-        let max_lifetime_ms = session.genesis.membership().parameters.max_lifetime_ms;
         Self {
             network: session.genesis.network_id(),
             key: session.key.clone(),
-            lifetime: lifetime.unwrap_or(Duration::from_millis(max_lifetime_ms / 2)),
+            lifetime: lifetime.unwrap_or_else(|| default_lifetime(session.genesis.membership())),
             has_default_lifetime: lifetime.is_none(),
             chain_time: TimeMs::ZERO,
         }
@@ -50,7 +52,7 @@ impl TransactionSigner {
 
     /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it and returns it,
     /// with a warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
-    pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
+    pub(crate) async fn follow_time_and_lifetime(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
         let timeout = session.timeout.unwrap_or(chain_time::CHAIN_TIME_TIMEOUT);
         let (ahead, ()) = tokio::join!(
             chain_time::if_ahead(session, output),
@@ -65,8 +67,7 @@ impl TransactionSigner {
         if self.has_default_lifetime
             && let Some(membership) = session.membership(Consistency::Local, timeout).await
         {
-            let half = Duration::from_millis(membership.parameters.max_lifetime_ms / 2);
-            self.lifetime = self.lifetime.min(half);
+            self.lifetime = self.lifetime.min(default_lifetime(&membership));
         }
     }
 

@@ -120,7 +120,7 @@ impl ShardRouter {
         let ledger = self.shards.ledgers().get(network).await?;
         let session = Session::of_ledger(&ledger, &self.global);
         let mut signer = TransactionSigner::new(&session, self.lifetime);
-        signer.follow_chain_time(&session, self.output).await;
+        signer.follow_time_and_lifetime(&session, self.output).await;
         Ok(Arc::clone(signers.entry(network).or_insert(Arc::new((ledger, signer)))))
     }
 }

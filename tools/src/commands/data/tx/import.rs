@@ -135,7 +135,7 @@ impl Import {
             } else {
                 None
             };
-            signer.follow_chain_time(&session, output).await;
+            signer.follow_time_and_lifetime(&session, output).await;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
                 timeout,

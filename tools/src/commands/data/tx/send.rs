@@ -293,7 +293,7 @@ impl SendArgs {
         let expires_at = transaction.body().expires_at;
         if matches!(final_status, FinalStatus::Rejected(Rejection::Expired { .. }))
             && clock::wall() < expires_at
-            && signer.follow_chain_time(session, output).await >= Some(expires_at)
+            && signer.follow_time_and_lifetime(session, output).await >= Some(expires_at)
         {
             self.remove_saved()?;
             (transaction, final_status) = send(&signer).await?;

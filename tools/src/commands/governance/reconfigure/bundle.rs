@@ -179,7 +179,7 @@ async fn submit_put(
     is_in_force: impl AsyncFnOnce() -> Result<bool, CliError>,
 ) -> Result<Option<Height>, CliError> {
     let mut signer = TransactionSigner::new(session, None);
-    signer.follow_chain_time(session, output).await;
+    signer.follow_time_and_lifetime(session, output).await;
     let transaction = signer.sign(operations, Vec::new())?;
     let failure = match submit_until_final_with(&session.client, &transaction, timeout, true).await {
         Ok(FinalStatus::Executed(status)) => {

@@ -100,7 +100,7 @@ impl<'s> Importer<'s> {
     pub(super) async fn pay(&mut self, rows: &[&PaymentRow]) -> Result<(), CliError> {
         let session = self.context.session;
         let mut signer = TransactionSigner::new(session, None);
-        signer.follow_chain_time(session, self.output).await;
+        signer.follow_time_and_lifetime(session, self.output).await;
         let signer = Arc::new(signer);
         let mut accounts = self.read_funds(rows).await?;
         let progress = Progress::new(self.output, "paying", rows.len() as u64);
