@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn the_bypass_opens_when_the_validation_thread_asks_for_its_next_event() {
         let (sender, queues, _delivered) = validation_queues();
-        let InboundSender::WithBypass(queue, bypass) = sender else {
+        let InboundSender::All(queue, Some(bypass)) = sender else {
             panic!("no bypass")
         };
         let (mut receive, _send) = queues.split();

@@ -40,6 +40,6 @@ pub(crate) fn validation_queues() -> (InboundSender, ValidationQueues, Receiver<
         validated,
         bypass: bypass.clone(),
     };
-    let sender = InboundSender::WithBypass(peer_events, Box::new(move |event| bypass.offer(event)));
+    let sender = InboundSender::All(peer_events, Some(Box::new(move |event| bypass.offer(event))));
     (sender, queues, from_peers)
 }

@@ -23,9 +23,8 @@ pub(crate) type Bypass = Box<dyn Fn(InboundEvent) -> Option<InboundEvent> + Send
 
 /// The sending end of the queue.
 pub(crate) enum InboundSender {
-    All(mpsc::Sender<InboundEvent>),
-    /// Like `All`. Every event that the function returns is queued at once.
-    WithBypass(mpsc::Sender<InboundEvent>, Bypass),
+    /// Each event is first offered to the bypass, if there is one. An event that it returns is queued at once.
+    All(mpsc::Sender<InboundEvent>, Option<Bypass>),
     /// For a receiver that has no use for frames of version 3. They are discarded.
     PeerEvents(mpsc::Sender<PeerEvent>),
 }
@@ -34,8 +33,8 @@ impl InboundSender {
     /// Waits for space and queues `event`. Returns false if the receiver is gone.
     pub(super) async fn send(&self, event: InboundEvent) -> bool {
         match (self, event) {
-            (Self::All(queue), event) => queue.send(event).await.is_ok(),
-            (Self::WithBypass(queue, bypass), event) => {
+            (Self::All(queue, None), event) => queue.send(event).await.is_ok(),
+            (Self::All(queue, Some(bypass)), event) => {
                 let Ok(space) = queue.reserve().await else { return false };
                 if let Some(event) = bypass(event) {
                     space.send(event);

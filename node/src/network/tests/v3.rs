@@ -33,7 +33,7 @@ async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
         ..ConnectionDirectory::default()
     }));
     let (events, mut inbound) = mpsc::channel(1);
-    let (peers, events) = (Peers::new(Level::INITIAL), InboundSender::All(events));
+    let (peers, events) = (Peers::new(Level::INITIAL), InboundSender::All(events, None));
     let settings = NetworkSettings::new(loopback(), Slot(2), network_id());
     let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo)).unwrap();
     sender.directory.send_replace(Arc::new(ConnectionDirectory {
