@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quipu_crypto::random;
 use tokio::time::{Instant, sleep};
+
+use crate::transport::connect::jittered;
 
 const LONGEST_DELAY: Duration = Duration::from_millis(250);
 
@@ -29,9 +30,10 @@ impl Backoff {
 
     /// Waits before the next attempt. Returns false at once if the timeout has passed.
     pub async fn wait(&mut self) -> bool {
-        let [share] = random::bytes().unwrap_or_default();
-        let delay = self.delay.mul_f64(0.5 + f64::from(share) / 256.0);
-        self.delay = self.delay.saturating_mul(2).min(LONGEST_DELAY);
+        let doubled = self.delay.saturating_mul(2);
+        // From 0.5 to 1.5 times `self.delay`.
+        let delay = jittered(doubled).saturating_sub(self.delay / 2);
+        self.delay = doubled.min(LONGEST_DELAY);
         let remaining = self.remaining();
         if !remaining.is_zero() {
             sleep(delay.min(remaining)).await;

@@ -158,8 +158,7 @@ impl RequestRouter {
                         if std::mem::take(&mut timed_out) {
                             request.double_timeout();
                         }
-                        back_off(backoff, attempts, deadline).await?;
-                        backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
+                        backoff = back_off(backoff, attempts, deadline).await?;
                     }
                 }
             }
@@ -233,8 +232,7 @@ impl RequestRouter {
             if attempts.should_give_up() {
                 return Err(RoutingError::GaveUp);
             }
-            back_off(backoff, attempts, deadline).await?;
-            backoff = backoff.saturating_mul(2).min(MAX_BACKOFF);
+            backoff = back_off(backoff, attempts, deadline).await?;
         }
     }
 
@@ -312,12 +310,13 @@ pub(super) fn instant_after(timeout: Duration) -> Instant {
         .unwrap_or(now)
 }
 
-/// Sleeps for `backoff` with jitter. Fails at the deadline if that leaves no time for a retry.
-async fn back_off(backoff: Duration, attempts: &RetryState<'_>, deadline: Instant) -> Result<(), RoutingError> {
+/// Sleeps for `backoff` with jitter, and returns the backoff for the next round. Fails at the deadline if the sleep
+/// leaves no time for a retry.
+async fn back_off(backoff: Duration, attempts: &RetryState<'_>, deadline: Instant) -> Result<Duration, RoutingError> {
     let pause = timeout_at(deadline, sleep(jittered(backoff))).await;
     let remaining = deadline.saturating_duration_since(Instant::now());
     if pause.is_ok() && attempts.has_time_to_retry(remaining, backoff.min(MAX_BACKOFF)) {
-        return Ok(());
+        return Ok(backoff.saturating_mul(2).min(MAX_BACKOFF));
     }
     sleep_until(deadline).await;
     Err(RoutingError::GaveUp)

@@ -70,8 +70,9 @@ const LAYERS: &[Layers] = &[
         order: &[
             "linked",
             "client",
+            "backoff",
             "transport process_usage",
-            "protocol backoff change_request file_hash",
+            "protocol change_request file_hash",
         ],
     },
     Layers {
