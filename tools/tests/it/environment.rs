@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::{LogChange, Store, StoreOptions};
 
+use crate::export::expect_same_end;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, node_program, said, text};
 
@@ -54,16 +55,15 @@ fn every_command_works_on_a_store_with_more_level_0_tables_than_open_files() {
         store.write_log(&[LogChange::Restore(block.clone())], false).unwrap();
         store.flush().unwrap();
     }
-    // An export ends at the last block known to be final. The node may have stopped before its tip became final.
-    let unsettled = store.view().unwrap().height().get()..=store.tip().height.get();
-    let hash = |height| store.block_id(Height(height)).unwrap().unwrap().hash.to_string();
-    let hashes = Vec::from_iter(unsettled.map(hash));
+    let tip = store.tip().hash.to_string();
     drop(store);
 
     let run = |words: &[&str]| with_file_limit(&network, 192, words);
-    assert_eq!(Some(&text(&run(&VERIFY).expect(0).json()["tip"])), hashes.last());
-    let exported = text(&run(&["export", "node1", "--out", "chain"]).expect(0).json()["tip"]);
-    assert!(hashes.contains(&exported), "{exported} is not one of {hashes:?}");
+    let export = run(&["export", "node1", "--out", "chain"]).expect(0).json();
+    let end = format!("{}:{}", text(&export["height"]), text(&export["tip"]));
+    let copy = run(&[&VERIFY[..], &["--expect", &end]].concat()).expect(0).json();
+    assert_eq!(text(&copy["tip"]), tip);
+    expect_same_end(&export, &copy);
     let doctor = run(&["doctor", "node1"]).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
     assert!(

@@ -43,9 +43,10 @@ impl Network {
     }
 }
 
-/// An export ends with the last block that is final. A copy may have more: of a leader who came while all stopped.
+/// Checks that an export ends with the copy's last final block. The copy has more if its node stopped before its tip
+/// became final.
 #[track_caller]
-fn expect_same_end(export: &Value, copy: &Value) {
+pub(crate) fn expect_same_end(export: &Value, copy: &Value) {
     assert_eq!(export["height"], copy["committed"]);
     if copy["height"] == copy["committed"] {
         assert_eq!(export["tip"], copy["tip"]);
