@@ -33,6 +33,7 @@ pub use error::ArchiveError;
 pub use manifest::{MANIFEST_FILE, initial_manifest};
 pub use name::{SegmentLength, SegmentName};
 pub use reader::{ArchiveReader, SegmentReader, check_neighbours};
+pub use seal::wrong_results_chain;
 pub use segment::{MAX_SEGMENT_BYTES, Segment};
 pub use source::ArchiveSource;
 pub use writer::{ArchiveWriter, WriterTotals};

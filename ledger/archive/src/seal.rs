@@ -67,13 +67,17 @@ impl RecordedResults {
         let (height, committed) = (header.executed.height, header.executed.results_chain);
         let found = self.chain.binary_search_by_key(&height, |(height, _)| *height);
         match found.ok().and_then(|at| self.chain.get(at)) {
-            Some((_, recorded)) if *recorded != committed => {
-                let detail = format!("its results chain hash for height {height} differs from the recorded outcomes");
-                Err(at_block(FindingKind::WrongExecuted, header.height, detail))
-            }
+            Some((_, recorded)) if *recorded != committed => Err(wrong_results_chain(header.height, height)),
             _ => Ok(()),
         }
     }
+}
+
+/// The finding that the header at height `header` commits to other outcomes up to `executed` than the recorded ones.
+#[must_use]
+pub fn wrong_results_chain(header: Height, executed: Height) -> AuditFinding {
+    let detail = format!("its results chain hash for height {executed} differs from the recorded outcomes");
+    at_block(FindingKind::WrongExecuted, header, detail)
 }
 
 impl Seal {

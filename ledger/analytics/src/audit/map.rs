@@ -198,14 +198,15 @@ impl Mapper<'_, '_> {
                 let detail = format!("transaction {} ({}): {}", invalid.position, invalid.id, invalid.fault);
                 return Err(Finding::at(invalid.height, invalid.fault.code(), detail).into());
             }
-            let probes = emit::block(self.output, self.context.as_ref(), &recorded, &after)?;
+            let digest = after.digest();
+            let probes = emit::block(self.output, self.context.as_ref(), &recorded, (&after, digest))?;
             if !probes.is_empty() {
                 let probes = probes.into_iter().map(|name| (recorded.height(), name));
                 self.output.send(COORDINATOR, &Packet::Probes(probes.collect()))?;
                 self.summary.probe_packets = self.summary.probe_packets.saturating_add(1);
             }
             self.note_commitment(recorded.block())?;
-            self.note_valid(recorded.block(), after);
+            self.note_valid(recorded.block(), after, digest);
         }
         Ok(())
     }
@@ -245,7 +246,7 @@ impl Mapper<'_, '_> {
         Ok(())
     }
 
-    fn note_valid(&mut self, block: &Block, after: ChainContext) {
+    fn note_valid(&mut self, block: &Block, after: ChainContext, digest: Hash) {
         let (height, hash) = (block.header().height, block.hash());
         if let Some((_, expected)) = self
             .job
@@ -272,7 +273,7 @@ impl Mapper<'_, '_> {
         self.summary.end = Some(ValidEnd {
             height,
             hash,
-            context: after.digest(),
+            context: digest,
             level: after.governance().level(),
             has_certificates: after.tip().membership().parameters.certificates,
         });

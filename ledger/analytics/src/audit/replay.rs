@@ -2,7 +2,7 @@
 
 mod known_state;
 
-use quipu_archive::{ArchiveError, Segment, SegmentReader};
+use quipu_archive::{ArchiveError, Segment, SegmentReader, wrong_results_chain};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
@@ -84,8 +84,7 @@ impl Replayer<'_> {
         for (header, results_chain) in &inputs.committed {
             // A header beyond the valid part of the chain may be from another chain.
             if self.plan.covers(*header) && *results_chain != facts.results_chain {
-                let detail = format!("its results chain hash for height {height} differs from the recorded outcomes");
-                self.findings.extend([Finding::wrong_executed(*header, detail)]);
+                self.findings.extend([wrong_results_chain(*header, height).into()]);
             }
         }
         if self.findings.is_full() || (facts.is_settled && inputs.state.seen.is_empty()) {

@@ -1,5 +1,6 @@
 //! The rows of a valid block.
 
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::execute::{BlockAccesses, Change};
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
@@ -15,12 +16,13 @@ pub(super) fn input(output: &mut Output<'_>, height: Height, input: &BlockInput)
     send_event(output, &Subject::Block(height), (height, 0), input)
 }
 
-/// Emits a block's ids, reads, writes and facts. Returns the key prefixes whose use it depends on.
+/// Emits a block's ids, reads, writes and facts. `digest` is that of the context `after`. Returns the key prefixes
+/// whose use the block depends on.
 pub(super) fn block(
     output: &mut Output<'_>,
     before: Option<&ChainContext>,
     recorded: &RecordedBlock,
-    after: &ChainContext,
+    (after, digest): (&ChainContext, Hash),
 ) -> Result<Vec<ByteBuf>, AuditError> {
     let (height, header) = (recorded.height(), recorded.block().header());
     let governance = before.unwrap_or(after).governance();
@@ -53,7 +55,7 @@ pub(super) fn block(
     }
     let facts = BlockFacts {
         hash: recorded.block().hash(),
-        context: after.digest(),
+        context: digest,
         results_chain: after.results_chain(),
         is_settled,
     };
