@@ -32,7 +32,7 @@ impl Backoff {
     pub async fn wait(&mut self) -> bool {
         let doubled = self.delay.saturating_mul(2);
         // From 0.5 to 1.5 times `self.delay`.
-        let delay = jittered(doubled).saturating_sub(self.delay / 2);
+        let delay = jittered(doubled).saturating_sub(self.delay.div_f64(2.0));
         self.delay = doubled.min(LONGEST_DELAY);
         let remaining = self.remaining();
         if !remaining.is_zero() {
