@@ -2,7 +2,7 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::verify::{AuditFinding, BlockSource, FindingKind, RawBlock, VerifyReport};
+use quipu_ledger::verify::{AuditFinding, BlockSource, FindingKind, PackedBlock, RawBlock, VerifyReport};
 
 use crate::archive::Archive;
 use crate::error::{ArchiveError, at_block};
@@ -52,6 +52,11 @@ impl ArchiveSource {
 
 impl BlockSource for ArchiveSource {
     fn read(&mut self, height: Height) -> Result<Option<RawBlock>, AuditFinding> {
+        let packed = self.read_packed(height)?;
+        packed.map(|packed| packed.unpack(height)).transpose()
+    }
+
+    fn read_packed(&mut self, height: Height) -> Result<Option<PackedBlock>, AuditFinding> {
         let recorded = match self.reader.next_block() {
             Ok(Some(recorded)) => recorded,
             Ok(None) => return Ok(None),
@@ -64,14 +69,8 @@ impl BlockSource for ArchiveSource {
         };
         let certificate = self.reader.current().and_then(SegmentReader::certificate);
         self.certified = certificate.map(|_| height).or(self.certified);
-        let block = recorded.block();
-        Ok(Some(RawBlock {
-            header: block.header_bytes().to_vec(),
-            hash: None,
-            signature: block.signature().copied(),
-            body: Some(block.body_bytes().to_vec()),
-            certificate: certificate.filter(|found| found.height == height).cloned(),
-        }))
+        let own_certificate = certificate.filter(|found| found.height == height).cloned();
+        Ok(Some(PackedBlock::Decoded(recorded.block().clone(), own_certificate)))
     }
 
     fn count(&self) -> u64 {

@@ -51,6 +51,8 @@ pub(crate) use scratch::ScratchDir;
 use snapshot::SnapshotCheck;
 pub use snapshot::SnapshotVerdict;
 use source::DecodedBlock;
+#[doc(hidden)]
+pub use source::PackedBlock;
 pub use source::{BlockSource, RawBlock};
 
 use crate::chain::block::Block;

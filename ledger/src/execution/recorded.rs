@@ -4,7 +4,7 @@
 //! An archive can therefore be written, cut into segments and read without executing a transaction. The outcomes are
 //! claims: a header's execution commitment shows that the voters agreed on them, and only execution that they are true.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
@@ -30,6 +30,8 @@ pub const MAX_CONTEXT_BYTES: usize = 4 * MAX_BLOCK_BYTES;
 pub struct RecordedBlock {
     block: Block,
     outcomes: Vec<Outcome>,
+    /// Computed on first use, because it hashes every transaction's result.
+    results: OnceLock<BlockResults>,
 }
 
 /// The error returned if a block and its outcomes differ in number.
@@ -51,7 +53,11 @@ impl RecordedBlock {
             let outcomes = outcomes.len();
             return Err(OutcomeCountError { transactions, outcomes });
         }
-        Ok(Self { block, outcomes })
+        Ok(Self {
+            block,
+            outcomes,
+            results: OnceLock::new(),
+        })
     }
 
     /// The block.
@@ -87,7 +93,8 @@ impl RecordedBlock {
             let id = transaction.id();
             TransactionResult { id, outcome }.leaf()
         };
-        BlockResults::of(&self.transactions().map(leaf).collect::<Vec<_>>())
+        let compute = || BlockResults::of(&self.transactions().map(leaf).collect::<Vec<_>>());
+        *self.results.get_or_init(compute)
     }
 
     /// The operations of the block's applied governance requests.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quipu_crypto::id::Height;
 
 use super::report::{AuditFinding, FindingLocation, Level, VerifyError};
-use super::source::{BlockSource, DecodedBlock, PackedBlock, RawBlock};
+use super::source::{BlockSource, DecodedBlock, PackedBlock};
 use super::threads::{TaskHandle, VerifyPool};
 use crate::chain::block::{Block, BlockKind};
 use crate::chain::certificate::Certificate;
@@ -127,7 +127,7 @@ impl DecodeJob {
     fn run(mut self) -> Self {
         let mut height = self.first;
         for packed in std::mem::take(&mut self.packed) {
-            let prepared = packed.unpack(height).and_then(|raw| self.decode_block(raw, height));
+            let prepared = self.decode_block(packed, height);
             let readable = prepared.is_ok();
             self.prepared.push(prepared);
             if !readable {
@@ -140,13 +140,23 @@ impl DecodeJob {
         self
     }
 
-    fn decode_block(&self, mut raw: RawBlock, height: Height) -> Result<PreparedBlock, AuditFinding> {
-        if self.level == Level::Headers && raw.is_of_transactions() {
-            raw.body = None;
-        }
-        let certificate = raw.certificate.take();
+    fn decode_block(&self, packed: PackedBlock, height: Height) -> Result<PreparedBlock, AuditFinding> {
+        let (certificate, decoded) = match packed {
+            PackedBlock::Decoded(block, certificate)
+                if self.level != Level::Headers && block.header().height == height =>
+            {
+                (certificate, DecodedBlock::Whole(block))
+            }
+            packed => {
+                let mut raw = packed.unpack(height)?;
+                if self.level == Level::Headers && raw.is_of_transactions() {
+                    raw.body = None;
+                }
+                (raw.certificate.take(), raw.decode_at(height)?)
+            }
+        };
         Ok(PreparedBlock {
-            decoded: raw.decode_at(height)?,
+            decoded,
             certificate,
             signed_under: None,
             invalid_transaction: None,

@@ -1,6 +1,6 @@
 //! The interface through which verification reads blocks, and their decoding.
 //!
-//! A source is not trusted. It provides bytes, which are decoded here and then checked against the chain rules.
+//! A source is not trusted. Its blocks are decoded here, unless it has done that, and checked against the chain rules.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
@@ -64,11 +64,14 @@ pub struct RawBlock {
     pub certificate: Option<Certificate>,
 }
 
-/// A block that may still be in its storage encoding.
+/// A block in the form in which its source has it.
 #[doc(hidden)]
+#[non_exhaustive]
 pub enum PackedBlock {
     /// Already split into its parts.
     Block(RawBlock),
+    /// Already decoded, with its separately stored certificate if it has one.
+    Decoded(Block, Option<Certificate>),
     /// The records of a store.
     Record {
         /// The encoded header record.
@@ -82,9 +85,21 @@ pub enum PackedBlock {
 
 impl PackedBlock {
     /// Splits the block into its parts. `height` is used in findings.
-    pub(super) fn unpack(self, height: Height) -> Result<RawBlock, AuditFinding> {
+    ///
+    /// # Errors
+    /// If a store's header record is malformed.
+    pub fn unpack(self, height: Height) -> Result<RawBlock, AuditFinding> {
         let (header, body, certificate) = match self {
             Self::Block(raw) => return Ok(raw),
+            Self::Decoded(block, certificate) => {
+                return Ok(RawBlock {
+                    header: block.header_bytes().to_vec(),
+                    hash: None,
+                    signature: block.signature().copied(),
+                    body: Some(block.body_bytes().to_vec()),
+                    certificate,
+                });
+            }
             Self::Record {
                 header,
                 body,
@@ -105,12 +120,12 @@ impl PackedBlock {
         })
     }
 
-    /// The size of the body, in bytes, as an estimate of the decoding work.
+    /// The size of the body, in bytes, as an estimate of the work to decode and check it.
     pub(super) fn size(&self) -> usize {
-        let body = match self {
-            Self::Block(RawBlock { body, .. }) | Self::Record { body, .. } => body,
-        };
-        body.as_ref().map_or(0, Vec::len)
+        match self {
+            Self::Block(RawBlock { body, .. }) | Self::Record { body, .. } => body.as_ref().map_or(0, Vec::len),
+            Self::Decoded(block, _) => block.body_bytes().len(),
+        }
     }
 }
 
