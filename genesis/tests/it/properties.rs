@@ -29,6 +29,30 @@ fn exercise(text: &str) {
     let _ = NodeFile::parse(text);
 }
 
+/// Applies edits to `text`. Each has a position, a kind (replace, insert, remove or truncate) and a letter.
+fn edited(text: &str, edits: &[(usize, u8, char)]) -> String {
+    let mut letters: Vec<char> = text.chars().collect();
+    for &(position, kind, letter) in edits {
+        let at = position % (letters.len() + 1);
+        let next = letters.len().min(at + 1);
+        match kind {
+            0 => drop(letters.splice(at..next, [letter])),
+            1 => letters.insert(at, letter),
+            2 => drop(letters.drain(at..next)),
+            _ => letters.truncate(at),
+        }
+    }
+    letters.into_iter().collect()
+}
+
+/// Regression: an edit panicked if earlier edits had left no text.
+#[test]
+fn an_emptied_file_can_be_edited_and_is_refused() {
+    let text = edited(&signed().to_toml(), &[(1, 3, ' '), (0, 2, ' '), (5, 2, ' ')]);
+    assert_eq!((text.as_str(), edited(&text, &[(5, 0, 'x')]).as_str()), ("", "x"));
+    assert!(GenesisDocument::parse(&text).is_err());
+}
+
 /// Sound documents of every shape: organisations, members with roles, nodes, namespaces that name them.
 fn sound() -> impl Strategy<Value = GenesisDocument> {
     let organisation = (0_usize..3, 0_usize..4, any::<bool>());
@@ -144,19 +168,9 @@ proptest! {
 
     #[test]
     fn mutated_files_never_panic(
-        edits in prop::collection::vec((any::<prop::sample::Index>(), 0_u8..4, any::<char>()), 1..6),
+        edits in prop::collection::vec((any::<usize>(), 0_u8..4, any::<char>()), 1..6),
     ) {
-        let mut letters: Vec<char> = signed().to_toml().chars().collect();
-        for (index, kind, letter) in edits {
-            let at = index.index(letters.len());
-            match kind {
-                0 => letters[at] = letter,
-                1 => letters.insert(at, letter),
-                2 => drop(letters.remove(at)),
-                _ => letters.truncate(at.max(1)),
-            }
-        }
-        exercise(&letters.into_iter().collect::<String>());
+        exercise(&edited(&signed().to_toml(), &edits));
     }
 
     #[test]
@@ -246,7 +260,7 @@ fn other_value(field: &str, old: &str) -> String {
 #[test]
 fn every_single_field_enters_the_network_id() {
     let mut document = unsigned();
-    // Names are referred to, so that changing one alone is unsound: here nobody refers to any.
+    // Changing a name that a grant refers to makes the document invalid, so these grants name no member.
     document.membership.namespaces = vec![namespace("prices", &["role:writer"]), namespace("board", &["everyone"])];
     for name in ["quito", "dakar"] {
         document = with_idle_organisation(document, name);
