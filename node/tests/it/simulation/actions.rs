@@ -97,6 +97,7 @@ impl Host {
                     self.chain_news.extend(known.map(TipUpdate::Ends));
                     for block in blocks {
                         self.name(block.block().header())?;
+                        correct_before_a_second_voter(&self.setup, block.block());
                     }
                 }
                 LogOperation::Truncate { from } => {

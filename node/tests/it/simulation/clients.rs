@@ -69,6 +69,8 @@ pub(crate) struct Clients {
     founding: Rc<Founding>,
     pub(crate) now: u64,
     pub(crate) healed: bool,
+    /// Whether the wrong clock was corrected before the network healed.
+    pub(crate) is_clock_corrected: bool,
     random: SimRng,
     pub(crate) slots: Vec<Slot>,
     requests: BTreeMap<u64, Request>,
@@ -96,6 +98,7 @@ impl Clients {
             founding,
             now: 0,
             healed: false,
+            is_clock_corrected: false,
             random,
             slots,
             requests: BTreeMap::new(),
@@ -194,7 +197,7 @@ impl Clients {
         let Some(request) = self.calls.get(&call).and_then(|call| call.request) else {
             return violation(
                 "answer",
-                format!("{slot} answers call {call}, which nobody waits for: {answer:?}"),
+                format!("{slot} answers call {call}, which is not pending: {answer:?}"),
             );
         };
         self.end(call);
@@ -243,7 +246,7 @@ impl Clients {
     /// A read is over, confirmed or not.
     pub(crate) fn read_over(&mut self, slot: Slot, call: u64) -> InvariantResult {
         if self.calls.get(&call).is_none_or(|call| call.request.is_some()) {
-            return violation("answer", format!("{slot} answers read {call}, which nobody waits for"));
+            return violation("answer", format!("{slot} answers read {call}, which is not pending"));
         }
         self.end(call);
         Ok(())

@@ -56,7 +56,7 @@ use super::clients::{Clients, block_of};
 use super::derived::Derived;
 use super::image::{Image, Write, place};
 use super::record::violation;
-use super::wall_clock::WallClock;
+use super::wall_clock::{WallClock, correct_before_a_second_voter};
 use super::worker::Worker;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 

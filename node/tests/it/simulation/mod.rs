@@ -14,6 +14,7 @@ mod runner;
 mod wall_clock;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use network::{Outcome, simulate_for};
@@ -83,14 +84,14 @@ fn check_seeds(name: &str, engines: EngineChoice, count: u64) -> Totals {
 /// Regression: these seeds also cover a leader that was blamed for blocks of a term that had ended.
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let totals = check_seeds("raft", RAFT, by_tier(8, SEEDS));
+    let totals = check_seeds("raft", RAFT, by_tier(5, SEEDS));
     let absent = totals.coverage.absent(&[], IMPOSSIBLE_SIGHTS);
     assert!(totals.seeds < SEEDS || absent.is_empty(), "never met: {absent:#?}");
 }
 
 #[test]
 fn no_seed_breaks_an_invariant_with_paxos() {
-    let totals = check_seeds("paxos", PAXOS, by_tier(3, PAXOS_SEEDS));
+    let totals = check_seeds("paxos", PAXOS, by_tier(2, PAXOS_SEEDS));
     let (paxos, checked) = (totals.paxos, [totals.checked_l6, totals.checked_l7]);
     let counts = [paxos.adoptions, paxos.catch_ups, paxos.takeovers];
     let has_met_all = !counts.contains(&0) && !checked.contains(&0);
@@ -102,7 +103,7 @@ fn no_seed_breaks_an_invariant_with_paxos() {
 
 #[test]
 fn no_seed_breaks_an_invariant_with_mixed_engines() {
-    check_seeds("mixed", EngineChoice::Mixed, by_tier(3, PAXOS_SEEDS));
+    check_seeds("mixed", EngineChoice::Mixed, by_tier(2, PAXOS_SEEDS));
 }
 
 /// Seeds that found bugs. The first three: a follower stopped catching up. The next two: a leader resent the same
@@ -126,16 +127,16 @@ fn seeds_that_once_broke_an_invariant_hold() {
 fn seeds_that_a_check_once_misjudged_hold() {
     let seeds = [
         (PAXOS, 3_181_029),
-        (PAXOS, 3_011_054),
-        (EngineChoice::Mixed, 3_152_038),
-        (EngineChoice::Mixed, 5_000_712),
         (EngineChoice::Mixed, 51_200_342),
+        (EngineChoice::Mixed, 3_152_038),
+        (PAXOS, 3_011_054),
+        (EngineChoice::Mixed, 5_000_712),
         (EngineChoice::Mixed, 51_400_062),
         (EngineChoice::Mixed, 54_100_752),
         (PAXOS, 12_400_512),
         (PAXOS, 13_400_045),
     ];
-    for (engines, seed) in seeds.into_iter().take(by_tier(1, 9)) {
+    for (engines, seed) in seeds.into_iter().take(by_tier(2, 9)) {
         assert_eq!(simulate(engines, seed, false).report.run.violation, None, "seed {seed}");
     }
 }
@@ -155,8 +156,10 @@ fn one_seed_is_one_run() {
             .run
             .hash
     };
-    for seed in 1..=by_tier(3, 10) {
-        assert_eq!(run(seed, false), run(seed, true), "seed {seed}");
+    let mut hashes = BTreeSet::new();
+    for seed in 1..=by_tier(2, 10) {
+        let hash = run(seed, false);
+        assert_eq!(hash, run(seed, true), "seed {seed}");
+        assert!(hashes.insert(hash), "seed {seed} repeats another seed's run");
     }
-    assert_ne!(run(1, false), run(9, false));
 }

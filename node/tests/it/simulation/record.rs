@@ -57,8 +57,6 @@ pub(crate) struct Record {
     pub(crate) sole_voter: Option<Slot>,
     /// The node whose clock is wrong until the network is healed, and how far it is ahead. That may be negative.
     pub(crate) wrong_clock: Option<(Slot, i64)>,
-    /// Whether that node has been the only voter, and the chain's time has been ahead ever since.
-    was_fast_clock_alone: bool,
     /// The time of the last executed block.
     time: TimeMs,
 }
@@ -147,16 +145,10 @@ impl Record {
 
     /// Checks that the next block of the chain does not move its time far past the true time `now`.
     fn check_time(&mut self, block: &Block, now: u64) -> InvariantResult {
-        // Once a sole voter has moved the chain's time, a second voter takes its own clock for the wrong one.
-        let is_chain_ahead = self.time.get() > now + MAX_TIME_AHEAD_MS - 1_000;
-        let was_moved = is_chain_ahead && self.was_fast_clock_alone;
-        let fast_clock = self
-            .wrong_clock
-            .and_then(|(slot, ms)| Some((slot, u64::try_from(ms).ok()?)));
-        let excused = fast_clock.filter(|(slot, _)| was_moved || self.sole_voter == Some(*slot));
-        self.was_fast_clock_alone = excused.is_some();
+        let sole_voter = self.wrong_clock.filter(|(slot, _)| self.sole_voter == Some(*slot));
+        let excused_ms = sole_voter.map_or(0, |(_, ms)| ms.max(0).cast_unsigned());
         let time = block.header().time;
-        if time > self.time && time.get() > now + FURTHEST_AHEAD_MS + excused.map_or(0, |(_, ms)| ms) {
+        if time > self.time && time.get() > now + FURTHEST_AHEAD_MS + excused_ms {
             return violation("time", format!("{} is of {time}, it is {now}", block.id()));
         }
         self.time = time;

@@ -2,6 +2,7 @@
 
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Slot, TimeMs};
+use quipu_ledger::block::Block;
 
 use super::host::Setup;
 use crate::genesis::BEGIN_MS;
@@ -27,14 +28,15 @@ impl WallClock {
     pub(crate) fn update(&mut self, setup: &Setup, slot: Slot, tick: Tick) {
         let clients = setup.clients.borrow();
         let mut now = BEGIN_MS + clients.now;
-        if !clients.healed && clients.slots.len() > 2 && clients.slots.first() == Some(&slot) {
+        let is_corrected = clients.healed || clients.is_clock_corrected;
+        if !is_corrected && clients.slots.len() > 2 && clients.slots.first() == Some(&slot) {
             now = now.saturating_add_signed(setup.dose.wrong_ms);
         }
         let (turn, elapsed) = (clients.now / JUMP_PERIOD_MS, clients.now % JUMP_PERIOD_MS);
         let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
         let is_jumping = setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS;
         self.jumped_at = is_jumping.then(|| self.jumped_at.unwrap_or(tick));
-        // The monotonic clock can jump too. A sole voter would then have no right clock left, and nobody to ask.
+        // The monotonic clock can jump too. A sole voter would then have no right clock left, and no peer to ask.
         let is_alone = clients.slots.len() == 1 || clients.record.sole_voter.is_some();
         let last_read = self.last_read.replace((tick, clients.now));
         if last_read.is_some_and(|(then, ms)| tick.since(then) > clients.now - ms + 1_000) {
@@ -54,5 +56,16 @@ impl WallClock {
 
     pub(crate) const fn now(&self) -> TimeMs {
         self.reading
+    }
+}
+
+/// Corrects a fast clock if its node, the only voter so far, appends a `block` that begins a change of voters.
+///
+/// A sole voter can move the chain's time ahead. A second voter then cannot tell which of the two clocks is wrong, so
+/// `docs/deployment.md` tells operators to correct the clock first.
+pub(crate) fn correct_before_a_second_voter(setup: &Setup, block: &Block) {
+    let mut clients = setup.clients.borrow_mut();
+    if let Some([voter]) = block.membership().map(|membership| membership.outgoing.as_slice()) {
+        clients.is_clock_corrected |= setup.dose.wrong_ms > 0 && clients.slots.first() == Some(&voter.slot);
     }
 }
