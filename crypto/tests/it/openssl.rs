@@ -32,7 +32,7 @@ fn close(path: &Path) {
 #[test]
 fn openssl_reads_our_files_and_derives_the_same_public_key() {
     let folder = tempfile::tempdir().unwrap();
-    for number in 0..8 {
+    for number in 0..quipu_testkit::by_tier(1, 8) {
         let key = SecretKey::generate().unwrap();
         let (plain, encrypted) = (format!("{number}.key"), format!("{number}.encrypted"));
         key_file::write(&folder.path().join(&plain), &key, None).unwrap();

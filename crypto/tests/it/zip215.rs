@@ -274,7 +274,7 @@ for line in sys.stdin:
     python.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut python = python.spawn().unwrap();
     let mut input = python.stdin.take().unwrap();
-    let cases = cases();
+    let cases = Vec::from_iter(quipu_testkit::sample(cases(), 7));
     for case in &cases {
         let signature = hex::encode(case.signature.as_bytes());
         writeln!(input, "{} {} {signature}", case.key, case.hash).unwrap();
@@ -297,7 +297,7 @@ fn each_finds_every_verdict_among_all_cases_in_any_grouping() {
     assert!(verify_batch(&good));
     assert_eq!(verify_each(&good), vec![true; good.len()]);
     for length in [0, 1, 2, 7, 8, 9, 15, 16, 17, 100, 255, 256] {
-        for chunk in cases.chunks(length.max(1)).take(40) {
+        for chunk in cases.chunks(length.max(1)).take(quipu_testkit::by_tier(4, 40)) {
             let verdicts: Vec<bool> = chunk.iter().map(expected).collect();
             assert_eq!(verify_each(chunk), verdicts);
             assert_eq!(verify_batch(chunk), verdicts.iter().all(|good| *good));

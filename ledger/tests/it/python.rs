@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -24,9 +25,10 @@ fn script(name: &str) -> Command {
 }
 
 pub fn is_there() -> bool {
+    static IS_THERE: OnceLock<bool> = OnceLock::new();
     let mut python = Command::new("python3");
     python.args(["-c", "import tomllib, cryptography"]);
-    let is_there = python.output().is_ok_and(|output| output.status.success());
+    let is_there = *IS_THERE.get_or_init(|| python.output().is_ok_and(|output| output.status.success()));
     if !is_there {
         quipu_testkit::skip("no Python 3.11 or later with cryptography");
     }

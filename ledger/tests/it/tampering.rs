@@ -18,13 +18,11 @@ use quipu_ledger::verify::{self, FindingLocation, VerifyOptions};
 
 use crate::fixture;
 
-/// First, last and two in between.
+/// The first, the last and two in between; in the quick tier, one of these.
 fn some_of<T: Clone>(records: &[T]) -> Vec<T> {
     let last = records.len() - 1;
-    [0, last / 3, last * 2 / 3, last]
-        .iter()
-        .map(|at| records[*at].clone())
-        .collect()
+    let chosen = quipu_testkit::sample([0, last / 3, last * 2 / 3, last], 4);
+    chosen.map(|at| records[at].clone()).collect()
 }
 
 const CHAIN: [Family; 2] = [Family::Headers, Family::Bodies];

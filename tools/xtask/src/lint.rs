@@ -142,7 +142,7 @@ mod tests {
     fn expect(check: Check, cases: &[(&[(&str, &str)], &str)]) {
         let target = setup::target_directory(&crate::workspace_root().unwrap()).unwrap();
         let environment = setup::interpreter_environment(&target);
-        for (files, tools) in cases {
+        for (files, tools) in quipu_testkit::sample(cases, 3) {
             let root = tempfile::tempdir().unwrap();
             command::git(root.path(), &["init"]).unwrap();
             for (name, text) in *files {

@@ -69,13 +69,6 @@ fn a_term_with_a_crash_and_a_restart_is_safe_to_the_last_state() {
     search_to_the_last_state(by_tier(bounds.orderly(), bounds));
 }
 
-/// Two terms, two proposals, one crash with a restart: so many states, and not one that is left out.
-#[test]
-fn two_terms_with_a_crash_in_an_orderly_network_are_safe_to_the_last_state() {
-    let unique = search_to_the_last_state(TWO_TERMS_IN_ORDER);
-    assert!(unique >= 2_000_000, "too few states: {unique}");
-}
-
 /// The whole space, in which all that it is there for must be met; how many states it has.
 fn search_to_the_last_state(bounds: Bounds) -> usize {
     let begun = Instant::now();
@@ -103,14 +96,14 @@ fn two_terms_with_writes_and_a_crash_are_safe_as_far_as_the_search_goes() {
         .target_state_count(if long {
             300_000_000
         } else {
-            by_tier(1_500_000, 15_000_000)
+            by_tier(600_000, 15_000_000)
         })
         .spawn_dfs()
         .join();
     report(bounds, begun, &checker);
     nothing_breaks(&checker);
     assert!(
-        checker.unique_state_count() >= by_tier(100_000, 1_000_000),
+        checker.unique_state_count() >= by_tier(40_000, 1_000_000),
         "too few states"
     );
 }
@@ -143,19 +136,6 @@ fn nothing_breaks<R: Decides>(checker: &impl Checker<Network<R>>) {
             let steps = found.map(stateright::Path::into_actions);
             assert!(steps.is_none(), "{}: {steps:#?}", property.name);
         }
-    }
-}
-
-/// An orderly network hides what needs a late write or, as figure 8, one silence more: the other settings are for that.
-#[test]
-fn an_orderly_network_refutes_planted_bugs() {
-    for (planted, _, _) in PLANTED {
-        if matches!(planted, Planted::CountsItselfUnsynced | Planted::CommitsOlderTerms) {
-            continue;
-        }
-        let (broken, steps) = shortest_harm(planted, TWO_TERMS_IN_ORDER);
-        println!("{planted:?} breaks {broken:?} in {} steps", steps.len());
-        assert!(!broken.is_empty(), "{planted:?} breaks nothing");
     }
 }
 
@@ -198,4 +178,30 @@ fn harm_by_chance(planted: Planted, bounds: Bounds) -> (BTreeSet<&'static str>, 
     let mut random = SimRng::new(1);
     let broken = (1..=WALKS).find_map(|_| network.walk(&mut random, |_| {}));
     broken.map_or_else(Default::default, |(broken, steps)| (BTreeSet::from([broken]), steps))
+}
+
+mod full_tier {
+    use super::*;
+
+    /// Two terms, two proposals, one crash with a restart: so many states, and not one that is left out.
+    #[test]
+    #[ignore = "searches millions of states"]
+    fn two_terms_with_a_crash_in_an_orderly_network_are_safe_to_the_last_state() {
+        let unique = search_to_the_last_state(TWO_TERMS_IN_ORDER);
+        assert!(unique >= 2_000_000, "too few states: {unique}");
+    }
+
+    /// An orderly network hides what needs a late write or, as figure 8, one silence more: the other settings are for that.
+    #[test]
+    #[ignore = "searches millions of states"]
+    fn an_orderly_network_refutes_planted_bugs() {
+        for (planted, _, _) in PLANTED {
+            if matches!(planted, Planted::CountsItselfUnsynced | Planted::CommitsOlderTerms) {
+                continue;
+            }
+            let (broken, steps) = shortest_harm(planted, TWO_TERMS_IN_ORDER);
+            println!("{planted:?} breaks {broken:?} in {} steps", steps.len());
+            assert!(!broken.is_empty(), "{planted:?} breaks nothing");
+        }
+    }
 }

@@ -22,7 +22,7 @@ mod trace;
 use std::collections::BTreeMap;
 
 use quipu_ledger::store::Executor;
-use quipu_testkit::{number, sample};
+use quipu_testkit::{first_seed, number, sample};
 
 use check::{Derived, Reference};
 use disk::Cut;
@@ -68,7 +68,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     let script = script::write();
     let reference = reference(&script);
     let every = number("QUIPU_POWER_CUT_EVERY", 4);
-    let seed = number("QUIPU_POWER_CUT_SEED", 1);
+    let seed = number("QUIPU_POWER_CUT_SEED", first_seed());
 
     let mut recording = Recording::new(&script);
     recording.live(script.unsafe_from(70), End::Killed);
@@ -77,7 +77,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     recording.live(script::LENGTH, End::Stopped);
 
     let mut images = Images::new(&reference, &recording);
-    for (index, boundary) in sample((0..).zip(0..recording.boundaries.len()), 13) {
+    for (index, boundary) in sample((0..).zip(0..recording.boundaries.len()), 29) {
         let mut cuts = vec![Cut::Killed, Cut::Synced, Cut::Journal];
         if index % every == 0 {
             let seed = seed.wrapping_mul(1_000_003).wrapping_add(index);

@@ -203,7 +203,9 @@ fn no_certified_block_is_changed_inserted_or_removed_without_a_majority_of_keys(
     let changes = (1..original.blocks.len()).map(|at| (at, Edit::Change));
     let moves = [2, 4, 5, 7].into_iter();
     let moves = moves.flat_map(|at| [(at, Edit::Insert), (at, Edit::Remove)]);
-    let edits: Vec<(usize, Edit)> = changes.chain(moves).collect();
+    // The first edit is one that a leader alone can make, so every sample has such a case.
+    let sample = quipu_testkit::sample(changes.chain(moves), 7);
+    let edits: Vec<(usize, Edit)> = [(2, Edit::Change)].into_iter().chain(sample).collect();
     let mut passed = 0;
     for (forger, (at, edit)) in forgers
         .iter()

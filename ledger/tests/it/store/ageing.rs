@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -39,15 +38,7 @@ fn all_blocks(store: &Store) -> Result<Vec<Block>, StoreError> {
 }
 
 fn wait_for_at_most(tables: usize, dir: &Path) {
-    let begun = Instant::now();
-    while aged::files(dir, "sst") > tables {
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "{} tables",
-            aged::files(dir, "sst")
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    quipu_testkit::wait_until("the tables are merged", || aged::files(dir, "sst") <= tables);
 }
 
 /// Options that compact early, so that few tables are left waiting.

@@ -295,11 +295,11 @@ fn the_disk_can_be_looked_at_while_much_is_written() {
     stored(dir.path(), &blocks);
     let store = open(dir.path());
     let again: Vec<LogChange> = blocks.iter().cloned().map(LogChange::Restore).collect();
-    let looks = AtomicUsize::new(0);
+    let (looks, count) = (AtomicUsize::new(0), quipu_testkit::by_tier(12, 40));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut written = 0;
-            while looks.load(Ordering::Relaxed) < 40 {
+            while looks.load(Ordering::Relaxed) < count {
                 // Each of these tables is opened at every look: were they made by time alone, a slow machine would
                 // never be done with looking.
                 if written < 10 * looks.load(Ordering::Relaxed) {
@@ -310,12 +310,12 @@ fn the_disk_can_be_looked_at_while_much_is_written() {
                 std::thread::sleep(Duration::from_millis(2));
             }
         });
-        let looked = (0..40).filter(|_| {
+        let looked = (0..count).filter(|_| {
             looks.fetch_add(1, Ordering::Relaxed);
             let tables = store.tables(scratch.path());
             tables.is_ok_and(|tables| tables.check_block(Height(3), blocks[3].hash()).is_ok())
         });
-        assert_eq!(looked.count(), 40);
+        assert_eq!(looked.count(), count);
     });
 }
 
