@@ -2,7 +2,7 @@
 //!
 //! Subcommands write through this module, except that `export` streams to standard output directly. In JSON, heights,
 //! terms, counts and positions are strings, while measurements (seconds, rates, latencies) and process ids are numbers.
-//! Hex has no `0x` prefix. A closed pipe never causes a panic.
+//! Hex has no `0x` prefix. A closed pipe never causes a panic. New commands pass a typed view to [`format::to_json`].
 
 pub(crate) mod atomic_file;
 pub(crate) mod describe;

@@ -38,6 +38,7 @@ pub mod routes;
 mod step;
 mod subscriptions;
 mod tls;
+pub mod view;
 
 use std::net::SocketAddr;
 use std::ops::Deref;

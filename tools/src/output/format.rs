@@ -10,18 +10,37 @@ use quipu_crypto::id::Height;
 use quipu_crypto::key_file;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::{Namespace, Version};
-use serde_json::{Value, json};
+use quipu_node::api::http::view::Text;
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::error::CliError;
 pub(crate) use crate::error::time_text;
 use crate::output::describe::quoted;
 
+/// The JSON of a view, with its fields sorted by name, as in all output of the command line.
+pub(crate) fn to_json(view: impl Serialize) -> Value {
+    serde_json::to_value(view).expect("the maps in a view have only strings as keys")
+}
+
+/// The JSON of a view without the fields that only the HTTP API has.
+pub(crate) fn without(view: impl Serialize, names: &[&str]) -> Value {
+    let mut json = to_json(view);
+    if let Value::Object(fields) = &mut json {
+        fields.retain(|name, _| !names.contains(&name.as_str()));
+    }
+    json
+}
+
+/// A few fields of a view, to add to another object. They are null if the view is `None`.
+pub(crate) fn pick<const N: usize>(view: impl Serialize, names: [&'static str; N]) -> [(&'static str, Value); N] {
+    let mut view = to_json(view);
+    names.map(|name| (name, view.get_mut(name).map(Value::take).unwrap_or_default()))
+}
+
 /// Bytes in JSON: text, or `{"hex": "..."}`.
 pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
-    match str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({"hex": hex::encode(bytes)}),
-    }
+    to_json(Text::from(bytes))
 }
 
 /// Adds `fields` to a JSON object.
@@ -30,11 +49,6 @@ pub(crate) fn with_fields<const N: usize>(mut object: Value, fields: [(&str, Val
         map.extend(fields.map(|(name, value)| (name.to_owned(), value)));
     }
     object
-}
-
-/// A version in JSON.
-pub(crate) fn version_json(version: Version) -> Value {
-    json!({"height": version.height.to_string(), "position": version.position.to_string()})
 }
 
 /// Parses bytes given on the command line, as hex if `hex` is set and as text otherwise.
@@ -119,6 +133,8 @@ pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,14 +1,14 @@
 //! JSON forms of ledger data that several commands print.
 
-use quipu_client::protocol::Entry;
 use quipu_genesis::text;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, plain_key};
+use quipu_node::api::http::view::MemberView;
 use serde_json::{Value, json};
 
-use super::format::{bytes_json, version_json, with_fields};
+use super::format::{bytes_json, with_fields};
 
 /// Adds the code of a policy's refusal to a JSON object, if there is one.
 pub(crate) fn with_detail(object: Value, detail: Option<Detail>) -> Value {
@@ -40,17 +40,13 @@ pub(crate) fn membership_json(membership: &Membership) -> Value {
     let organisations: Vec<Value> = organisations
         .map(|entry| json!({"name": entry.name, "key": entry.key.to_string()}))
         .collect();
-    let member = |entry: &quipu_ledger::membership::Member| {
-        let key = entry.key.to_string();
-        json!({"name": entry.name, "organisation": entry.organisation, "key": key, "roles": entry.roles})
-    };
     let namespace = |entry: &quipu_ledger::membership::NamespaceRights| {
         let writers: Vec<String> = entry.writers.iter().map(text::write_grant).collect();
         json!({"name": entry.name.as_str(), "writers": writers})
     };
     json!({
         "organisations": organisations,
-        "members": membership.members.iter().map(member).collect::<Vec<_>>(),
+        "members": membership.members.iter().map(MemberView::from).collect::<Vec<_>>(),
         "nodes": membership.nodes.iter().map(node_json).collect::<Vec<_>>(),
         "namespaces": membership.namespaces.iter().map(namespace).collect::<Vec<_>>(),
         "parameters": {
@@ -72,15 +68,5 @@ pub(crate) fn node_json(node: &quipu_ledger::membership::Node) -> Value {
         "role": text::write_node_role(node.role),
         "key": node.key.to_string(),
         "incarnation": node.incarnation.to_string(),
-    })
-}
-
-/// An entry of the state as JSON.
-pub(crate) fn entry_json(namespace: &str, entry: &Entry) -> Value {
-    json!({
-        "namespace": namespace,
-        "key": bytes_json(&entry.key),
-        "value": bytes_json(&entry.value),
-        "version": version_json(entry.version),
     })
 }

@@ -5,12 +5,12 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::{self, BlockKind};
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
-use serde_json::{Value, json};
+use quipu_node::api::http::view::{BlockSummary, TransactionResult};
+use serde_json::Value;
 
 use super::origin::TransactionOrigin;
 use crate::error::CliError;
-use crate::output::describe::failed_operation;
-use crate::output::format::{time_text, with_fields};
+use crate::output::format::{time_text, with_fields, without};
 use crate::rpc::origin::short_list;
 use crate::session::unexpected_response;
 
@@ -65,29 +65,18 @@ impl BlockWithOutcomes {
         })
     }
 
-    /// The header's fields and the ids of the transactions.
+    /// The header's fields and the ids of the transactions. Unlike in the HTTP API, `time` is in RFC 3339.
     pub(crate) fn json(&self) -> Value {
         let header = self.block.header();
-        let ids: Vec<String> = self.block.transactions().iter().map(|tx| tx.id().to_string()).collect();
-        let failed = self
-            .outcomes
-            .iter()
-            .filter(|outcome| **outcome != Outcome::Applied)
-            .count();
-        json!({
-            "height": header.height.to_string(),
-            "hash": self.block.hash().to_string(),
-            "previous": header.previous.to_string(),
-            "term": header.term.to_string(),
-            "time": time_text(header.time),
-            "kind": kind_text(header.kind),
-            "proposer": header.proposer.to_string(),
-            "transactions": ids,
-            "failed": failed.to_string(),
-            "executed": header.executed.height.to_string(),
-            "state_digest": header.executed.state_digest.to_string(),
-            "certificate": self.block.body().certificate.as_ref().map(|certificate| certificate.height.to_string()),
-        })
+        let summary = BlockSummary::new(&self.block, &self.outcomes, None);
+        let ids = self.block.transactions().iter().map(|tx| tx.id().to_string());
+        let own = [
+            ("time", time_text(header.time).into()),
+            ("transactions", ids.collect()),
+            ("executed", header.executed.height.to_string().into()),
+            ("state_digest", header.executed.state_digest.to_string().into()),
+        ];
+        with_fields(without(summary, &["leader", "count"]), own)
     }
 
     pub(crate) fn text(&self, origins: &[TransactionOrigin]) -> String {
@@ -147,7 +136,7 @@ impl BlockWithOutcomes {
 }
 
 /// The name of a block kind in output. Scripts depend on these names.
-pub(crate) const fn kind_text(kind: BlockKind) -> &'static str {
+const fn kind_text(kind: BlockKind) -> &'static str {
     match kind {
         BlockKind::Opening => "opening",
         BlockKind::Transactions => "transactions",
@@ -165,16 +154,7 @@ pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
 
 /// The JSON form of an executed transaction's status.
 pub(crate) fn status_json(status: &TransactionStatus) -> Value {
-    let reason = failure_reason(status).map(Reason::code);
-    json!({
-        "id": status.id.to_string(),
-        "status": if reason.is_none() { "applied" } else { "failed" },
-        "reason": reason,
-        "failed_operation": failed_operation(status.outcome).map(|index| index.to_string()),
-        "height": status.version.height.to_string(),
-        "position": status.version.position.to_string(),
-        "block": status.block.to_string(),
-    })
+    without(TransactionResult::new(status), &["certified"])
 }
 
 pub(crate) const fn failure_reason(status: &TransactionStatus) -> Option<Reason> {

@@ -4,7 +4,7 @@ pub(crate) mod fetch;
 
 use std::borrow::Cow;
 
-use quipu_client::protocol::TransactionStatus;
+use quipu_client::protocol::{TransactionStatus, VersionEntry};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
@@ -14,10 +14,10 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::shard::{Bucket, plain_key};
 use quipu_ledger::step::Step;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::api::http::outlines_json;
-use serde_json::{Value, json};
+use quipu_node::api::http::view::{OriginView, VersionView};
+use serde_json::Value;
 
-use crate::output::format::{bytes_json, time_text, with_fields};
+use crate::output::format::{bytes_json, pick, time_text, to_json, with_fields};
 use crate::output::json::operations_json;
 use crate::output::{describe, instructions, intents};
 use crate::rpc::block::status_json;
@@ -163,31 +163,30 @@ impl TransactionOrigin {
         with_fields(json, [("operations", operations.into()), ("memo", memo.into())])
     }
 
-    /// Adds the origin's fields to a history entry. Without an origin, they are null.
-    pub(crate) fn add_to_entry(origin: Option<&Self>, entry: Value) -> Value {
-        let operations = origin.map(Self::user_operations);
-        let outlines = operations.as_deref().map(outlines_json);
-        let count = operations.map(|operations| operations.len().to_string());
-        let mut entry = with_fields(entry, Self::fields(origin));
-        if let Some(step) = origin.and_then(Self::step) {
-            let intent = step.intent().map(|intent| intent.id().to_string());
-            entry = with_fields(entry, [("step", json!(step.name())), ("intent", json!(intent))]);
-        }
-        with_fields(
-            entry,
-            [("operations", outlines.into()), ("operation_count", count.into())],
-        )
+    /// A version of `key` as `history` writes it. Without an origin, the fields that come from the block are null.
+    pub(crate) fn version_json(
+        origin: Option<&Self>,
+        namespace: &Namespace,
+        key: &[u8],
+        entry: &VersionEntry,
+    ) -> Value {
+        let view = origin.map(|origin| origin.view(&origin.user_operations()));
+        let json = to_json(VersionView::new(namespace, key, entry, view.unwrap_or_default()));
+        let Some(step) = origin.and_then(Self::step) else {
+            return json;
+        };
+        let intent = step.intent().map(|intent| intent.id().to_string());
+        with_fields(json, [("step", step.name().into()), ("intent", intent.into())])
+    }
+
+    fn view(&self, operations: &[Operation]) -> OriginView {
+        let sender = self.transaction.body().sender;
+        OriginView::new(self.time, sender, self.member.as_ref(), operations)
     }
 
     fn fields(origin: Option<&Self>) -> [(&'static str, Value); 4] {
-        let sender = origin.map(|origin| origin.transaction.body().sender.to_string());
-        let member = origin.and_then(|origin| origin.member.as_ref());
-        [
-            ("time", json!(origin.map(|origin| origin.time.get().to_string()))),
-            ("sender", json!(sender)),
-            ("member", json!(member.map(|member| &member.name))),
-            ("organisation", json!(member.map(|member| &member.organisation))),
-        ]
+        let view = origin.map(|origin| origin.view(&[]));
+        pick(view, ["time", "sender", "member", "organisation"])
     }
 }
 
@@ -224,6 +223,7 @@ pub(crate) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> S
 mod tests {
     use quipu_crypto::id::NetworkId;
     use quipu_crypto::key::SecretKey;
+    use serde_json::json;
 
     use super::*;
     use crate::rpc::signer::TransactionSigner;

@@ -44,7 +44,7 @@ pub(super) struct AssetView {
 
 /// An account and its balance.
 #[derive(Debug, Serialize, ToSchema)]
-pub(super) struct AccountView {
+pub struct AccountView {
     namespace: String,
     asset: String,
     /// `OWNER` or `OWNER/LABEL`.
@@ -58,7 +58,8 @@ pub(super) struct AccountView {
     /// The key of the balance in `NAMESPACE.balance`, in hex. `/v1/proof` proves it.
     record_key: String,
     /// The position of the transaction that last changed the balance.
-    version: TransactionPosition,
+    #[schema(value_type = TransactionPosition)]
+    version: Option<TransactionPosition>,
 }
 
 /// A namespace that has the assets policy.
@@ -211,16 +212,32 @@ impl AssetNamespace {
         decimals: Decimals,
         (balance, version): (Balance, Version),
     ) -> AccountView {
-        AccountView {
-            namespace: self.name.to_string(),
+        let mut view = AccountView::new(&self.name, account, asset, decimals, balance, &self.membership);
+        view.version = Some(version.into());
+        view
+    }
+}
+
+impl AccountView {
+    /// The view of a balance, with a null `version`. `membership` shortens the names of owners.
+    pub fn new(
+        namespace: &Namespace,
+        account: &Account,
+        asset: &Name,
+        decimals: Decimals,
+        balance: Balance,
+        membership: &Membership,
+    ) -> Self {
+        Self {
+            namespace: namespace.to_string(),
             asset: asset.as_str().to_owned(),
-            account: account.to_text(&self.membership),
-            owner: account.owner.to_text(&self.membership),
+            account: account.to_text(membership),
+            owner: account.owner.to_text(membership),
             label: account.label.as_ref().map(|label| label.as_str().to_owned()),
             available: Decimal::new(decimals, balance.available),
             held: Decimal::new(decimals, balance.held),
             record_key: hex::encode(account_key(account, asset)),
-            version: version.into(),
+            version: None,
         }
     }
 }

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quipu_client::protocol::Unavailable;
+use quipu_client::protocol::{TransactionStatus, Unavailable};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
 use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::block::{self, Block};
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::Membership;
+use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
@@ -50,7 +50,7 @@ pub(super) struct CachedBlock {
     pub(super) block: Block,
     pub(super) outcomes: Vec<Outcome>,
     /// The membership in force at this block.
-    members: Arc<Membership>,
+    pub(super) members: Arc<Membership>,
     /// The protocol level in force for its transactions.
     level: Level,
     /// What policies made of its transactions, by position. Most transactions have no entry.
@@ -70,7 +70,7 @@ struct EventJson {
 
 /// A block without its transactions.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(super) struct BlockSummary {
+pub struct BlockSummary {
     height: Number,
     hash: Digest,
     /// The hash of the previous block; all zeros for block 0.
@@ -156,25 +156,25 @@ pub(super) struct SenderNames {
 
 /// The outcome of a transaction and its position in the chain.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(super) struct TransactionResult {
-    pub(super) id: Digest,
-    pub(super) status: Status,
+pub struct TransactionResult {
+    id: Digest,
+    status: Status,
     /// Why the transaction failed; null if it was applied.
-    pub(super) reason: Option<&'static str>,
-    pub(super) height: Number,
+    reason: Option<&'static str>,
+    height: Number,
     /// The index of the transaction in its block.
-    pub(super) position: Number,
+    position: Number,
     /// The hash of the block.
-    pub(super) block: Digest,
+    block: Digest,
     /// Whether a majority of the voters has signed the outcome, which means that a receipt is available.
-    pub(super) certified: bool,
+    certified: bool,
     /// The index, from 0, of the operation that failed; null if no single operation caused a failure.
-    pub(super) failed_operation: Option<Number>,
+    failed_operation: Option<Number>,
     #[serde(flatten)]
-    pub(super) detail: DetailView,
+    detail: DetailView,
     /// Its instructions in assets namespaces, even if it failed; absent if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) instructions: Vec<InstructionView>,
+    instructions: Vec<InstructionView>,
 }
 
 /// A transaction and its outcome.
@@ -302,26 +302,7 @@ impl CachedBlock {
     }
 
     pub(super) fn summary(&self) -> BlockSummary {
-        let header = self.block.header();
-        let failed = self.outcomes.iter().filter(|outcome| **outcome != Outcome::Applied);
-        let certificate = self.block.body().certificate.as_ref();
-        BlockSummary {
-            height: header.height.into(),
-            hash: self.block.hash().into(),
-            previous: header.previous.into(),
-            term: header.term.into(),
-            time: header.time.into(),
-            kind: match header.kind {
-                block::BlockKind::Opening => BlockKind::Opening,
-                block::BlockKind::Transactions => BlockKind::Transactions,
-                block::BlockKind::Membership => BlockKind::Membership,
-            },
-            proposer: header.proposer.into(),
-            leader: node_name(&self.members, header.proposer),
-            count: self.block.transactions().len().into(),
-            failed: failed.count().into(),
-            certificate: certificate.map(|certificate| certificate.height.into()),
-        }
+        BlockSummary::new(&self.block, &self.outcomes, Some(&self.members))
     }
 
     /// The block's transactions as list items, in order.
@@ -334,7 +315,7 @@ impl CachedBlock {
             Item {
                 id: transaction.id().into(),
                 sender: body.sender.into(),
-                names: self.sender_names(transaction),
+                names: SenderNames::new(self.members.member(&body.sender)),
                 status,
                 reason,
                 operations: body.operations.len().into(),
@@ -370,34 +351,24 @@ impl CachedBlock {
         (self.level >= Level::LINKS).then(|| StepView::of(&transaction.body().operations))?
     }
 
-    pub(super) fn sender_names(&self, transaction: &SignedTransaction) -> SenderNames {
-        let member = self.members.member(&transaction.body().sender);
-        SenderNames {
-            member: member.map(|member| member.name.clone()),
-            organisation: member.map(|member| member.organisation.clone()),
-        }
-    }
-
     /// The JSON view of the transaction at `position`, or `None` if that is out of range.
     pub(super) fn transaction(&self, position: usize, certified: bool) -> Option<Transaction> {
         let transaction = self.block.transactions().get(position)?;
-        let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
-        Some(Transaction {
-            result: TransactionResult {
-                id: transaction.id().into(),
-                status,
-                reason,
-                height: self.height().into(),
-                position: position.into(),
-                block: self.block.hash().into(),
-                certified,
-                failed_operation,
-                detail: self.explanation(position).detail_view(),
-                instructions: instruction_views(self.instructions(position), Some(&self.members)),
+        let (body, height) = (transaction.body(), self.height());
+        let status = TransactionStatus {
+            id: transaction.id(),
+            version: Version {
+                height,
+                position: position.try_into().ok()?,
             },
+            outcome: self.outcomes.get(position).copied().unwrap_or(Outcome::Applied),
+            block: self.block.hash(),
+        };
+        Some(Transaction {
+            result: TransactionResult::explained(&status, certified, self.explanation(position), Some(&self.members)),
             time: self.block.header().time.into(),
             sender: body.sender.into(),
-            names: self.sender_names(transaction),
+            names: SenderNames::new(self.members.member(&body.sender)),
             nonce: hex::encode(body.nonce),
             expires_at: body.expires_at.into(),
             memo: body.memo.as_slice().into(),
@@ -438,8 +409,71 @@ impl CachedBlock {
     }
 }
 
+impl BlockSummary {
+    /// The view of a block with the `outcomes` of its transactions. Without its `members`, `leader` is null.
+    pub fn new(block: &Block, outcomes: &[Outcome], members: Option<&Membership>) -> Self {
+        let header = block.header();
+        let failed = outcomes.iter().filter(|outcome| **outcome != Outcome::Applied);
+        let certificate = block.body().certificate.as_ref();
+        Self {
+            height: header.height.into(),
+            hash: block.hash().into(),
+            previous: header.previous.into(),
+            term: header.term.into(),
+            time: header.time.into(),
+            kind: match header.kind {
+                block::BlockKind::Opening => BlockKind::Opening,
+                block::BlockKind::Transactions => BlockKind::Transactions,
+                block::BlockKind::Membership => BlockKind::Membership,
+            },
+            proposer: header.proposer.into(),
+            leader: members.and_then(|members| node_name(members, header.proposer)),
+            count: block.transactions().len().into(),
+            failed: failed.count().into(),
+            certificate: certificate.map(|certificate| certificate.height.into()),
+        }
+    }
+}
+
+impl TransactionResult {
+    /// The view of what `status` says: `certified` is false, and there is no detail and no instruction.
+    pub fn new(status: &TransactionStatus) -> Self {
+        Self::explained(status, false, Explanation::EMPTY, None)
+    }
+
+    pub(super) fn explained(
+        executed: &TransactionStatus,
+        certified: bool,
+        explanation: &Explanation,
+        members: Option<&Membership>,
+    ) -> Self {
+        let (status, reason, failed_operation) = outcome_fields(executed.outcome);
+        Self {
+            id: executed.id.into(),
+            status,
+            reason,
+            height: executed.version.height.into(),
+            position: executed.version.position.into(),
+            block: executed.block.into(),
+            certified,
+            failed_operation,
+            detail: explanation.detail_view(),
+            instructions: instruction_views(&explanation.instructions, members),
+        }
+    }
+}
+
+impl SenderNames {
+    pub(super) fn new(member: Option<&Member>) -> Self {
+        Self {
+            member: member.map(|member| member.name.clone()),
+            organisation: member.map(|member| member.organisation.clone()),
+        }
+    }
+}
+
 /// The fields `status`, `reason` and `failed_operation` of an outcome.
-pub(super) fn outcome_fields(outcome: Outcome) -> (Status, Option<&'static str>, Option<Number>) {
+fn outcome_fields(outcome: Outcome) -> (Status, Option<&'static str>, Option<Number>) {
     let Outcome::Failed(reason) = outcome else {
         return (Status::Applied, None, None);
     };

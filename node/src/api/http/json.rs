@@ -32,7 +32,8 @@ pub(super) struct Digest([u8; 32]);
 /// Bytes: a string if they are valid UTF-8, otherwise an object with their hex encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
-pub(super) enum Text {
+#[non_exhaustive]
+pub enum Text {
     /// Bytes that are valid UTF-8.
     Text(String),
     /// Bytes that are not valid UTF-8.

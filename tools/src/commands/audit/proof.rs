@@ -19,6 +19,7 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardRecord};
 use quipu_ledger::system::system_key;
+use quipu_node::api::http::view::EntryView;
 use serde_json::{Value, json};
 
 use self::balance::{BALANCE_PROOF_VERSION, MAX_BALANCE_PROOF_BYTES};
@@ -26,7 +27,6 @@ use crate::args::ReadArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
-use crate::output::json::entry_json;
 use crate::rpc::certification;
 use crate::rpc::certification::{ProofResult, VerifyPolicyArgs, verification_error};
 use crate::session::offline::OfflineArgs;
@@ -299,7 +299,7 @@ fn state_json(proven: &VerifiedState) -> Value {
     let json = json!({
         "height": proven.height.to_string(),
         "asked": with_fields(query, [("namespace", json!(namespace))]),
-        "entries": entries.map(|entry| entry_json(namespace, &entry)).collect::<Vec<_>>(),
+        "entries": entries.map(|entry| EntryView::new(namespace, &entry)).collect::<Vec<_>>(),
         "next": proven.next.as_ref().map(|next| bytes_json(next)),
     });
     with_fields(json, certification::json_fields(&proven.certified))

@@ -13,14 +13,14 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::shard::stored_key;
 use quipu_ledger::state::StateKey;
+use quipu_node::api::http::view::EntryView;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::audit::proof::{ProofArgs, ProvenRead};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::output::format::{bytes_json, read_bytes, with_fields};
-use crate::output::json::entry_json;
+use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
@@ -104,7 +104,7 @@ impl Get {
         if self.raw {
             output.bytes(&entry.value)?;
         } else {
-            let json = entry_json(namespace.as_str(), entry);
+            let json = to_json(EntryView::new(namespace.as_str(), entry));
             let json = match &found.proven {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,

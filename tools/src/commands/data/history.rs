@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::data::scan::read_options;
 use crate::error::{CliError, ExitKind};
-use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with_fields};
+use crate::output::format::{read_bytes, read_version, with_fields};
 use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
@@ -140,22 +140,11 @@ impl History {
         shard: Option<&str>,
     ) -> Row {
         if output.is_json() {
-            return Row::Json(with_shard(self.entry_json(key, version, origin), shard));
+            let json = TransactionOrigin::version_json(origin, &self.reading.namespace, key, version);
+            return Row::Json(with_shard(json, shard));
         }
         let shard = shard.map(|name| format!("\t{name}")).unwrap_or_default();
         Row::Line(entry_line(version, origin, holds_owners) + &shard)
-    }
-
-    fn entry_json(&self, key: &[u8], version: &VersionEntry, origin: Option<&TransactionOrigin>) -> Value {
-        let entry = json!({
-            "namespace": self.reading.namespace.as_str(),
-            "key": bytes_json(key),
-            "value": version.value.as_ref().map(|value| bytes_json(value)),
-            "version": version_json(version.version),
-            "id": version.id.to_string(),
-            "deleted": version.value.is_none(),
-        });
-        TransactionOrigin::add_to_entry(origin, entry)
     }
 }
 

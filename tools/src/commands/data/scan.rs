@@ -9,6 +9,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
+use quipu_node::api::http::view::EntryView;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
@@ -17,8 +18,7 @@ use crate::commands::audit::proof::{ProofArgs, ProvenRead, not_executed_error};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::describe::quoted;
-use crate::output::format::{bytes_json, read_bytes, with_fields};
-use crate::output::json::entry_json;
+use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -112,7 +112,8 @@ impl Scan {
         })?;
         if output.is_json() {
             let mut shards = page.shards.iter().map(String::as_str);
-            let entries = (page.entries.iter()).map(|entry| with_shard(entry_json(namespace, entry), shards.next()));
+            let entries = page.entries.iter().map(|entry| EntryView::new(namespace, entry));
+            let entries = entries.map(|entry| with_shard(to_json(entry), shards.next()));
             let height = page.height.map(|height| height.to_string());
             let next = page.next.as_ref().map(|key| bytes_json(key));
             let json = json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": height});

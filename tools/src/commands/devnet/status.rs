@@ -14,6 +14,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
 use quipu_ledger::recovery::RecoverySummary;
+use quipu_node::api::http::view::StatusView;
 use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
@@ -22,6 +23,7 @@ use super::peers::{self, DevnetPeer};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::output::format::{pick, with_fields};
 use crate::output::table::table;
 use crate::rpc::connectivity::{Connectivity, NodeReport};
 use crate::rpc::membership::FetchedMembership;
@@ -106,7 +108,7 @@ pub(super) fn show_shards(dirs: &[std::path::PathBuf], output: Output) -> Result
             overview = overview.query_membership(&devnet.session()?, output)?;
         }
         let (json, text) = overview.describe("");
-        shards.push(crate::output::format::with_fields(json, [("name", json!(name))]));
+        shards.push(with_fields(json, [("name", json!(name))]));
         texts.push(format!("{name}\n{text}"));
     }
     output.data(&json!({"shards": shards}), texts.join("\n\n"))
@@ -414,28 +416,25 @@ impl NodeOverview {
 
     fn json(&self) -> Value {
         let of = |field: fn(&NodeStatus) -> String| self.status.as_ref().map(field);
-        json!({
+        let json = json!({
             "name": self.name,
             "slot": self.slot.to_string(),
             "role": self.role(),
             "level": self.levels.map(|levels| levels.highest.to_string()),
             "pid": self.pid,
-            "term": of(|status| status.term.to_string()),
-            "height": of(|status| status.tip.height.to_string()),
             "committed": of(|status| status.commit.to_string()),
-            "executed": of(|status| status.executed.height.to_string()),
-            "certified": of(|status| status.certified.to_string()),
-            "tip": of(|status| status.tip.hash.to_string()),
             "state_digest": of(|status| status.executed.state_digest.to_string()),
             "not_ready": self.status.as_ref().map(not_ready_reasons),
-            "clock": self.status.as_ref().map(|status| clock_json(&status.clock)),
             "disk": self.status.as_ref().map(|status| disk_json(&status.disk)),
             "arriving": self.status.as_ref().and_then(|status| status.arriving).map(sync_progress_json),
             "accused": self.status.as_ref().map(|status| Vec::from_iter(status.accused.iter().map(misbehaviour_json))),
             "http": self.http_url(),
             "quic": self.address,
             "data": self.local.as_ref().map(DevnetNode::data_dir),
-        })
+        });
+        let view = self.status.as_ref().map(|status| StatusView::new(status, None));
+        let shared = pick(view, ["term", "height", "executed", "certified", "tip", "clock"]);
+        with_fields(json, shared)
     }
 }
 
@@ -470,10 +469,6 @@ fn sync_progress_json(SyncProgress { step, done, total }: SyncProgress) -> Value
 
 fn misbehaviour_json(MisbehavingNode { slot, lie, file }: &MisbehavingNode) -> Value {
     json!({ "slot": slot.to_string(), "lie": lie, "file": file })
-}
-
-fn clock_json(clock: &ClockStatus) -> Value {
-    json!({ "ahead_ms": clock.ahead_ms.to_string(), "wrong": clock.wrong })
 }
 
 fn disk_json(disk: &DiskStatus) -> Value {

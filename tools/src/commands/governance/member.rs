@@ -11,7 +11,8 @@ use quipu_genesis::diagnostic::GenesisProblem;
 use quipu_genesis::limits::MAX_ROLES;
 use quipu_genesis::text::check_name;
 use quipu_ledger::membership::{Member as Listed, Membership};
-use serde_json::{Value, json};
+use quipu_node::api::http::view::MemberView;
+use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::{Approvers, ChangeArgs, ReuseArgs, printable};
@@ -239,15 +240,8 @@ impl List {
                 member.key.to_string(),
             ]);
         }
-        let members = membership.members.iter().map(|member| {
-            json!({
-                "name": member.name,
-                "organisation": member.organisation,
-                "roles": member.roles,
-                "key": member.key.to_string(),
-            })
-        });
-        let json = json!({"height": height.to_string(), "members": members.collect::<Vec<Value>>()});
+        let members = Vec::from_iter(membership.members.iter().map(MemberView::from));
+        let json = json!({"height": height.to_string(), "members": members});
         output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
     }
 }

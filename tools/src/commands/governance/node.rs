@@ -15,6 +15,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, ChangeArgs, role_name};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::output::json::node_json;
 use crate::output::table::table;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, Session, unexpected_response};
@@ -217,18 +218,6 @@ impl List {
             format!("membership block {height}{under_way}\n{}", rows.trim_fmt()),
         )
     }
-}
-
-fn node_json(node: &Listed) -> Value {
-    json!({
-        "name": node.name,
-        "slot": node.slot.to_string(),
-        "role": role_name(node.role),
-        "organisation": node.organisation,
-        "address": node.address,
-        "key": node.key.to_string(),
-        "incarnation": node.incarnation.to_string(),
-    })
 }
 
 impl Transfer {

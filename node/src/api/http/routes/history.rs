@@ -6,8 +6,10 @@
 use axum::extract::State;
 use axum::response::Response;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, Unavailable, VersionEntry};
-use quipu_crypto::id::Height;
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::membership::Member;
+use quipu_ledger::operation::{Namespace, Operation, Version};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -30,7 +32,8 @@ const MAX_BYTES_LISTED: usize = 2 * 1024 * 1024;
 
 /// One version of a key.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::api::http) struct WritingView {
+#[schema(as = WritingView)]
+pub struct VersionView {
     namespace: String,
     key: Text,
     /// The value; null if the transaction deleted the key.
@@ -40,12 +43,13 @@ pub(in crate::api::http) struct WritingView {
     /// The id of the transaction.
     id: Digest,
     #[serde(flatten)]
-    origin: Origin,
+    origin: OriginView,
 }
 
 /// The transaction that wrote a version. Every field is null if this node has pruned its block.
 #[derive(Debug, Default, Serialize, ToSchema)]
-struct Origin {
+#[schema(as = Origin)]
+pub struct OriginView {
     /// The time of the block, in milliseconds since the Unix epoch.
     time: Option<Number>,
     sender: Option<Digest>,
@@ -61,7 +65,7 @@ struct Origin {
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct HistoryPage {
     /// The versions, oldest first.
-    entries: Vec<WritingView>,
+    entries: Vec<VersionView>,
     /// Pass this as `after` to get the next page; null on the last page.
     next: Option<String>,
     /// The history covers the blocks up to this height.
@@ -142,7 +146,7 @@ struct HistoryPageBuilder<'a> {
     key: Vec<u8>,
     /// How many more entries the caller wants.
     remaining: u32,
-    entries: Vec<WritingView>,
+    entries: Vec<VersionView>,
     /// The block of the last entry. Consecutive versions are often in the same block.
     block: Option<CachedBlock>,
     bytes_read: usize,
@@ -175,26 +179,22 @@ impl HistoryPageBuilder<'_> {
 
     fn push(&mut self, entry: &VersionEntry) -> Result<(), Problem> {
         self.load_block(entry.version.height)?;
-        let origin = self
-            .block
-            .as_ref()
-            .and_then(|cached| Origin::new(cached, entry.version));
-        let origin = origin.unwrap_or_default();
+        let origin = self.origin(entry.version).unwrap_or_default();
         let outlines = origin.operations.iter().flatten().map(OperationOutline::size);
         let value = entry.value.as_ref().map(|value| value.as_slice());
         let sizes = outlines.chain(value.map(<[u8]>::len)).chain([self.key.len()]);
         self.bytes_listed = sizes.fold(self.bytes_listed, usize::saturating_add);
         self.remaining = self.remaining.saturating_sub(1);
-        self.entries.push(WritingView {
-            namespace: self.namespace.to_string(),
-            key: self.key.as_slice().into(),
-            value: value.map(Text::from),
-            deleted: value.is_none(),
-            version: entry.version.into(),
-            id: entry.id.into(),
-            origin,
-        });
+        let view = VersionView::new(&self.namespace, &self.key, entry, origin);
+        self.entries.push(view);
         Ok(())
+    }
+
+    fn origin(&self, version: Version) -> Option<OriginView> {
+        let (cached, position) = (self.block.as_ref()?, usize::try_from(version.position).ok()?);
+        let body = cached.block.transactions().get(position)?.body();
+        let (time, member) = (cached.block.header().time, cached.members.member(&body.sender));
+        Some(OriginView::new(time, body.sender, member, &body.operations))
     }
 
     fn load_block(&mut self, height: Height) -> Result<(), Problem> {
@@ -212,19 +212,30 @@ impl HistoryPageBuilder<'_> {
     }
 }
 
-impl Origin {
-    fn new(cached: &CachedBlock, version: Version) -> Option<Self> {
-        let transaction = cached
-            .block
-            .transactions()
-            .get(usize::try_from(version.position).ok()?)?;
-        let body = transaction.body();
-        Some(Self {
-            time: Some(cached.block.header().time.into()),
-            sender: Some(body.sender.into()),
-            names: cached.sender_names(transaction),
-            operations: Some(operation::outlines(&body.operations)),
-            operation_count: Some(body.operations.len().into()),
-        })
+impl VersionView {
+    /// The view of a version of `key`. If its block is not available, `origin` is the default.
+    pub fn new(namespace: &Namespace, key: &[u8], entry: &VersionEntry, origin: OriginView) -> Self {
+        Self {
+            namespace: namespace.to_string(),
+            key: key.into(),
+            value: entry.value.as_ref().map(|value| value.as_slice().into()),
+            deleted: entry.value.is_none(),
+            version: entry.version.into(),
+            id: entry.id.into(),
+            origin,
+        }
+    }
+}
+
+impl OriginView {
+    /// The view of a transaction in a block dated `time`. `member` is the sender in that block's membership.
+    pub fn new(time: TimeMs, sender: PublicKey, member: Option<&Member>, operations: &[Operation]) -> Self {
+        Self {
+            time: Some(time.into()),
+            sender: Some(sender.into()),
+            names: SenderNames::new(member),
+            operations: Some(operation::outlines(operations)),
+            operation_count: Some(operations.len().into()),
+        }
     }
 }

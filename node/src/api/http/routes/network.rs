@@ -89,7 +89,7 @@ enum Vote {
 
 /// A client account that may submit transactions.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::api::http) struct MemberView {
+pub struct MemberView {
     name: String,
     organisation: String,
     key: Digest,
@@ -115,7 +115,7 @@ pub(in crate::api::http) struct NodesView {
 /// The status of a node. For an unreachable node, only the network, name and slot are known, and the
 /// engine and links if another node relays them.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::api::http) struct StatusView {
+pub struct StatusView {
     network: Digest,
     name: String,
     slot: Number,
@@ -254,7 +254,8 @@ pub(in crate::api::http) async fn status(
 ) -> Result<Response, Problem> {
     params.reject_unknown()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
-    memory.json(&StatusView::new(&status, &members).with_links(status.slot, &api.service.status.links(), &members))
+    let view = StatusView::new(&status, Some(&members));
+    memory.json(&view.with_links(status.slot, &api.service.status.links(), &members))
 }
 
 /// Get the status of all nodes
@@ -283,7 +284,7 @@ pub(in crate::api::http) async fn nodes(
         status
             .map_or_else(
                 || StatusView::unreachable(own.network.into(), node),
-                |status| StatusView::new(status, &members),
+                |status| StatusView::new(status, Some(&members)),
             )
             .with_links(node.slot, &links, &members)
     };
@@ -344,7 +345,8 @@ impl PeerStatusCache {
 }
 
 impl StatusView {
-    fn new(status: &NodeStatus, members: &Membership) -> Self {
+    /// The view of a node's own report. `engine` and `reaches` are null, and without `members` so is `leader`.
+    pub fn new(status: &NodeStatus, members: Option<&Membership>) -> Self {
         Self {
             network: status.network.into(),
             name: status.name.clone(),
@@ -353,7 +355,7 @@ impl StatusView {
             engine: None,
             reaches: None,
             term: Some(status.term.into()),
-            leader: status.leader.and_then(|leader| node_name(members, leader)),
+            leader: status.leader.and_then(|leader| node_name(members?, leader)),
             height: Some(status.tip.height.into()),
             executed: Some(status.executed.height.into()),
             certified: Some(status.certified.into()),

@@ -187,7 +187,9 @@ pub(in crate::api::http) async fn keys(
     let page = state.read(|view| view.scan_buckets(&range, &covered, after.as_deref(), limits))?;
     let entries = page.items.into_iter().map(Entry::from);
     memory.json(&ShardEntryPage {
-        entries: entries.map(|entry| EntryView::new(&namespace, &entry)).collect(),
+        entries: entries
+            .map(|entry| EntryView::new(namespace.as_str(), &entry))
+            .collect(),
         next: page.next.map(hex::encode),
         buckets: Buckets::from(&covered),
         height: state.height().into(),

@@ -25,7 +25,7 @@ use crate::api::http::{Api, freshness};
 
 /// A key of the world state with its value.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::api::http) struct EntryView {
+pub struct EntryView {
     namespace: String,
     key: Text,
     value: Text,
@@ -114,7 +114,7 @@ pub(in crate::api::http) async fn list(
     memory.json(&EntryPage {
         entries: entries
             .into_iter()
-            .map(|entry| EntryView::new(&namespace, &entry))
+            .map(|entry| EntryView::new(namespace.as_str(), &entry))
             .collect(),
         next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
@@ -193,7 +193,7 @@ pub(in crate::api::http) async fn get(
         };
     }
     memory.json(&ValueView {
-        entry: EntryView::new(&namespace, &entry),
+        entry: EntryView::new(namespace.as_str(), &entry),
         height: height.into(),
         in_doubt: holder.map(Digest::from),
     })
@@ -278,9 +278,10 @@ fn is_sharded(api: &Api, namespace: &Namespace) -> Result<bool, Problem> {
 }
 
 impl EntryView {
-    pub(super) fn new(namespace: &impl ToString, entry: &Entry) -> Self {
+    /// The view of an entry of `namespace`.
+    pub fn new(namespace: &str, entry: &Entry) -> Self {
         Self {
-            namespace: namespace.to_string(),
+            namespace: namespace.to_owned(),
             key: entry.key.as_slice().into(),
             value: entry.value.as_slice().into(),
             version: entry.version.into(),

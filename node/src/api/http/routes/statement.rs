@@ -17,7 +17,7 @@ use crate::api::http::{Api, names};
 
 /// The effect of one instruction on an account.
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::api::http) struct PostingView {
+pub struct PostingView {
     /// The time of the block, in milliseconds since the Unix epoch.
     time: Number,
     /// The id of the transaction.
@@ -106,7 +106,8 @@ pub(in crate::api::http) async fn get(
 }
 
 impl PostingView {
-    fn new(posting: &Posting, decimals: Decimals, membership: &Membership) -> Self {
+    /// The view of a posting in an asset with these `decimals`. `membership` shortens the names of owners.
+    pub fn new(posting: &Posting, decimals: Decimals, membership: &Membership) -> Self {
         let decimal = |units| Decimal::new(decimals, units);
         Self {
             time: posting.time.into(),

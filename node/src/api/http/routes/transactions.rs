@@ -20,10 +20,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
-use crate::api::http::block_cache::{Transaction, TransactionResult, outcome_fields};
+use crate::api::http::block_cache::{Transaction, TransactionResult};
 use crate::api::http::body::BodyFormat;
 use crate::api::http::explanation::{self, Explanation};
-use crate::api::http::instruction::instruction_views;
 use crate::api::http::json::Digest;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
@@ -331,32 +330,18 @@ impl Api {
         receipt: &TransactionStatus,
         submitted: Option<Vec<u8>>,
     ) -> Result<TransactionResult, Problem> {
-        let (status, reason, failed_operation) = outcome_fields(receipt.outcome);
         let submitted = submitted.and_then(|bytes| SignedTransaction::decode(bytes).ok());
         let operations = submitted
             .as_ref()
             .map_or(&[][..], |submitted| &submitted.body().operations);
         let explained = explanation::explain(&self.service, &[(receipt.version, operations, receipt.outcome)])?;
         let explanation = explained.values().next().unwrap_or(Explanation::EMPTY);
-        let instructions = match explanation.instructions.as_slice() {
-            [] => Vec::new(),
-            found => instruction_views(
-                found,
-                self.blocks.memberships.in_force_at(receipt.version.height)?.as_deref(),
-            ),
+        let members = match explanation.instructions.as_slice() {
+            [] => None,
+            _ => self.blocks.memberships.in_force_at(receipt.version.height)?,
         };
-        Ok(TransactionResult {
-            id: receipt.id.into(),
-            status,
-            reason,
-            height: receipt.version.height.into(),
-            position: receipt.version.position.into(),
-            block: receipt.block.into(),
-            certified: self.blocks.is_certified(receipt.version.height)?,
-            failed_operation,
-            detail: explanation.detail_view(),
-            instructions,
-        })
+        let (certified, members) = (self.blocks.is_certified(receipt.version.height)?, members.as_deref());
+        Ok(TransactionResult::explained(receipt, certified, explanation, members))
     }
 
     /// Waits until the results of the block at `height` are certified, or until the deadline.

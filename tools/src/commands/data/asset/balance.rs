@@ -6,7 +6,7 @@ use quipu_ledger::asset::RecordKey;
 use quipu_ledger::codec;
 use quipu_ledger::policy::{Name, Policy};
 use quipu_ledger::state::StateKey;
-use serde_json::json;
+use quipu_node::api::http::view::AccountView;
 
 use super::context::AssetContext;
 use super::draft::read_name;
@@ -15,7 +15,7 @@ use crate::args::GlobalArgs;
 use crate::commands::audit::proof::ProofArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::with_fields;
+use crate::output::format::{with_fields, without};
 use crate::rpc::locks::LockHolder;
 use crate::session::READ_TIMEOUT;
 
@@ -69,14 +69,9 @@ impl ShowBalance {
         };
         let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
         let [available, held] = [balance.available, balance.held].map(|units| decimals.format(units));
-        let json = json!({
-            "namespace": namespace.as_str(),
-            "asset": asset.as_str(),
-            "account": account.to_text(&context.membership),
-            "available": available,
-            "held": held,
-            "height": height.to_string(),
-        });
+        let view = AccountView::new(namespace, &account, asset, decimals, balance, &context.membership);
+        let json = without(view, &["owner", "label", "record_key", "version"]);
+        let json = with_fields(json, [("height", height.to_string().into())]);
         let json = match proof {
             Some(proof) => with_fields(json, [("proof", proof)]),
             None => json,

@@ -6,6 +6,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, OpenHold, Payment};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::policy::{Name, Owner};
+use quipu_node::api::http::view::AccountView;
 use serde_json::{Value, json};
 
 use super::context::AssetContext;
@@ -14,7 +15,7 @@ use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::time_text;
+use crate::output::format::{pick, time_text};
 use crate::output::table::table;
 use crate::rpc::claims::parse_owner;
 
@@ -105,19 +106,16 @@ impl List {
     }
 
     async fn account_rows(&self, context: &mut AssetContext<'_>, owner: Option<&Owner>) -> Result<Rows, CliError> {
-        let assets = context.assets(&self.reading.namespace).await?;
+        let namespace = &self.reading.namespace;
+        let assets = context.assets(namespace).await?;
         let (listing, mut rows) = (assets.accounts(&self.options()).await?, Vec::new());
         for (account, asset, balance) in &listing.items {
             if !self.selects(asset, owner, &[account]) {
                 continue;
             }
-            let decimals = context.definition(assets.namespace(), asset).await?.decimals;
-            rows.push(json!({
-                "account": account.to_text(&context.membership),
-                "asset": asset.as_str(),
-                "available": decimals.format(balance.available),
-                "held": decimals.format(balance.held),
-            }));
+            let decimals = context.definition(namespace, asset).await?.decimals;
+            let view = AccountView::new(namespace, account, asset, decimals, *balance, &context.membership);
+            rows.push(Value::from_iter(pick(view, ["account", "asset", "available", "held"])));
         }
         Ok((rows, listing.height))
     }

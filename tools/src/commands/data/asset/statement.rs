@@ -7,7 +7,8 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::policy::Name;
-use serde_json::{Value, json};
+use quipu_node::api::http::view::PostingView;
+use serde_json::Value;
 
 use super::context::AssetContext;
 use super::draft::read_name;
@@ -15,7 +16,7 @@ use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{read_version, time_text, version_json};
+use crate::output::format::{read_version, time_text, to_json};
 
 /// The number of postings that are read and printed at a time.
 const PAGE_POSTINGS: usize = 1000;
@@ -100,7 +101,7 @@ impl Statement {
             output.note(format_args!("there is more: --after {next} --at {height}"));
         }
         if format == Format::Json {
-            let next = json!(next.map(|next| next.to_string()));
+            let next = Value::from(next.map(|next| next.to_string()));
             output.line(format_args!(r#"],"next":{next},"height":"{height}"}}"#))?;
         }
         Ok(())
@@ -135,22 +136,7 @@ impl Statement {
                      {transaction}\n"
                 )
             }
-            Format::Json => json!({
-                "time": posting.time.to_string(),
-                "transaction": posting.transaction.to_string(),
-                "version": version_json(posting.version),
-                "owner": posting.id.owner.to_text(membership),
-                "id": id.as_str(),
-                "kind": kind,
-                "counterparty": counterparty,
-                "hold": hold.map(Name::as_str),
-                "amount": amount,
-                "held_change": decimals.format(posting.held_change),
-                "available": available,
-                "held": held,
-                "balance": balance,
-            })
-            .to_string(),
+            Format::Json => to_json(PostingView::new(posting, decimals, membership)).to_string(),
         }
     }
 }

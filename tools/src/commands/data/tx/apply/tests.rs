@@ -6,7 +6,7 @@ use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde_json::{Value, json};
 
 use super::{EXAMPLE, Step, file};
-use crate::output::format::{bytes_json, version_json, with_fields};
+use crate::output::format::{bytes_json, with_fields};
 
 fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
     let steps = file::parse(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())?;
@@ -44,7 +44,13 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
                 3 => (Condition::Present, ("present", json!(true))),
                 4 => (Condition::Value(value.clone()), ("value", bytes_json(&value))),
                 5 => (Condition::Version(version), ("version", json!(version.to_string()))),
-                6 => (Condition::Version(version), ("version", version_json(version))),
+                6 => {
+                    let (height, position) = (version.height.to_string(), version.position.to_string());
+                    (
+                        Condition::Version(version),
+                        ("version", json!({"height": height, "position": position})),
+                    )
+                }
                 _ => (
                     Condition::Version(version),
                     ("version", json!({"height": height, "position": position})),
