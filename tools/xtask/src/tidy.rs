@@ -6,6 +6,7 @@ mod dependencies;
 mod features;
 mod layers;
 mod machine_paths;
+mod views;
 
 use std::path::Path;
 
@@ -19,6 +20,7 @@ const CHECKS: &[Check] = &[
     features::check,
     dependencies::check,
     layers::check,
+    views::check,
 ];
 
 /// Runs every check and prints the problems. Fails if there are any.
