@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_nobody_allowed_is_refused() {
+    fn a_name_that_is_not_allowed_is_refused() {
         let status = |host: &str| guard().check_host_and_origin(&request(&[(header::HOST, host)])).is_ok();
         for host in [
             "127.0.0.1:7400",

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_takes_all_that_it_gets_leaves_room_for_others() {
+    fn a_greedy_client_leaves_room_for_others() {
         let visitors = Arc::new(ClientLimits::new(8, 0));
         let (greedy, modest) = (visitor("10.0.0.1"), visitor("10.0.0.2"));
         let seats: Vec<_> = std::iter::from_fn(|| visitors.acquire_connection(greedy)).collect();

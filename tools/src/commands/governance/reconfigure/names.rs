@@ -1,6 +1,6 @@
 //! Checks of the names that a membership change introduces, which need the chain's policies and history.
 //!
-//! Keys and accounts are owned by name, so whoever receives the name of a former member or organisation also receives
+//! Keys and accounts are owned by name, so a new holder of a former member's or organisation's name also receives
 //! what it owned. On a chain without policies nothing is owned, and names can be reused freely.
 
 use std::collections::{BTreeMap, BTreeSet};
