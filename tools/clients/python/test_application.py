@@ -26,13 +26,13 @@ from test_faults import node
 DIR = Path(os.environ.get("QUIPU_DIR", "."))
 NODE = os.environ.get("QUIPU_NODES", "").split(",")[0]
 FIXTURES = Path(__file__).resolve().parents[2] / "tests/compatibility/fixtures/cee339a"
-NOBODY = "http://127.0.0.1:1"
+NO_SERVER = "http://127.0.0.1:1"
 NETWORK = "00" * 32
 KEY = quipu.generate_key()
 PUT = quipu.put("k", "v")
 
 
-def offline(url: str = NOBODY, kind: type = quipu.Client, **options: float) -> quipu.Client:
+def offline(url: str = NO_SERVER, kind: type = quipu.Client, **options: float) -> quipu.Client:
     return kind(url, key=KEY, network=NETWORK, **options)
 
 
@@ -45,7 +45,7 @@ class Exceptions(unittest.TestCase):
     def test_a_transport_error_keeps_its_class_and_names_the_node(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent, mock.patch("quipu.PATIENCE", 0):
             stalled = f"http://127.0.0.1:{silent.getsockname()[1]}"
-            for url, kind in [(NOBODY, urllib.error.URLError), (stalled, TimeoutError)]:
+            for url, kind in [(NO_SERVER, urllib.error.URLError), (stalled, TimeoutError)]:
                 with self.assertRaisesRegex(kind, f"no response from {url}: ") as caught:
                     offline(url, timeout=0.05).get("k")
                 for error in [caught.exception, pickle.loads(pickle.dumps(caught.exception))]:
@@ -64,9 +64,9 @@ class Exceptions(unittest.TestCase):
             "a memo must": lambda: client.submit_many([PUT], memo=1),
             "lifetime must be a number of seconds, not timedelta": lambda: client.submit(PUT, lifetime=minute),
             "wait must": lambda: client.submit(PUT, wait=True),
-            "a signing key must be the result of read_key.*not str": lambda: quipu.Client(NOBODY, key="client.key"),
-            "timeout must": lambda: quipu.Client(NOBODY, timeout="5"),
-            "a token must": lambda: quipu.Client(NOBODY, token=b"secret"),
+            "a signing key must be the result of read_key.*not str": lambda: quipu.Client(NO_SERVER, key="client.key"),
+            "timeout must": lambda: quipu.Client(NO_SERVER, timeout="5"),
+            "a token must": lambda: quipu.Client(NO_SERVER, token=b"secret"),
             "a network id must": lambda: quipu.sign(b"id", KEY, [PUT], expires_at=1),
             "a transaction id must .* not dict": lambda: client.receipt({"id": NETWORK}),
             "at must be a height": lambda: client.get("k", at={"height": "1"}),
@@ -108,8 +108,8 @@ class Exceptions(unittest.TestCase):
     def test_a_token_or_url_that_http_cannot_carry_is_refused(self) -> None:
         for token in ["secret\n", "secret\ud800"]:
             with self.subTest(token=token), self.assertRaisesRegex(quipu.InvalidValue, "^a token(?!.*secret)"):
-                quipu.Client(NOBODY, token=token)
-        for url in [f"{NOBODY}/\u00e9", "http://\ud800", "http://a..b"]:
+                quipu.Client(NO_SERVER, token=token)
+        for url in [f"{NO_SERVER}/\u00e9", "http://\ud800", "http://a..b"]:
             with self.subTest(url=url):
                 self.assertRaisesRegex(quipu.InvalidValue, "not the URL of a node", quipu.Client, url)
 
