@@ -2,8 +2,10 @@
 
 use std::net::UdpSocket;
 
+use quipu_testkit::{reserve_address, wait_until};
+
 use crate::run::daemon::free_address;
-use crate::site::{Site, free_port, replace_file, surroundings, wait_until};
+use crate::site::{Site, replace_file, surroundings};
 
 fn has_ipv6() -> bool {
     let has = UdpSocket::bind("[::1]:0").is_ok();
@@ -17,7 +19,7 @@ fn has_ipv6() -> bool {
 fn named() -> Site {
     let mut site = Site::new();
     for name in ["a", "b"] {
-        let port = free_port();
+        let port = reserve_address().port();
         site.init(
             name,
             &format!("{name}.test:{port}"),
@@ -71,7 +73,7 @@ fn ipv4_and_ipv6_nodes_work_together_with_the_listen_addresses_of_init() {
     // Each pair is dialled in one direction only, so both versions come first and last.
     let mut site = Site::new();
     for (name, host) in [("a", "[::1]"), ("b", "127.0.0.1"), ("c", "[::1]")] {
-        site.init(name, &format!("{host}:{}", free_port()), &[]);
+        site.init(name, &format!("{host}:{}", reserve_address().port()), &[]);
     }
     site.found();
     site.start_all();
@@ -104,7 +106,8 @@ fn nodes_that_have_all_moved_find_each_other_by_contacts() {
     let mut site = Site::of(&["a", "b"]);
     site.start_all();
     site.put("before");
-    site.kill_all();
+    site.kill("a");
+    site.kill("b");
     let moved = ["a", "b"].map(|name| (name, free_address()));
     let contacts = moved
         .clone()
@@ -131,7 +134,7 @@ fn nodes_that_have_all_moved_find_each_other_by_contacts() {
 #[test]
 fn a_second_node_with_the_same_address_is_refused() {
     let mut site = Site::new();
-    let port = free_port();
+    let port = reserve_address().port();
     site.init("a", &format!("127.0.0.1:{port}"), &[]);
     site.found();
     site.start_all();
@@ -144,7 +147,7 @@ fn a_second_node_with_the_same_address_is_refused() {
 #[test]
 fn a_port_that_a_test_has_reserved_is_not_given_out_again_while_no_server_is_bound_to_it() {
     let locks = tempfile::tempdir().unwrap();
-    let ports = [(); 2].map(|()| quipu_testkit::reserve_address().port());
+    let ports = [(); 2].map(|()| reserve_address().port());
     let (first, _first_lock) = quipu_testkit::reserve_first(locks.path(), ports).unwrap();
     let (second, _second_lock) = quipu_testkit::reserve_first(locks.path(), ports).unwrap();
     assert_eq!([first.port(), second.port()], ports);

@@ -5,42 +5,30 @@ use std::process::Stdio;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
-use quipu_testkit::S3Server;
+use quipu_testkit::{Relay, S3Server, wait_until};
 use serde_json::{Value, json};
 
-use crate::run::daemon::{Daemon, free_address};
+use crate::run::daemon::{self, free_address};
 use crate::run::network::{Network, listed};
-use crate::run::{self, CommandOutput, said, text};
+use crate::run::{self, CommandOutput, number, said, text};
 use crate::site::{replace_file, surroundings};
 
 const MANIFEST: &str = "quipu-archive.txt";
 const SECOND_SEGMENT: &str = "000000000004-000000000007.qseg";
 
-/// Runs `quipu` with JSON output. Arguments are split at spaces.
-fn quipu(network: &Network, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' ')))
-}
-
-/// Runs `quipu` with text output, and returns that.
-fn printed(network: &Network, line: &str, code: i32) -> String {
-    said(&mut network.plain(&Vec::from_iter(line.split(' '))))
-        .expect(code)
-        .out
-}
-
 #[track_caller]
 fn create(network: &Network, source: &str, place: &str) -> Value {
     let line = format!("archive create {source} --to {place} --segment-blocks 4");
-    quipu(network, &line).expect(0).json()
+    network.run(&line).expect(0).json()
 }
 
 fn verify(network: &Network, arguments: &str) -> CommandOutput {
-    quipu(network, &format!("verify {arguments} --genesis genesis.toml"))
+    network.run(&format!("verify {arguments} --genesis genesis.toml"))
 }
 
 #[track_caller]
 fn list(network: &Network, place: &str) -> Value {
-    quipu(network, &format!("archive list {place}")).expect(0).json()
+    network.run(&format!("archive list {place}")).expect(0).json()
 }
 
 /// The last block and the identity of each segment in a listing.
@@ -51,13 +39,9 @@ fn identities(listing: &Value) -> Vec<(u64, String)> {
         .collect()
 }
 
-fn number(value: &Value) -> u64 {
-    text(value).parse().unwrap()
-}
-
 /// Writes `count` transactions, each in a block of its own, and returns the status of the last.
 fn write(network: &Network, count: usize) -> Value {
-    let put = |index| quipu(network, &format!("tx put key{index} value")).expect(0).json();
+    let put = |index| network.run(&format!("tx put key{index} value")).expect(0).json();
     (0..count).map(put).collect::<Vec<_>>().pop().unwrap()
 }
 
@@ -83,7 +67,7 @@ fn flip_byte(network: &Network, file: &str, position: usize) {
 fn every_kind_of_source_gives_the_same_segments() {
     let network = Network::up(1);
     write(&network, 9);
-    quipu(&network, "tx put --if-absent key0 other").expect(6);
+    network.run("tx put --if-absent key0 other").expect(6);
     let first = create(&network, "node1", "running");
     assert_eq!(first["waiting"], "0");
     let listing = list(&network, "running");
@@ -97,7 +81,7 @@ fn every_kind_of_source_gives_the_same_segments() {
     // Away from the network's folder, a node is found by its name or its address.
     let elsewhere = network.path("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
-    let nodes = quipu(&network, "node list").expect(0).json();
+    let nodes = network.run("node list").expect(0).json();
     let node = &listed(&nodes)[0];
     let contact = format!("{}@{} --key ../client.key", text(&node["key"]), text(&node["address"]));
     let from_elsewhere = |source: &str| {
@@ -116,9 +100,9 @@ fn every_kind_of_source_gives_the_same_segments() {
     from_elsewhere("../node1");
     fs::rename(network.path("hidden.key"), network.path("client.key")).unwrap();
 
-    let backup = text(&quipu(&network, "backup create").expect(0).json()["backup"]);
+    let backup = text(&network.run("backup create").expect(0).json()["backup"]);
     network.down();
-    quipu(&network, "export node1 --out chain").expect(0);
+    network.run("export node1 --out chain").expect(0);
     let exports = ["../chain", "../chain --genesis ../genesis.toml"];
     exports
         .into_iter()
@@ -146,7 +130,7 @@ fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
         verify(&network, &format!("archive --certified --expect {}", block_of(&last))).expect(0);
     }
     assert_eq!(modified(), written_at);
-    let again = printed(&network, "archive create archive --to archive", 0);
+    let again = network.run_text("archive create archive --to archive").expect(0).out;
     assert!(again.contains("up to date"), "{again}");
     let shorter = create(&network, "old", "archive");
     assert_eq!(shorter["written_segments"], "0");
@@ -158,14 +142,14 @@ fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
     assert_eq!(relation("old --against archive"), "shorter");
 
     let import = "import archive --genesis genesis.toml --dir imported";
-    assert_eq!(quipu(&network, import).expect(0).json()["transactions"], "8");
+    assert_eq!(network.run(import).expect(0).json()["transactions"], "8");
     let address = free_address();
     let restore = format!("backup restore imported spare --genesis genesis.toml --name spare --address {address}");
-    quipu(&network, &restore).expect(0);
-    let _spare = Daemon::start(network.dir(), "spare");
-    quipu(&network, "node add spare/node.pub.toml").expect(0);
+    network.run(&restore).expect(0);
+    let _spare = daemon::start(network.dir(), "spare");
+    network.run("node add spare/node.pub.toml").expect(0);
     // It gets a vote only once it has kept up with the others.
-    quipu(&network, "node promote spare").expect(0);
+    network.run("node promote spare").expect(0);
     let last = write(&network, 1);
     create(&network, "spare", "archive");
     verify(&network, &format!("archive --expect {}", block_of(&last))).expect(0);
@@ -190,7 +174,7 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     }
     verify(&network, &format!("sound --expect 999:{}", text(&last["block"]))).expect(3);
     let expected = identities(&list(&network, "sound"));
-    let table = printed(&network, "archive list sound", 0);
+    let table = network.run_text("archive list sound").expect(0).out;
     assert!(expected.iter().all(|(_, identity)| table.contains(identity)), "{table}");
 
     let file = |place: &str, name: &str| network.path(place).join(name);
@@ -215,17 +199,14 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     ] {
         let report = verify(&network, place).expect(3).json();
         assert_eq!(report["findings"][0]["kind"], kind, "{report}");
-        let audit = quipu(&network, &format!("audit {place} --genesis genesis.toml"));
+        let audit = network.run(&format!("audit {place} --genesis genesis.toml"));
         assert_eq!(audit.expect(3).json()["findings"], report["findings"]);
         let import = format!("import {place} --genesis genesis.toml --dir imported");
-        assert_eq!(
-            quipu(&network, &import).expect(3).json()["findings"],
-            report["findings"]
-        );
+        assert_eq!(network.run(&import).expect(3).json()["findings"], report["findings"]);
         assert!(!network.path("imported").exists(), "{place}");
-        quipu(&network, &format!("archive list {place}")).expect(list_code);
+        network.run(&format!("archive list {place}")).expect(list_code);
     }
-    let listing = quipu(&network, "archive list gaps").expect(3).json();
+    let listing = network.run("archive list gaps").expect(3).json();
     assert_eq!(listing["findings"][0]["height"], "4");
     assert_eq!(identities(&listing).len(), expected.len() - 2);
 
@@ -234,14 +215,16 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     for name in [MANIFEST, "000000000000-000000000003.qseg"] {
         fs::copy(file("sound", name), file("short", name)).unwrap();
     }
-    let unfilled = quipu(&network, "archive create short --to gaps").expect(3);
+    let unfilled = network.run("archive create short --to gaps").expect(3);
     assert_eq!(unfilled.error().0, "archive_damaged");
     assert_eq!(create(&network, "node1", "gaps")["written_segments"], "2");
     fs::remove_file(file("flipped", SECOND_SEGMENT)).unwrap();
     assert_eq!(create(&network, "sound", "flipped")["added_blocks"], "4");
-    quipu(&network, "archive create node1 --to manifest").expect(3);
-    quipu(&network, "archive create node1 --to no-manifest --segment-blocks 8").expect(1);
-    quipu(&network, "archive create node1 --to no-manifest").expect(0);
+    network.run("archive create node1 --to manifest").expect(3);
+    network
+        .run("archive create node1 --to no-manifest --segment-blocks 8")
+        .expect(1);
+    network.run("archive create node1 --to no-manifest").expect(0);
     let manifest = |place| fs::read(file(place, MANIFEST)).unwrap();
     assert_eq!(manifest("no-manifest"), manifest("sound"));
     for place in ["gaps", "flipped"] {
@@ -250,12 +233,14 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     }
 
     // An archive can end with a transaction whose certificate is in a seal. Its copy then has to wait for a block with one.
-    quipu(&network, "archive create sound --to single --segment-blocks 1").expect(0);
+    network
+        .run("archive create sound --to single --segment-blocks 1")
+        .expect(0);
     for height in number(&last["height"]) + 1..=number(&copy["height"]) {
         fs::remove_file(file("single", &format!("{height:012}-{height:012}.qseg"))).unwrap();
     }
     fs::remove_file(file("single", MANIFEST)).unwrap();
-    quipu(&network, "archive create short --to single").expect(0);
+    network.run("archive create short --to single").expect(0);
     assert_eq!(
         verify(&network, "single --certified").expect(0).json()["certified"],
         last["height"]
@@ -263,11 +248,11 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     let partial = create(&network, "single", "partial");
     let missing = number(&last["height"]) - number(&partial["height"]);
     assert!(missing > 0 && number(&partial["waiting"]) == missing, "{partial}");
-    let again = printed(&network, "archive create single --to partial", 0);
+    let again = network.run_text("archive create single --to partial").expect(0).out;
     assert!(again.contains("waiting") && !again.contains("up to date"), "{again}");
 
     // An archive inside a node's directory does not stand in for the node's store.
-    quipu(&network, "archive create sound --to node1").expect(2);
+    network.run("archive create sound --to node1").expect(2);
     for entry in fs::read_dir(network.path("sound")).unwrap().map(Result::unwrap) {
         fs::copy(entry.path(), network.path("node1").join(entry.file_name())).unwrap();
     }
@@ -289,13 +274,13 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     for (place, count) in [("short", 1), ("long", 5)] {
         fs::remove_dir_all(network.path("node1")).unwrap();
         copy("before", "node1");
-        quipu(&network, "network up --detach").expect(0);
+        network.run("network up --detach").expect(0);
         write(&network, count);
         create(&network, "node1", place);
         network.down();
     }
     let before = [list(&network, "short"), list(&network, "long")];
-    quipu(&network, "export node1 --out chain").expect(0);
+    network.run("export node1 --out chain").expect(0);
     copy("chain", "changed");
     flip_byte(&network, "changed", fs::read(network.path("chain")).unwrap().len() / 2);
     fs::create_dir(network.path("empty")).unwrap();
@@ -306,7 +291,7 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     let (other_node, other_genesis) = (other_node.display(), other_genesis.display());
     let unreachable = format!(
         "{}@{}",
-        text(&listed(&quipu(&other, "node list").json())[0]["key"]),
+        text(&listed(&other.run("node list").json())[0]["key"]),
         free_address()
     );
 
@@ -331,7 +316,7 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
         (&format!("node1 --to new --genesis {other_genesis}"), 3, "wrong_network"),
         (&format!("{unreachable} --to new --timeout 200ms"), 5, "unreachable"),
     ] {
-        let failed = quipu(&network, &format!("archive create {arguments}"));
+        let failed = network.run(&format!("archive create {arguments}"));
         assert_eq!(
             (failed.code, failed.error().0.as_str()),
             (Some(exit), code),
@@ -342,14 +327,14 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     }
     assert!(!network.path("no-manifest").join(MANIFEST).exists());
     assert_eq!([list(&network, "short"), list(&network, "long")], before);
-    assert_eq!(quipu(&network, "archive list empty").expect(1).error().0, "no_archive");
+    assert_eq!(network.run("archive list empty").expect(1).error().0, "no_archive");
     for copy in ["chain", "node1"] {
-        let refused = quipu(&network, &format!("audit {copy} --genesis genesis.toml")).expect(1);
+        let refused = network.run(&format!("audit {copy} --genesis genesis.toml")).expect(1);
         assert!(refused.error().0 == "no_archive" && refused.err.contains("quipu verify"));
     }
-    let refused = quipu(&network, "import node1 --genesis genesis.toml --dir new").expect(1);
+    let refused = network.run("import node1 --genesis genesis.toml --dir new").expect(1);
     assert!(refused.err.contains("not an archive"), "{}", refused.err);
-    let foreign = quipu(&network, &format!("verify long --genesis {other_genesis}"));
+    let foreign = network.run(&format!("verify long --genesis {other_genesis}"));
     assert_eq!(foreign.expect(3).json()["findings"][0]["kind"], "other_network");
     let fork = verify(&network, "long --against short").expect(3).json();
     assert_eq!(fork["against"]["relation"], "fork");
@@ -376,7 +361,7 @@ fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
     drop(store);
 
     let check = |place: &str| {
-        let refused = quipu(&network, "archive create node1 --to new").expect(1);
+        let refused = network.run("archive create node1 --to new").expect(1);
         assert_eq!(refused.error().0, "not_whole");
         assert!(!network.path("new").exists());
         create(&network, "node1", place);
@@ -390,7 +375,7 @@ fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
 #[test]
 fn a_network_without_certificates_is_archived() {
     let network = crate::organisations::Network::found_with(&["acme", "bank"], &["--without-certificates"]);
-    let last = network.until(&["tx", "put", "key", "value"]);
+    let last = network.ok(&["tx", "put", "key", "value"]);
     network
         .quipu(&["archive", "create", "bank", "--to", "archive", "--segment-blocks", "1"])
         .expect(0);
@@ -417,7 +402,7 @@ fn an_archive_in_s3_survives_a_killed_writer() {
     let Some(server) = S3Server::start() else { return };
     let network = Network::up(1);
     let last = write(&network, 10);
-    let local = quipu(&network, "archive create node1 --to local --segment-blocks 1");
+    let local = network.run("archive create node1 --to local --segment-blocks 1");
     local.expect(0);
     let expected = identities(&list(&network, "local"));
     let command = |line: &str| {
@@ -426,26 +411,24 @@ fn an_archive_in_s3_survives_a_killed_writer() {
         command
     };
     let s3 = |line: &str| said(&mut command(line));
-    let stored = |place: &str| {
-        let listed = s3(&format!("archive list {place}"));
-        if listed.out.is_empty() {
-            0
-        } else {
-            identities(&listed.json()).len()
-        }
-    };
 
-    // On a loaded machine the writer can finish before it is killed, and then the next prefix is tried.
-    let mut places = (0..20).map(|attempt| format!("s3://{}/{attempt}", S3Server::BUCKET));
-    let interrupt = |place: &String| {
-        let mut writer = command(&format!("archive create node1 --to {place} --segment-blocks 1"));
-        let mut writer = writer.stdout(Stdio::null()).spawn().unwrap();
-        while stored(place) < 2 && writer.try_wait().unwrap().is_none() {}
-        writer.kill().unwrap();
-        writer.wait().unwrap();
-        (2..expected.len().saturating_sub(1)).contains(&stored(place))
-    };
-    let place = places.find(interrupt).unwrap();
+    // The relay stops the upload halfway, because the requests are larger than the files that they carry.
+    let files = fs::read_dir(network.path("local")).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    let relay = Relay::start(server.port(), bytes.try_into().unwrap()).unwrap();
+    let place = format!("s3://{}/chain", S3Server::BUCKET);
+    let mut writer = command(&format!("archive create node1 --to {place} --segment-blocks 1"));
+    writer.env("AWS_ENDPOINT_URL", relay.endpoint()).stdout(Stdio::null());
+    let mut writer = writer.spawn().unwrap();
+    wait_until("the upload is cut off", || relay.is_cut());
+    writer.kill().unwrap();
+    writer.wait().unwrap();
+    let stored = identities(&s3(&format!("archive list {place}")).json()).len();
+    assert!(
+        (2..expected.len() - 1).contains(&stored),
+        "{stored} of {}",
+        expected.len()
+    );
     let verify = format!("verify {place} --genesis genesis.toml");
     s3(&verify).expect(0);
     let resumed = s3(&format!("archive create node1 --to {place}")).expect(0).json();

@@ -7,7 +7,7 @@ use quipu_ledger::proof::StateProof;
 use serde_json::{Value, json};
 
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said, text};
+use crate::run::{CommandOutput, text};
 
 const EUR: &str = "--asset EUR --namespace cash";
 
@@ -31,7 +31,7 @@ impl Bank {
 
     /// Runs `quipu` with JSON output. Arguments are split at spaces, and `EUR!` names the asset.
     fn run(&self, line: &str) -> CommandOutput {
-        self.0.quipu(&Vec::from_iter(line.replace("EUR!", EUR).split(' ')))
+        self.0.run(&line.replace("EUR!", EUR))
     }
 
     #[track_caller]
@@ -41,8 +41,7 @@ impl Bank {
 
     #[track_caller]
     fn text(&self, line: &str) -> String {
-        let mut command = self.0.plain(&Vec::from_iter(line.replace("EUR!", EUR).split(' ')));
-        said(&mut command).expect(0).out
+        self.0.run_text(&line.replace("EUR!", EUR)).expect(0).out
     }
 
     #[track_caller]

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
-use crate::run::daemon::Daemon;
+use crate::load;
+use crate::run::daemon;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
+use crate::run::{CommandOutput, number, text};
 
 impl Network {
     fn verify_backup(&self, backup: &str) -> CommandOutput {
@@ -21,10 +23,6 @@ impl Network {
     }
 }
 
-fn number(value: &Value) -> u64 {
-    text(value).parse().unwrap()
-}
-
 /// The names in a folder, in order.
 fn names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
@@ -35,27 +33,26 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-#[test]
-fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
-    let network = Network::up(3);
-    // Writes until it is stopped: however slow the machine is, the backups are made meanwhile.
-    // With little memory it starts at once, instead of signing 512 MiB of transactions first.
-    let mut load = network.command(&["bench", "--clients", "16", "--seconds", "600", "--memory", "8"]);
-    let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let written = || network.status().iter().all(|node| number(&node["height"]) > 20);
-    while !written() {
-        assert!(load.try_wait().unwrap().is_none(), "the load has ended");
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
-
-    // Of one that does not lead, unless the leader is named.
-    let create = |words: &[&str]| network.quipu(&[&["backup", "create"], words].concat()).expect(0).json();
+fn back_up_a_follower_and_the_leader(network: &Network) -> [Value; 2] {
+    wait_until("every node has blocks of the load", || {
+        network.status().iter().all(|node| number(&node["height"]) > 20)
+    });
     let leader = network.leader();
-    let backups = [create(&[]), create(&["--node", &leader])];
+    // A follower is chosen, unless the leader is named.
+    let backups = ["backup create", &format!("backup create --node {leader}")].map(|line| network.ok(line));
     let of_leader = |backup: &Value| text(&backup["backup"]).contains(&format!("/{leader}/backups/"));
     assert!(!of_leader(&backups[0]) && of_leader(&backups[1]), "{backups:?}");
-    load.kill().unwrap();
-    load.wait().unwrap();
+    backups
+}
+
+#[test]
+fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
+    let network = Network::up(3);
+    let backups = std::thread::scope(|scope| {
+        let backups = scope.spawn(|| back_up_a_follower_and_the_leader(&network));
+        load::write_while(network.dir(), "client.key", by_tier(2, 16), |_| !backups.is_finished());
+        backups.join().unwrap()
+    });
 
     let reports = backups.each_ref().map(|backup| {
         let report = network.verify_backup(&text(&backup["backup"])).expect(0).json();
@@ -95,7 +92,7 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
         .quipu(&["get", "k", "--key", "elsewhere/spare/node.key"])
         .expect(6);
     assert_eq!(refused.error().0, "stranger");
-    let _spare = Daemon::start(network.dir(), "elsewhere/spare");
+    let _spare = daemon::start(network.dir(), "elsewhere/spare");
     let name = text(&spare["name"]);
     network
         .quipu(&["node", "replace", &name, "elsewhere/spare/node.pub.toml"])
@@ -105,11 +102,16 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
 }
 
 #[test]
-fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away() {
-    let network = Network::up(3);
-    for key in ["client.key", "node2/node.key"] {
+fn backups_are_guarded_survive_kills_and_show_their_damage() {
+    let network = Network::up(1);
+    only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(&network);
+    damage_is_named_and_nothing_is_restored(&network);
+}
+
+fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(network: &Network) {
+    for key in ["client.key", "node1/node.key"] {
         let refused = network
-            .quipu(&["backup", "create", "--node", "node2", "--key", key])
+            .quipu(&["backup", "create", "--node", "node1", "--key", key])
             .expect(6);
         let (code, message) = refused.error();
         assert!(
@@ -117,21 +119,21 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away()
             "{code}: {message}"
         );
     }
-    let folder = network.path("node2/backups");
-    assert!(!folder.exists(), "whoever is refused leaves no trace");
+    let folder = network.path("node1/backups");
+    assert!(!folder.exists(), "a refused request leaves no trace");
 
-    let create = || network.quipu(&["backup", "create", "--node", "node2"]);
+    let create = || network.quipu(&["backup", "create", "--node", "node1"]);
     let first = text(&create().expect(0).json()["backup"]);
     // Killed in the midst of several; whatever has a name then is whole.
     for pause in [5, 20, 60] {
-        let mut command = network.command(&["backup", "create", "--node", "node2", "--timeout", "1s"]);
+        let mut command = network.command(&["backup", "create", "--node", "node1", "--timeout", "1s"]);
         let mut asking = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         std::thread::sleep(std::time::Duration::from_millis(pause));
-        network.quipu(&["network", "stop", "node2", "--kill"]).expect(0);
+        network.quipu(&["network", "stop", "node1", "--kill"]).expect(0);
         asking.wait().unwrap();
-        network.quipu(&["network", "start", "node2"]).expect(0);
+        network.quipu(&["network", "start", "node1"]).expect(0);
     }
-    let public = fs::read_to_string(network.path("node2/node.pub.toml")).unwrap();
+    let public = fs::read_to_string(network.path("node1/node.pub.toml")).unwrap();
     let incarnation = public.lines().find(|line| line.starts_with("incarnation")).unwrap();
     let left = folder.join(format!(".unfinished-{}", incarnation.split('"').nth(1).unwrap()));
     // One of the kills may have left a backup that lacked nothing but its name.
@@ -161,9 +163,7 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away()
 /// A way to spoil a backup: its name, the kind and the file that must be found, and what it does.
 type Spoil<'s> = (&'s str, &'s str, &'s str, &'s dyn Fn(&Path));
 
-#[test]
-fn whatever_is_wrong_with_a_backup_is_named_and_nothing_is_restored_from_it() {
-    let network = Network::up(3);
+fn damage_is_named_and_nothing_is_restored(network: &Network) {
     network.quipu(&["tx", "put", "colour", "red"]).expect(0);
     let made = network.quipu(&["backup", "create"]).expect(0).json();
     let backup = PathBuf::from(text(&made["backup"]));

@@ -1,33 +1,35 @@
 //! End to end: the reports of `quipu bench` on a one-node network, including while the node is paused.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread::sleep;
 use std::time::Duration;
 
 use quipu_ledger::asset::{Account, Amount, AssetAction, Instruction, InstructionId, Payment};
 use quipu_ledger::codec;
 use quipu_ledger::policy::{Name, Owner};
+use quipu_testkit::by_tier;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
+use crate::run::network::{Network, signal};
+use crate::run::{CommandOutput, text, words};
 
 impl Network {
     fn bench(&self, words: &[&str]) -> Value {
         self.quipu(&[&["bench"], words].concat()).expect(0).json()
     }
 
-    /// What it tells people, where `meanwhile` happens as soon as it sends.
-    fn bench_while(&self, words: &[&str], meanwhile: impl FnOnce()) -> String {
+    /// Returns the report as text. `meanwhile` runs once the benchmark has printed a note that starts with `cue`.
+    fn bench_while(&self, options: &str, cue: &str, meanwhile: impl FnOnce()) -> String {
         let mut bench = self
-            .plain(&[&["bench"], words].concat())
+            .plain(&words(&format!("bench {options}")))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
         let mut notes = BufReader::new(bench.stderr.take().unwrap()).lines();
-        assert!(notes.any(|note| note.unwrap().starts_with("sending for")));
+        assert!(notes.any(|note| note.unwrap().starts_with(cue)));
         meanwhile();
         let mut report = String::new();
         bench.stdout.take().unwrap().read_to_string(&mut report).unwrap();
@@ -50,32 +52,20 @@ impl Network {
         let asset = opening.split_once("in the new asset ").expect(&opening).1;
         assert!(notes.any(|note| note.starts_with("preparing")));
         // The benchmark now measures the machine for two seconds.
-        let pid = bench.id().to_string();
-        let signal = |signal: &str| assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        let pid = Pid::from_child(&bench);
         let (id, action) = interfere(asset);
         let (owner, id, asset) = (client(), Name::new(id).unwrap(), Name::new(asset).unwrap());
         let key = hex::encode(codec::encode(&InstructionId { owner, id }));
         let value = hex::encode(codec::encode(&Instruction { asset, action }));
-        signal("-STOP");
+        kill_process(pid, Signal::STOP).unwrap();
         let put = self.quipu(&["tx", "put", &key, &value, "--hex", "--namespace", "bench-payments"]);
-        signal("-CONT");
+        kill_process(pid, Signal::CONT).unwrap();
         let err = notes.collect::<Vec<_>>().join("\n");
         let output = bench.wait_with_output().unwrap();
         put.expect(0);
         let (code, out) = (output.status.code(), String::from_utf8(output.stdout).unwrap());
         CommandOutput { code, out, err }
     }
-
-    /// To the one node, whether it answers or not.
-    fn signal(&self, signal: &str) {
-        let file = std::fs::read_to_string(self.path("node1/node.pid")).unwrap();
-        let pid = file.split_whitespace().next().unwrap();
-        assert!(Command::new("kill").args([signal, pid]).status().unwrap().success());
-    }
-}
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
 }
 
 fn client() -> Owner {
@@ -264,16 +254,34 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
 }
 
 #[test]
-fn runs_of_one_key_space_write_the_same_keys() {
+fn timed_runs_report_their_figures_and_share_a_key_space() {
     let network = Network::up(1);
-    let words = ["--transactions", "3", "--key-space", "shared"];
-    network.bench(&words);
-    network.bench(&words);
-    let history = network.quipu(&["history", "bench/shared/00000002"]).expect(0).json();
+    a_closed_loop_reports_its_rate_and_latency(&network);
+    an_open_loop_shows_that_the_node_stood_still(&network);
+    let history = network.ok("history bench/shared/00000002");
     assert_eq!(history["entries"].as_array().unwrap().len(), 2, "{history}");
-    network
-        .quipu(&["bench", "--workload", "transfer", "--key-space", "shared"])
-        .expect(2);
+    network.run("bench --workload transfer --key-space shared").expect(2);
+}
+
+fn a_closed_loop_reports_its_rate_and_latency(network: &Network) {
+    // With little memory it starts at once, instead of signing 512 MiB of transactions first.
+    let report = network.ok("bench --clients 8 --seconds 1 --memory 1 --key-space shared");
+    assert!(count(&report, "committed") > 0, "{report}");
+    for pointer in [
+        "/rate",
+        "/seconds",
+        "/latency_us/p50",
+        "/latency_us/max",
+        "/limits/verify_per_s",
+        "/ratio_to_verify_limit",
+    ] {
+        assert!(
+            report.pointer(pointer).is_some_and(Value::is_number),
+            "{pointer}: {report}"
+        );
+    }
+    // No response is faster than a write to the disk.
+    assert!(report["latency_us"]["p50"].as_u64().unwrap() > 50, "{report}");
 }
 
 #[test]
@@ -337,7 +345,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
 
     let added = members();
     assert_eq!(added["members"].as_array().unwrap().len(), 3, "{added}");
-    let runs = quipu_testkit::by_tier(1, 2);
+    let runs = by_tier(1, 2);
     if runs == 2 {
         // The members are reused, which needs no administrator.
         let again = network
@@ -400,15 +408,15 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     }
 }
 
-#[test]
-fn an_open_loop_shows_that_the_node_stood_still() {
-    let network = Network::up(1);
+fn an_open_loop_shows_that_the_node_stood_still(network: &Network) {
+    let node = &network.status()[0];
     // Four may be on their way: all others that become due meanwhile cannot even be sent.
-    let report = network.bench_while(&["--rate", "100", "--seconds", "3", "--clients", "4"], || {
+    let options = "--rate 100 --seconds 3 --clients 4 --key-space shared";
+    let report = network.bench_while(options, "sending for", || {
         sleep(Duration::from_millis(500));
-        network.signal("-STOP");
+        signal(node, Signal::STOP);
         sleep(Duration::from_millis(800));
-        network.signal("-CONT");
+        signal(node, Signal::CONT);
     });
     let latency = report.lines().find(|line| line.starts_with("latency")).unwrap();
     let value = |name: &str| -> u64 {
@@ -433,9 +441,10 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
         .expect(0);
     let leader = network.leader();
     // The quick tier's nodes are not optimised, so less load is already several times what they can take.
-    let rate = quipu_testkit::by_tier(20_000, 40_000);
-    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
-    let report = network.bench_while(&flood.split(' ').collect::<Vec<_>>(), || {
+    let (rate, seconds) = by_tier((20_000, 3), (40_000, 8));
+    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds {seconds}");
+    // Both calibrate for the same time before they send, so the short flood must not have begun when the other starts.
+    let report = network.bench_while(&flood, by_tier("measuring", "sending for"), || {
         // An open loop sends nothing again: one *busy* would show.
         let modest = network.bench(&["--rate", "50", "--seconds", "2", "--key", file]);
         assert_eq!(count(&modest, "committed"), 100, "{modest}");

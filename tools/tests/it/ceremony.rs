@@ -53,7 +53,7 @@ fn three_organisations_make_a_network() {
     ];
     let new = quipu_json(dir.path(), &[&words[..], &files].concat()).expect(0).json();
     let network = text(&new["network"]);
-    // Whoever assembles the same files gets the same network, in whatever order.
+    // The same files give the same network, in any order.
     let reversed: Vec<&str> = files.iter().rev().copied().collect();
     let again = [&words[..], &["--out", "again.toml"], &reversed].concat();
     assert_eq!(

@@ -6,40 +6,55 @@ mod payments;
 
 use std::fs;
 use std::thread::ScopedJoinHandle;
-use std::time::Duration;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
 use quipu_ledger::shard::{Ring, stored_key};
+use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
 use crate::organisations::Network;
 use crate::packages::{self, POLICY_EXAMPLES, PYTHON, Project, source};
-use crate::run::web::{Web, node_js_is_there, python_is_there};
-use crate::{run, rust_client};
+use crate::run::web::{self, Web, compile_client, node_js_is_there, python_is_there};
+use crate::{load, run, rust_client};
 
 const TYPESCRIPT: &str = "clients/typescript";
-/// Compiling every time would truncate files that another test is importing.
-const COMPILE: &str =
-    "changed=$(find src example -newer dist/example/built.json) && test -z \"$changed\" || npm run prepare";
+/// In a client's test files, this pattern finds the variables that lead to a network.
+const NEEDS_A_NETWORK: &str = r"'QUIPU_\(NODES\|POLICIES_NODE\|SHARDS_NODE\)'";
 
 #[test]
-fn clients_in_other_languages_sign_read_watch_and_verify() {
-    let (python, node_js) = (python_is_there(), node_js_is_there(TYPESCRIPT));
+fn the_python_client_signs_reads_watches_and_verifies() {
+    if python_is_there() {
+        run_client_tests("clients/python", "python3 -B -m unittest -v", "test_*.py");
+    }
+}
+
+#[test]
+fn the_typescript_client_signs_reads_watches_and_verifies() {
+    if node_js_is_there(TYPESCRIPT) {
+        compile_client();
+        run_client_tests(TYPESCRIPT, "node --test --test-concurrency=1", "test/*.test.js");
+    }
+}
+
+/// Runs a client's test `files`, except those for policies and shards, which the tests below run.
+fn run_client_tests(folder: &str, runner: &str, files: &str) {
+    // Even idle nodes cost CPU time, so they start after the files that need none.
+    let offline = format!("{runner} $(grep -L {NEEDS_A_NETWORK} {files})");
+    web::run(folder, &["sh", "-c", &offline], &[]);
+
+    let short_lifetime = Network::found_with(&["acme"], &["--max-lifetime", "10s"]);
     let web = Web::up();
-    let short_lifetime = Network::found_with(&["acme", "bank"], &["--max-lifetime", "10s"]);
-    short_lifetime.until(&["tx", "put", "ready", "yes"]);
-    rust_client::write_with_a_short_lifetime(short_lifetime.dir.path());
-    let variables = [("QUIPU_SHORT_DIR", short_lifetime.dir.path())];
-    if python {
-        web.run("clients/python", &["python3", "-B", "-m", "unittest", "-v"], &variables);
-    }
-    if node_js {
-        web.compile_client(TYPESCRIPT);
-        let tests = "node --test --test-concurrency=1 test/*.test.js";
-        web.run(TYPESCRIPT, &["sh", "-c", tests], &variables);
-    }
+    short_lifetime.ok(&["tx", "put", "ready", "yes"]);
+    // That lifetime is below the default of the Rust client too.
+    load::write_while(short_lifetime.dir.path(), "clerk-acme.key", 1, |count| count < 1);
+    let live = format!("{runner} $(grep -l QUIPU_NODES {files})");
+    web.run(
+        folder,
+        &["sh", "-c", &live],
+        &[("QUIPU_SHORT_DIR", short_lifetime.dir.path())],
+    );
 }
 
 /// Gives `old.balance` a record that looks like Alice's balance in EUR, before `old` gets the policy and that asset.
@@ -82,7 +97,7 @@ fn every_client_and_example_works_with_policies_and_assets() {
         }
         if node_js {
             scope.spawn(|| {
-                test(packages::TYPESCRIPT, COMPILE);
+                compile_client();
                 let program = format!("node \"$CHECKOUT\"/tools/{TYPESCRIPT}/dist/example/NAME.js");
                 run_examples(&project, &program, "typescript");
                 test(packages::TYPESCRIPT, "node --test test/policies.test.js");
@@ -168,13 +183,14 @@ fn clients_route_keys_while_shards_are_added_and_removed() {
             clients.push(("python", scope.spawn(run)));
         }
         if node_js_is_there(TYPESCRIPT) {
-            let run = || test(packages::TYPESCRIPT, &format!("{COMPILE}; node test/shards.test.js"));
+            compile_client();
+            let run = || test(packages::TYPESCRIPT, "node test/shards.test.js");
             clients.push(("typescript", scope.spawn(run)));
         }
         let await_request = |change: &str, (language, thread): &(&str, ScopedJoinHandle<'_, ()>)| {
-            while !project.path(&format!("{change}.{language}")).exists() && !thread.is_finished() {
-                std::thread::sleep(Duration::from_millis(10));
-            }
+            wait_until("the client asks for the change", || {
+                project.path(&format!("{change}.{language}")).exists() || thread.is_finished()
+            });
         };
         let report = |change: &str, language: &str| {
             fs::write(project.path(&format!("{change}.{language}.done")), "").unwrap();

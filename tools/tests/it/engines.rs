@@ -3,11 +3,11 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
+use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
-use crate::run::daemon::Daemon;
+use crate::run::daemon;
 use crate::run::network::{Network, listed};
 use crate::run::text;
 
@@ -18,15 +18,10 @@ fn column(status: &Value, field: &str) -> Value {
 
 /// Polls until each node's `reaches` is as expected, and returns that status.
 fn wait_for_links(expected: &Value, read: impl Fn() -> Value) -> Value {
-    let started = Instant::now();
-    loop {
-        let status = read();
-        if column(&status, "reaches") == *expected {
-            return status;
-        }
-        assert!(started.elapsed() < Duration::from_secs(60), "{status}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for("the links are as expected", || match read() {
+        status if column(&status, "reaches") == *expected => Ok(status),
+        status => Err(status),
+    })
 }
 
 fn edit_config(network: &Network, node: &str, change: impl Fn(String) -> String) {
@@ -44,7 +39,7 @@ fn get(url: &str) -> String {
 
 #[test]
 fn up_sets_keeps_and_changes_the_engine() {
-    let network = Network::none();
+    let network = Network::created(1);
     let up = |options: &[&str]| network.quipu(&[&["network", "up", "--nodes", "1", "--detach"], options].concat());
     let first = up(&["--engine", "paxos"]).expect(0).json();
     assert_eq!(column(&first, "engine"), json!(["paxos"]));
@@ -87,7 +82,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     edit_config(&network, "node2", |config| {
         format!("contacts = ['{key}@{moved}']\n{}", config.replace("contacts = []", ""))
     });
-    let _daemons = ["node1", "node2", "node3"].map(|node| Daemon::start(network.dir(), node));
+    let _daemons = ["node1", "node2", "node3"].map(|node| daemon::start(network.dir(), node));
     let line = json!([["node2"], ["node1", "node3"], ["node2"]]);
     // With the genesis file, the command does not take the unreachable node for a stopped one.
     let remote = [

@@ -78,12 +78,18 @@ fn every_command_works_on_a_store_with_more_level_0_tables_than_open_files() {
 }
 
 #[test]
-fn a_lack_of_file_descriptors_is_not_a_failed_verification() {
+fn errors_of_the_system_are_not_failed_verifications() {
     let network = stopped();
+    a_lack_of_file_descriptors_is_not_a_failed_verification(&network);
+    fs::remove_file(network.path("chain")).unwrap();
+    an_io_error_is_not_a_failed_verification_but_a_missing_table_is(&network);
+}
+
+fn a_lack_of_file_descriptors_is_not_a_failed_verification(network: &Network) {
     let against = [&VERIFY[..], &["--against", "node1"]].concat();
     for words in [&VERIFY[..], &against, &["export", "node1", "--out", "chain"]] {
         let failures = (8..200).step_by(quipu_testkit::by_tier(6, 1)).take_while(|limit| {
-            let said = with_file_limit(&network, *limit, words);
+            let said = with_file_limit(network, *limit, words);
             let has_failed = said.code != Some(0);
             if has_failed {
                 let (_, message) = said.expect(1).error();
@@ -98,13 +104,11 @@ fn a_lack_of_file_descriptors_is_not_a_failed_verification() {
     }
 }
 
-#[test]
-fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is() {
+fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is(network: &Network) {
     let traces = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
     if !traces.is_ok_and(|status| status.success()) {
         return quipu_testkit::skip("strace cannot run");
     }
-    let network = stopped();
     let files = fs::read_dir(network.path("node1/data").canonicalize().unwrap()).unwrap();
     let mut tables: Vec<String> = files.map(|file| file.unwrap().path().display().to_string()).collect();
     tables.retain(|path| path.ends_with(".sst"));
@@ -125,7 +129,7 @@ fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is() {
                 table,
             ];
             for words in [&VERIFY[..], &["export", "node1", "--out", "chain"]] {
-                let said = wrapped(&network, &strace, words);
+                let said = wrapped(network, &strace, words);
                 let _none = fs::remove_file(network.path("chain"));
                 if said.code != Some(0) || (when == "1+" && words == VERIFY) {
                     let (code, message) = said.expect(1).error();

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use crate::run::network::Network;
-use crate::run::web::{Web, chromium, node_js_is_there};
+use crate::run::web::{Web, chromium, compile_client, node_js_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
 const TESTS: &str = "tests/explorer";
@@ -24,7 +24,7 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         Web::up()
     });
     // The tests write with the client.
-    web.compile_client(TYPESCRIPT);
+    compile_client();
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
     let mut variables = vec![
         ("QUIPU_CHROMIUM", chromium.as_path()),

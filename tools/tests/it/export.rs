@@ -5,12 +5,12 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::run::daemon::{Daemon, free_address};
+use crate::run::daemon::{self, free_address};
 use crate::run::network::Network;
 use crate::run::{CommandOutput, said, text};
 
-/// A network that has stopped, with something in it.
-fn stopped() -> Network {
+#[test]
+fn a_chain_is_exported_verified_and_imported() {
     let network = Network::up(3);
     network.quipu(&["tx", "put", "colour", "red"]).expect(0);
     network.quipu(&["tx", "put", "--if-absent", "colour", "blue"]).expect(6);
@@ -19,7 +19,11 @@ fn stopped() -> Network {
     let busy = network.quipu(&["export", "node1", "--out", "chain"]).expect(1);
     assert_eq!(busy.error().0, "in_use");
     network.down();
-    network
+
+    an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(&network);
+    lines_hold_every_block_with_its_transactions_and_what_came_of_them(&network);
+    an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(&network);
+    an_imported_chain_becomes_a_node_of_the_network(&network);
 }
 
 impl Network {
@@ -53,9 +57,7 @@ pub(crate) fn expect_same_end(export: &Value, copy: &Value) {
     }
 }
 
-#[test]
-fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing() {
-    let network = stopped();
+fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) {
     let told = network.quipu(&["export", "node1", "--out", "chain"]).expect(0).json();
     let copy = network.verify("node1").expect(0).json();
     expect_same_end(&told, &copy);
@@ -84,9 +86,7 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing() {
     );
 }
 
-#[test]
-fn lines_hold_every_block_with_its_transactions_and_what_came_of_them() {
-    let network = stopped();
+fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &Network) {
     network
         .quipu(&["export", "node1", "--format", "ndjson", "--out", "lines"])
         .expect(0);
@@ -117,10 +117,7 @@ fn lines_hold_every_block_with_its_transactions_and_what_came_of_them() {
     assert_eq!(transactions[2]["operations"][0]["key"], json!({"hex": "ff00"}));
 }
 
-#[test]
-fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one() {
-    let network = stopped();
-    network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
+fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(network: &Network) {
     let (copy, export) = (network.verify("node1"), network.verify("chain"));
     let (copy, export) = (copy.expect(0).json(), export.expect(0).json());
     expect_same_end(&export, &copy);
@@ -141,7 +138,7 @@ fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one() {
     network.write("cut", &bytes[..bytes.len() / 4]);
     for file in ["changed", "cut"] {
         network.verify(file).expect(3);
-        // Also where nobody reads what was found.
+        // Also if the reader of the findings has gone.
         let mut unheard = network.command(&["verify", file, "--genesis", "genesis.toml"]);
         let mut unheard = unheard.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         drop(unheard.stdout.take());
@@ -152,17 +149,12 @@ fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one() {
         assert_eq!(refused.json()["ok"], false, "what was found is told");
         assert!(network.there().iter().all(|name| !name.contains("imported")), "{file}");
     }
-    let lines = ["export", "node1", "--format", "ndjson", "--out", "lines"];
-    network.quipu(&lines).expect(0);
     let (code, message) = network.verify("lines").expect(3).error();
     assert!(code == "not_an_export" && message.contains("ndjson"), "{message}");
     assert_eq!(network.verify("genesis.toml").expect(3).error().0, "not_an_export");
 }
 
-#[test]
-fn an_imported_chain_becomes_a_node_of_the_network() {
-    let network = stopped();
-    network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
+fn an_imported_chain_becomes_a_node_of_the_network(network: &Network) {
     let import = ["import", "chain", "--genesis", "genesis.toml", "--dir", "imported"];
     let made = network.quipu(&import).expect(0).json();
     assert_eq!((&made["dir"], &made["ok"]), (&json!("imported"), &json!(true)));
@@ -186,7 +178,7 @@ fn an_imported_chain_becomes_a_node_of_the_network() {
         .quipu(&[&restore[..], &["--address", &address]].concat())
         .expect(0);
     network.quipu(&["network", "up", "--detach"]).expect(0);
-    let _spare = Daemon::start(network.dir(), "spare");
+    let _spare = daemon::start(network.dir(), "spare");
     network.quipu(&["node", "add", "spare/node.pub.toml"]).expect(0);
     // It gets a vote only once it has kept up with the others.
     network.quipu(&["node", "promote", "spare"]).expect(0);

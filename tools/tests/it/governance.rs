@@ -20,11 +20,7 @@ use serde_json::{Value, json};
 use crate::organisations::Network as Consortium;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, quipu_json, said, text};
-
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
+use crate::run::{CommandOutput, quipu_json, said, text, words};
 
 /// One field of every object in a list.
 fn column(list: &Value, field: &str) -> Value {
@@ -55,7 +51,7 @@ impl Consortium {
     /// the genesis nor another key. Returns what `request show` said there.
     fn approve_apart(&self, change: &str, administrators: &[&str]) -> Value {
         let _ = fs::remove_file(self.path("request"));
-        self.until(&words(&format!(
+        self.ok(&words(&format!(
             "{change} --sign request --administrator {}.key",
             administrators[0]
         )));
@@ -73,7 +69,7 @@ impl Consortium {
 
     fn change_apart(&self, change: &str, administrators: &[&str]) -> Value {
         let shown = self.approve_apart(change, administrators);
-        let sent = self.until(&words("request send request"));
+        let sent = self.ok(&words("request send request"));
         assert_eq!(sent["changes"], shown["changes"]);
         shown
     }
@@ -112,7 +108,7 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     share_a_namespace(&network);
     replace_the_key_of_bank(&network);
     remove_city(&network);
-    let last = network.until(&words("tx put last value --wait certified"));
+    let last = network.ok(&words("tx put last value --wait certified"));
     let last: u64 = text(&last["height"]).parse().unwrap();
     expect_removed_keys_refused(&network);
 
@@ -166,7 +162,7 @@ fn admit_dune(network: &mut Consortium) {
     network.approve_apart("node promote dune", &["acme", "bank"]);
     assert_refused(network.run("request send request"), 6, "2 approvals, 3 are needed");
     network.run("request sign request --administrator dune.key").expect(0);
-    network.until(&words("request send request"));
+    network.ok(&words("request send request"));
 }
 
 fn share_a_namespace(network: &Consortium) {
@@ -191,10 +187,10 @@ fn replace_the_key_of_bank(network: &Consortium) {
 
 fn remove_city(network: &Consortium) {
     // The harder case: the node that leaves is the leader.
-    network.until(&words("node transfer-leader city --administrator acme.key"));
+    network.ok(&words("node transfer-leader city --administrator acme.key"));
     let shown = network.change_apart("organisation remove city", &["bank-2", "acme", "dune"]);
     assert_warns(&shown, "every administrator (3 of 3)");
-    let list = |what: &str| network.until(&[what, "list"])[format!("{what}s")].clone();
+    let list = |what: &str| network.ok(&[what, "list"])[format!("{what}s")].clone();
     let organisations = list("organisation");
     assert_eq!(column(&organisations, "name"), json!(["acme", "bank", "dune"]));
     assert_eq!(organisations[2]["members"], json!(["auditor-dune", "clerk-dune"]));
@@ -245,17 +241,8 @@ fn expect_removed_keys_refused(network: &Consortium) {
 }
 
 impl Network {
-    fn line(&self, line: &str) -> CommandOutput {
-        self.quipu(&words(line))
-    }
-
-    #[track_caller]
-    fn succeeds(&self, line: &str) -> Value {
-        self.line(line).expect(0).json()
-    }
-
     fn generate_key(&self, name: &str) -> String {
-        text(&self.succeeds(&format!("key generate {name}.key"))["public"])
+        text(&self.ok(&format!("key generate {name}.key"))["public"])
     }
 }
 
@@ -271,8 +258,8 @@ fn changes_take_effect_at_once_and_mistakes_are_refused() {
 
 fn expect_mistakes_refused(network: &Network) {
     network.generate_key("other");
-    network.succeeds("genesis organisation other --administrator other.key --member client=client.key --out a.toml");
-    network.succeeds("genesis organisation other --administrator client.key --out b.toml");
+    network.ok("genesis organisation other --administrator other.key --member client=client.key --out a.toml");
+    network.ok("genesis organisation other --administrator client.key --out b.toml");
     for (command, exit, part) in [
         ("parameter set certificates false", 1, "cannot be undone"),
         ("parameter set certificates off --sign file", 1, "cannot be undone"),
@@ -309,10 +296,10 @@ fn expect_mistakes_refused(network: &Network) {
         ("member set-roles client Writer", 2, "is not a name"),
         ("member set-roles client ,", 2, "use --none"),
     ] {
-        assert_refused(network.line(command), exit, part);
+        assert_refused(network.run(command), exit, part);
     }
     assert!(!network.path("file").exists());
-    assert_eq!(network.succeeds("parameter list")["height"], "0");
+    assert_eq!(network.ok("parameter list")["height"], "0");
 }
 
 fn add_members_from_a_file(network: &Network) {
@@ -321,12 +308,12 @@ fn add_members_from_a_file(network: &Network) {
     fs::write(network.path("staff/bob.pub"), bob).unwrap();
     let rows = format!("\u{feff}Name;Key;Roles\r\nann;{ann};writer, buyer\r\nbob;bob.pub;\r\n;;\r\n");
     fs::write(network.path("staff/all.csv"), format!("{rows}eve;{ann};\r\n")).unwrap();
-    assert_refused(network.line("member add --file staff/all.csv"), 2, "line 5");
+    assert_refused(network.run("member add --file staff/all.csv"), 2, "line 5");
     fs::write(network.path("staff/all.csv"), rows).unwrap();
-    let added = network.succeeds("member add --file staff/all.csv --role guest");
+    let added = network.ok("member add --file staff/all.csv --role guest");
     assert_eq!(added["changes"].as_array().unwrap().len(), 2, "{added}");
     assert_warns(&added, "no namespace grants the role 'buyer' (given to ann)");
-    let listed = network.succeeds("member list");
+    let listed = network.ok("member list");
     assert_eq!(listed["height"], added["height"]);
     let roles = json!([["buyer", "writer"], ["guest"], ["writer"]]);
     assert_eq!(column(&listed["members"], "roles"), roles);
@@ -334,50 +321,50 @@ fn add_members_from_a_file(network: &Network) {
 
 fn set_roles_and_writers(network: &Network) {
     let writes = |member: &str| {
-        let put = network.line(&format!("tx put k v --key {member}.key"));
+        let put = network.run(&format!("tx put k v --key {member}.key"));
         assert!(matches!(put.code, Some(0 | 6)), "{}", put.err);
         put.code == Some(0)
     };
-    let misspelt = said(&mut network.plain(&words("member set-roles bob --role writre"))).expect(0);
+    let misspelt = network.run_text("member set-roles bob --role writre").expect(0);
     let warning = "warning: no namespace grants the role 'writre'";
     assert!(misspelt.err.starts_with(warning), "{}", misspelt.err);
     assert!(writes("ann") && !writes("bob"));
-    assert_eq!(network.succeeds("member set-roles bob writer")["warnings"], json!([]));
-    network.succeeds("member set-roles ann --none");
+    assert_eq!(network.ok("member set-roles bob writer")["warnings"], json!([]));
+    network.ok("member set-roles ann --none");
     assert!(!writes("ann") && writes("bob"));
-    network.succeeds("namespace set-writers default --writers member:ann,member:client");
+    network.ok("namespace set-writers default --writers member:ann,member:client");
     assert!(writes("ann") && !writes("bob"));
 }
 
 fn remove_a_namespace_and_add_it_again(network: &Network) {
     let add = "namespace add archive --writers everyone";
-    assert_eq!(network.succeeds(add)["warnings"], json!([]));
-    network.succeeds("tx put old 1 --namespace archive");
-    assert_warns(&network.succeeds("namespace remove archive"), "is not deleted");
-    network.line("tx put old 2 --namespace archive").expect(6);
-    assert_eq!(network.succeeds("get old --namespace archive")["value"], "1");
-    assert_warns(&network.succeeds(add), "left keys in the state");
+    assert_eq!(network.ok(add)["warnings"], json!([]));
+    network.ok("tx put old 1 --namespace archive");
+    assert_warns(&network.ok("namespace remove archive"), "is not deleted");
+    network.run("tx put old 2 --namespace archive").expect(6);
+    assert_eq!(network.ok("get old --namespace archive")["value"], "1");
+    assert_warns(&network.ok(add), "left keys in the state");
 }
 
 /// Also covers changes that remove the key with which `quipu` is connected.
 fn hand_over_to_an_organisation_without_a_node(network: &Network) {
-    network.succeeds("genesis organisation other --administrator other.key --out other.toml");
-    assert_warns(&network.succeeds("organisation add other.toml"), "only 1 of 2");
-    assert_refused(network.line("organisation remove development"), 1, "no voter left");
-    let revoked = network.succeeds("member revoke bob --key bob.key");
+    network.ok("genesis organisation other --administrator other.key --out other.toml");
+    assert_warns(&network.ok("organisation add other.toml"), "only 1 of 2");
+    assert_refused(network.run("organisation remove development"), 1, "no voter left");
+    let revoked = network.ok("member revoke bob --key bob.key");
     assert!(revoked["height"].is_string(), "an approver's key reads the outcome");
     network.generate_key("other-2");
-    network.succeeds("organisation rotate other other-2.key --administrator other.key --key other.key");
-    network.succeeds("parameter set max_lifetime 1min --administrator other-2.key");
-    network.succeeds("parameter set approvals 2 --administrator other-2.key");
+    network.ok("organisation rotate other other-2.key --administrator other.key --key other.key");
+    network.ok("parameter set max_lifetime 1min --administrator other-2.key");
+    network.ok("parameter set approvals 2 --administrator other-2.key");
     let expected = json!({"approvals": "2", "max_lifetime_ms": "60000", "certificates": true, "state_proofs": true});
-    assert_eq!(network.succeeds("parameter list")["parameters"], expected);
-    assert_refused(network.line("tx put k v --expires-in 5min"), 6, "expiry_too_far");
+    assert_eq!(network.ok("parameter list")["parameters"], expected);
+    assert_refused(network.run("tx put k v --expires-in 5min"), 6, "expiry_too_far");
     // The default expiry follows the new maximum, not the one in the genesis.
-    network.succeeds("tx put k v");
-    assert_eq!(network.succeeds("bench --transactions 5 --clients 1")["committed"], "5");
-    assert_refused(network.line("organisation remove other"), 1, "could never be met");
+    network.ok("tx put k v");
+    assert_eq!(network.ok("bench --transactions 5 --clients 1")["committed"], "5");
+    assert_refused(network.run("organisation remove other"), 1, "could never be met");
     let remove = "organisation remove other --approvals 1 --administrator other-2.key";
-    assert_refused(network.line(remove), 6, "--sign FILE");
-    network.succeeds(&format!("{remove} --administrator administrator.key"));
+    assert_refused(network.run(remove), 6, "--sign FILE");
+    network.ok(&format!("{remove} --administrator administrator.key"));
 }

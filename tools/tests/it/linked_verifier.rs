@@ -16,22 +16,23 @@ use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
+use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
+use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, command, node_program, said, text};
-use crate::site::wait_until;
+use crate::run::{CommandOutput, command, said, text};
 
 /// Development networks of one node each, in subfolders of a temporary folder.
 struct Networks {
-    dir: tempfile::TempDir,
+    folder: Network,
     names: &'static [&'static str],
 }
 
 impl Networks {
     fn up(names: &'static [&'static str], options: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let networks = Self { dir, names };
+        let folder = Network::none();
+        let networks = Self { folder, names };
         for name in names {
             networks.ok(name, &format!("network up --nodes 1 --detach {options}"));
         }
@@ -39,9 +40,8 @@ impl Networks {
     }
 
     fn run(&self, network: &str, line: &str) -> CommandOutput {
-        let line = format!("--output json --network {network} {line}");
-        let mut quipu = command(self.dir.path(), &Vec::from_iter(line.split_whitespace()));
-        said(quipu.env("QUIPU_NODE_BIN", node_program()))
+        let line = format!("--network {network} {line}");
+        self.folder.quipu(&Vec::from_iter(line.split_whitespace()))
     }
 
     #[track_caller]
@@ -50,7 +50,7 @@ impl Networks {
     }
 
     fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.dir.path().join(name), content).unwrap();
+        fs::write(self.folder.path(name), content).unwrap();
     }
 
     /// Runs a script by its path from this crate. `-P` hides the slow BLAKE3 module of `tests/independent`.
@@ -58,7 +58,7 @@ impl Networks {
         let mut python = Command::new("python3");
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
         python.args(["-B", "-P"]).arg(script).args(line.split(' '));
-        said(python.current_dir(self.dir.path()))
+        said(python.current_dir(self.folder.dir()))
     }
 
     fn verify_py(&self, ledger: &str, line: &str) -> CommandOutput {
@@ -83,14 +83,6 @@ impl Networks {
     }
 }
 
-impl Drop for Networks {
-    fn drop(&mut self) {
-        for name in self.names {
-            let _stopped = self.run(name, "network down");
-        }
-    }
-}
-
 /// The text of the lines with this label in the output of `verify.py`.
 fn labelled<'p>(printed: &'p str, label: &str) -> Vec<&'p str> {
     let label = format!("{label:<14}");
@@ -104,7 +96,7 @@ impl Networks {
         let networks = Self::up(&["east", "west"], "");
         networks.ok("east", "link add west --both");
         // These change the membership after the link was made, so `west` must advance its link.
-        let bob = said(&mut command(networks.dir.path(), &["key", "generate", "bob.key"]));
+        let bob = said(&mut command(networks.folder.dir(), &["key", "generate", "bob.key"]));
         for line in [
             &format!("member add bob {} --role writer", bob.expect(0).out),
             "namespace add cash --policy assets --writers everyone",
@@ -184,7 +176,7 @@ fn commit_a_sale(networks: &Networks) -> [String; 3] {
         // The commands would repeat a locked write until their timeout. A signed file is sent once.
         networks.ok("east", &format!("{line} --offline --save locked.tx"));
         let failed = networks.run("east", "tx submit locked.tx").expect(6).json();
-        fs::remove_file(networks.dir.path().join("locked.tx")).unwrap();
+        fs::remove_file(networks.folder.path("locked.tx")).unwrap();
         assert_eq!(failed["detail"], "locked", "{failed}");
         text(&failed["id"])
     });
@@ -303,7 +295,7 @@ impl Networks {
     fn state_proofs<const N: usize>(&self, ledger: &str, keys: [(&StateKey, u64); N]) -> [StateProof; N] {
         let status = self.ok(ledger, "network status");
         let last: u64 = text(&status["nodes"][0]["certified"]).parse().unwrap();
-        let dir = self.dir.path().join(ledger);
+        let dir = self.folder.path(ledger);
         let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
         let secret = key_file::read(&dir.join("client.key"), None).unwrap();
         let runtime = quipu_client::transport::runtime().unwrap();

@@ -21,6 +21,7 @@ mod fixture;
 mod generated;
 #[path = "../run/lie.rs"]
 mod lie;
+mod load;
 mod organisations;
 #[path = "../run/mod.rs"]
 mod run;

@@ -2,27 +2,34 @@
 //! key, without losing an acknowledged write.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
+use quipu_testkit::{Process, by_tier, wait_until};
 use serde_json::Value;
 
-use crate::run::daemon::{self, Daemon};
+use crate::run::daemon;
 use crate::run::network::{Network, listed};
 use crate::run::{CommandOutput, said, text};
 
-/// A network of which none of those may be left that founded it.
+/// A network that may lose all nodes of its genesis.
 struct Changing {
     network: Network,
-    /// Everybody who takes part now, as `--contact` wants it.
+    /// The current nodes, in the form of `--contact`.
     contacts: Mutex<Vec<String>>,
+    /// The number of acknowledged writes.
+    written: AtomicUsize,
 }
 
 impl Changing {
     fn up() -> Self {
         let network = Network::up(3);
-        let contacts = Mutex::default();
-        let changing = Self { network, contacts };
+        let (contacts, written) = Default::default();
+        let changing = Self {
+            network,
+            contacts,
+            written,
+        };
         changing.meet();
         changing
     }
@@ -36,7 +43,7 @@ impl Changing {
         listed(&self.quipu(&["node", "list"]).expect(0).json()).clone()
     }
 
-    /// Learns who takes part.
+    /// Learns the current nodes.
     fn meet(&self) {
         let contact = |node: &Value| format!("{}@{}", text(&node["key"]), text(&node["address"]));
         let contacts = self.nodes().iter().map(contact).collect();
@@ -48,27 +55,22 @@ impl Changing {
         let said = self.quipu(words).expect(0).json();
         println!("{:>5} ms  {}", begun.elapsed().as_millis(), said["changes"]);
         self.meet();
+        let before = self.written.load(Ordering::Relaxed);
+        wait_until("the writes continue", || {
+            self.written.load(Ordering::Relaxed) >= before + 4
+        });
     }
 
-    /// Writes one value after the other until told to stop; gives how many were acknowledged.
-    fn write(&self, stop: &AtomicBool) -> usize {
-        let mut count = 0;
-        while !stop.load(Ordering::Relaxed) {
-            let (key, value) = (format!("key{count}"), format!("value{count}"));
+    /// Writes one key after the other for as long as `more` says so.
+    fn write_while(&self, more: impl Fn() -> bool) {
+        for count in (0..).take_while(|_| more()) {
+            let (key, value) = (format!("key{count:05}"), format!("value{count}"));
             let put = self.quipu(&["tx", "put", &key, &value, "--timeout", "20s"]);
             assert_eq!(put.expect(0).json()["status"], "applied");
-            count += 1;
+            self.written.fetch_add(1, Ordering::Relaxed);
+            // Without a pause, the starts of the program take a whole core.
+            std::thread::sleep(Duration::from_millis(by_tier(100, 0)));
         }
-        count
-    }
-}
-
-/// Ends the writing, also where a step has failed: the scope waits for the writer.
-struct Ending<'a>(&'a AtomicBool);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -76,15 +78,12 @@ impl Drop for Ending<'_> {
 fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() {
     let changing = Changing::up();
     let dir = changing.network.dir();
-    let come = ["node4", "node5", "node6"].map(|name| {
+    let joining = ["node4", "node5", "node6"].map(|name| {
         daemon::init(dir, name);
         // It waits until it is added.
-        Daemon::start(dir, name)
+        daemon::start(dir, name)
     });
-    let stop = AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| changing.write(&stop));
-        let ending = Ending(&stop);
+    let replace_everything = || {
         changing.change(&["node", "add", "node4/node.pub.toml", "node5/node.pub.toml"]);
         changing.change(&["node", "promote", "node4", "node5"]);
         assert_eq!(changing.nodes().len(), 5);
@@ -95,22 +94,25 @@ fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() 
         let founders = names.iter().map(String::as_str);
         let founders = founders.filter(|name| ["node1", "node2", "node3"].contains(name));
         changing.change(&["node", "remove"].into_iter().chain(founders).collect::<Vec<_>>());
-        for name in ["node4", "node5", "node6"] {
+        for name in ["node4", "node5", "node6"].into_iter().take(by_tier(1, 3)) {
             daemon::daemon(dir, &["rotate", "--dir", name]).expect(0);
             changing.change(&["node", "rotate", name, &format!("{name}/node.next.pub.toml")]);
         }
-        drop(ending);
-        writer.join().unwrap()
+    };
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(replace_everything);
+        changing.write_while(|| !changes.is_finished());
     });
-    println!("{written} writes were acknowledged meanwhile");
+    let written = changing.written.load(Ordering::Relaxed);
     assert!(written > 20, "the load made progress");
-    for number in 0..written {
-        let get = changing.quipu(&["get", &format!("key{number}")]).expect(0);
-        assert_eq!(get.json()["value"], format!("value{number}"));
-    }
+    let scan = changing.quipu(&["scan", "--limit", "100000"]).expect(0).json();
+    let entries = scan["entries"].as_array().unwrap().iter();
+    let found = Vec::from_iter(entries.map(|entry| (text(&entry["key"]), text(&entry["value"]))));
+    let expected = (0..written).map(|count| (format!("key{count:05}"), format!("value{count}")));
+    assert_eq!(found, Vec::from_iter(expected));
 
     // Every copy, from the genesis alone, also of those who left.
-    come.into_iter().for_each(Daemon::stop);
+    joining.iter().for_each(Process::stop);
     changing.network.down();
     for copy in (1..=6).map(|number| format!("node{number}/data")) {
         let verified = changing.quipu(&["verify", &copy, "--genesis", "genesis.toml"]);

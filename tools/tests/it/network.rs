@@ -1,13 +1,14 @@
 //! End to end: real nodes and files, a leader killed during writes, and every node's store verified afterwards.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::run::daemon::Daemon;
-use crate::run::network::{Network, listed};
-use crate::run::{quipu_json, said, text};
+use quipu_testkit::{by_tier, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+use crate::run::network::{Network, listed, signal, wait_for_leader};
+use crate::run::{daemon, number, said, text};
 
 impl Network {
     /// Stops everything and verifies every copy; answers with the report of the first.
@@ -38,15 +39,12 @@ fn records(network: &Network, name: &str, keys: usize, repeats: usize) -> String
     path.display().to_string()
 }
 
-#[test]
-fn what_was_waited_for_as_certified_is_proven_by_every_copy() {
-    let network = Network::up(3);
+fn what_was_waited_for_as_certified_is_proven_by_every_copy(network: &Network) {
     let wait = ["--wait", "certified"];
     let put = network
         .quipu(&[&["tx", "put", "colour", "red", "--save", "red.signed"], &wait[..]].concat())
         .expect(0)
         .json();
-    let number = |value: &Value| text(value).parse::<u64>().unwrap();
     assert!(number(&put["certified"]) >= number(&put["height"]), "{put}");
     // Where it was committed long ago, and where many are sent.
     let again = network
@@ -54,7 +52,7 @@ fn what_was_waited_for_as_certified_is_proven_by_every_copy() {
         .expect(0)
         .json();
     assert!(number(&again["certified"]) >= number(&put["height"]), "{again}");
-    let file = records(&network, "many.ndjson", 20, 2);
+    let file = records(network, "many.ndjson", 20, 2);
     let many = network
         .quipu(&[&["tx", "import", &file, "--key", "id"], &wait[..]].concat())
         .expect(0)
@@ -67,12 +65,9 @@ fn what_was_waited_for_as_certified_is_proven_by_every_copy() {
     assert!(number(&report["certified"]) >= number(&many["certified"]), "{report}");
 }
 
-#[test]
-fn nodes_that_something_else_runs_are_shown_as_they_stand() {
-    let network = Network::up(1);
-    network.down();
+fn nodes_that_something_else_runs_are_shown_as_they_stand(network: &Network) {
     assert_eq!(network.status()[0]["role"], "stopped");
-    let node = Daemon::start(network.dir(), "node1");
+    let node = daemon::start(network.dir(), "node1");
     assert_eq!(network.leader(), "node1");
     node.stop();
 }
@@ -182,6 +177,7 @@ fn one_transaction_from_put_to_history() {
     exit_codes(&network);
     assert_eq!(text(&network.down_and_verify()["transactions"]), "5");
     unavailable(&network);
+    what_was_waited_for_as_certified_is_proven_by_every_copy(&network);
 }
 
 /// What is not there, not allowed, or not this network's.
@@ -194,8 +190,8 @@ fn exit_codes(network: &Network) {
     ] {
         assert_eq!(network.quipu(words).expect(4).error().0, "not_found", "{words:?}");
     }
-    let nobody = network.quipu(&["tx", "show", &"0".repeat(64)]).expect(4);
-    assert_eq!(text(&nobody.json()["status"]), "not_found");
+    let unknown_id = network.quipu(&["tx", "show", &"0".repeat(64)]).expect(4);
+    assert_eq!(text(&unknown_id.json()["status"]), "not_found");
     let denied = network
         .quipu(&["tx", "put", "k", "v", "--namespace", "elsewhere"])
         .expect(6);
@@ -235,14 +231,18 @@ fn exit_codes(network: &Network) {
     );
 }
 
-/// Nobody is there: a transaction may come later, and its sender can find out.
+/// No node runs: a transaction may be applied later, and its sender can find out.
 fn unavailable(network: &Network) {
     assert_eq!(
-        network.quipu(&["get", "colour", "--timeout", "2s"]).expect(5).error().0,
+        network
+            .quipu(&["get", "colour", "--timeout", "500ms"])
+            .expect(5)
+            .error()
+            .0,
         "unreachable"
     );
     network
-        .quipu(&["tx", "put", "later", "yes", "--timeout", "2s", "--save", "later.txs"])
+        .quipu(&["tx", "put", "later", "yes", "--timeout", "500ms", "--save", "later.txs"])
         .expect(5);
     let begun = Instant::now();
     let cut_off = network
@@ -291,11 +291,7 @@ fn without_detach_the_nodes_stop_with_the_program() {
         (text(&listed(&shown)[0]["role"]), network.status()[0]["pid"].clone()),
         ("leader".into(), listed(&shown)[0]["pid"].clone())
     );
-    let stop = std::process::Command::new("kill")
-        .args(["-INT", &up.id().to_string()])
-        .status()
-        .unwrap();
-    assert!(stop.success());
+    kill_process(Pid::from_child(&up), Signal::INT).unwrap();
     assert_eq!(up.wait().unwrap().code(), Some(0));
     assert_eq!(text(&network.status()[0]["role"]), "stopped");
 }
@@ -303,7 +299,8 @@ fn without_detach_the_nodes_stop_with_the_program() {
 #[test]
 fn an_import_survives_the_death_of_the_leader() {
     let network = Network::up(3);
-    let (keys, repeats) = (400, 20);
+    let (keys, repeats) = (by_tier(80, 400), 20);
+    let leader = wait_for_leader(|| network.status());
     let file = records(&network, "many.ndjson", keys, repeats);
     let import = network.command(&["tx", "import", &file, "--key", "id", "--save", "many.txs"]);
     let import = std::thread::spawn(move || {
@@ -312,11 +309,10 @@ fn an_import_survives_the_death_of_the_leader() {
     });
     // Its first transactions are under way once they are in the file.
     let saved = network.path("many.txs");
-    while std::fs::metadata(&saved).map_or(0, |file| file.len()) < 400_000 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    let leader = network.leader();
-    network.quipu(&["network", "stop", &leader, "--kill"]).expect(0);
+    wait_until("the import has begun", || {
+        std::fs::metadata(&saved).is_ok_and(|file| file.len() >= 1_000 * keys as u64)
+    });
+    signal(&leader, Signal::KILL);
     let summary = import.join().unwrap().expect(0).json();
     let total = (keys * repeats).to_string();
     assert_eq!(
@@ -330,7 +326,7 @@ fn an_import_survives_the_death_of_the_leader() {
     assert!(summary["seconds"].is_f64());
 
     // The same signed file once more, with the dead node back: nothing changes.
-    network.quipu(&["network", "start", &leader]).expect(0);
+    network.quipu(&["network", "start", &text(&leader["name"])]).expect(0);
     let again = network.quipu(&["tx", "submit", "many.txs"]).expect(0).json();
     assert_eq!(
         (text(&again["already"]), text(&again["applied"])),
@@ -347,7 +343,7 @@ fn in_order(network: &Network, file: &str) {
         let record: Value = serde_json::from_str(line).unwrap();
         expected.entry(text(&record["id"])).or_default().push(line.to_owned());
     }
-    for key in ["key-0000", "key-0007", "key-0399"] {
+    for key in ["key-0000", "key-0007", &format!("key-{:04}", expected.len() - 1)] {
         let history = network.quipu(&["history", key]).expect(0).json();
         let values: Vec<String> = history["entries"]
             .as_array()
@@ -361,7 +357,7 @@ fn in_order(network: &Network, file: &str) {
 
 #[test]
 fn an_import_that_broke_off_goes_on() {
-    let network = Network::up(3);
+    let network = Network::up(1);
     let file = records(&network, "some.ndjson", 100, 10);
     let words = ["tx", "import", &file, "--key", "id", "--save", "some.txs"];
     network.quipu(&words).expect(0);
@@ -396,40 +392,13 @@ fn an_import_that_broke_off_goes_on() {
         "{\"id\":\"plum\",\"price\":\"4\"}"
     );
 
-    let bench = network
-        .quipu(&["bench", "--clients", "8", "--seconds", "1"])
-        .expect(0)
-        .json();
-    assert!(text(&bench["committed"]).parse::<u64>().unwrap() > 0, "{bench}");
-    for pointer in [
-        "/rate",
-        "/seconds",
-        "/latency_us/p50",
-        "/latency_us/max",
-        "/limits/verify_per_s",
-        "/ratio_to_verify_limit",
-    ] {
-        assert!(
-            bench.pointer(pointer).is_some_and(Value::is_number),
-            "{pointer}: {bench}"
-        );
-    }
-    // No answer is there sooner than a disk can write.
-    assert!(
-        bench.pointer("/latency_us/p50").unwrap().as_u64().unwrap() > 50,
-        "{bench}"
-    );
-    let open = network
-        .quipu(&["bench", "--rate", "200", "--seconds", "1"])
-        .expect(0)
-        .json();
-    assert_eq!(text(&open["committed"]), "200");
-    network.down_and_verify();
-    tampered(network.dir(), &network);
+    network.down();
+    tampered(&network);
+    nodes_that_something_else_runs_are_shown_as_they_stand(&network);
 }
 
 /// A copy with one byte changed, and a copy of another network.
-fn tampered(dir: &Path, network: &Network) {
+fn tampered(network: &Network) {
     let report = network
         .quipu(&["verify", "node1", "--genesis", "genesis.toml"])
         .expect(0)
@@ -442,9 +411,8 @@ fn tampered(dir: &Path, network: &Network) {
     assert_eq!(cut.error().0, "verification_failed");
     let other = expect(&format!("{height}:{}", "0".repeat(64))).expect(3);
     assert_eq!(text(&other.json()["findings"][0]["kind"]), "unexpected_block");
-    let foreign = Network::up(1);
-    foreign.down();
+    let foreign = Network::created(1);
     let genesis = foreign.path("genesis.toml").display().to_string();
-    let said = quipu_json(dir, &["verify", "node1", "--genesis", &genesis]).expect(3);
+    let said = network.quipu(&["verify", "node1", "--genesis", &genesis]).expect(3);
     assert_eq!(text(&said.json()["findings"][0]["kind"]), "other_network");
 }

@@ -104,7 +104,7 @@ fn a_state_is_carried_over_into_a_new_network() {
 fn top_gives_the_terminal_back_when_a_key_ends_it() {
     let network = Network::up(1);
     let top = network.plain(&["top"]);
-    // `script` is a terminal to whoever runs in it.
+    // `script` gives the program a terminal.
     let mut script = Command::new("script");
     script
         .args(["--quiet", "--return", "--command"])

@@ -10,7 +10,7 @@ use crate::run::{CommandOutput, said, text};
 /// Runs a command whose arguments are separated by spaces.
 #[track_caller]
 fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' '))).expect(code)
+    network.run(line).expect(code)
 }
 
 /// The error object of a failed command.

@@ -5,7 +5,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+
+use quipu_testkit::wait_until;
 
 use crate::run::daemon::daemon;
 use crate::run::network::Network;
@@ -15,15 +16,20 @@ const NOBODY: u32 = 65_534;
 const GENESIS: [&str; 2] = ["--genesis", "genesis.toml"];
 const ADDRESS: [&str; 2] = ["--address", "127.0.0.1:9"];
 
-/// A stopped network with a backup in `backup` and an export in `chain`.
-fn backed_up() -> Network {
+#[test]
+fn prepared_directories_are_filled_and_leftovers_block_nothing() {
     let network = Network::up(1);
+    a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(&network);
+
     network.quipu(&["tx", "put", "colour", "red"]).expect(0);
     let made = network.quipu(&["backup", "create"]).expect(0).json();
     network.down();
     fs::rename(text(&made["backup"]), network.path("backup")).unwrap();
     network.quipu(&["export", "backup", "--out", "chain"]).expect(0);
-    network
+    a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(&network);
+    a_node_directory_may_have_its_genesis_and_a_separate_data_volume(&network);
+    a_failed_or_killed_attempt_does_not_block_the_next(&network);
+    the_parent_of_the_directory_need_not_be_writable(&network);
 }
 
 /// Each command that fills a directory, and the file that it puts there last.
@@ -60,9 +66,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-#[test]
-fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode() {
-    let network = backed_up();
+fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(network: &Network) {
     let volume = network.path("volume");
     symlink("volume", network.path("link")).unwrap();
     for (words, marker) in commands("link") {
@@ -72,7 +76,7 @@ fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode() {
             chown(&volume, Some(NOBODY), Some(NOBODY)).unwrap();
         }
         let before = identity(&volume);
-        said(&mut command(&network, &words)).expect(0);
+        said(&mut command(network, &words)).expect(0);
         assert_eq!(identity(&volume), before, "{words:?}");
         assert!(network.path("link").is_symlink() && volume.join("lost+found").is_dir());
         let data = fs::read_dir(volume.join("data"))
@@ -84,7 +88,7 @@ fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode() {
         if words[0] != "init" {
             network.quipu(&[&["verify", "link"], &GENESIS[..]].concat()).expect(0);
         }
-        said(&mut command(&network, &words)).expect(1);
+        said(&mut command(network, &words)).expect(1);
         fs::remove_dir_all(&volume).unwrap();
     }
 
@@ -95,9 +99,7 @@ fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode() {
         .expect(0);
 }
 
-#[test]
-fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume() {
-    let network = backed_up();
+fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume(network: &Network) {
     let [restore, _, init] = commands("node");
     for (words, _) in [init, restore] {
         let _none = ["node", "disk"].map(|dir| fs::remove_dir_all(network.path(dir)));
@@ -105,22 +107,20 @@ fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume() {
         fs::create_dir(network.path("node")).unwrap();
         symlink("../disk", network.path("node/data")).unwrap();
         fs::copy(network.path("genesis.toml"), network.path("node/genesis.toml")).unwrap();
-        said(&mut command(&network, &words)).expect(0);
+        said(&mut command(network, &words)).expect(0);
         assert!(network.path("disk/incarnation.toml").is_file(), "{words:?}");
         daemon(network.dir(), &["config", "check", "--dir", "node"]).expect(0);
     }
     network.quipu(&[&["verify", "disk"], &GENESIS[..]].concat()).expect(0);
 }
 
-#[test]
-fn the_parent_of_the_directory_need_not_be_writable() {
-    let network = backed_up();
+fn the_parent_of_the_directory_need_not_be_writable(network: &Network) {
     let (parent, home) = (network.path("lib"), network.path("lib/quipu"));
     let readable = Command::new("chmod").args(["-R", "a+rX"]).arg(network.dir()).status();
     assert!(readable.unwrap().success());
     for (words, marker) in commands("lib/quipu") {
         fs::create_dir_all(&home).unwrap();
-        let mut run = command(&network, &words);
+        let mut run = command(network, &words);
         if is_root() {
             chown(&home, Some(NOBODY), Some(NOBODY)).unwrap();
             // The build directory may be closed to that user.
@@ -145,9 +145,7 @@ fn the_parent_of_the_directory_need_not_be_writable() {
     }
 }
 
-#[test]
-fn a_failed_or_killed_attempt_does_not_block_the_next() {
-    let network = backed_up();
+fn a_failed_or_killed_attempt_does_not_block_the_next(network: &Network) {
     let [_, (import, _), (init, _)] = commands("new");
     daemon(network.dir(), &[&init[..], &["--passphrase", ""]].concat()).expect(1);
     assert!(!network.path("new").exists());
@@ -157,11 +155,9 @@ fn a_failed_or_killed_attempt_does_not_block_the_next() {
     // This import waits for input that never comes.
     let mut waiting = network.command(&[&["import", "/dev/stdin", "--dir", "new"], &GENESIS[..]].concat());
     let mut waiting = waiting.stdin(Stdio::piped()).spawn().unwrap();
-    let begun = Instant::now();
-    while !network.path("new/.quipu-unfinished").exists() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the import has not begun");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the import has begun", || {
+        network.path("new/.quipu-unfinished").exists()
+    });
     let (_, message) = network.quipu(&import).expect(1).error();
     assert!(message.contains("another process"), "{message}");
     waiting.kill().unwrap();
@@ -178,9 +174,7 @@ fn a_failed_or_killed_attempt_does_not_block_the_next() {
     assert!(!network.path(".again.unfinished").exists());
 }
 
-#[test]
-fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start() {
-    let network = Network::up(1);
+fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(network: &Network) {
     network.quipu(&["key", "generate", "guest.key"]).expect(0);
     let add = [
         "member",

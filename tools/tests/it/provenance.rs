@@ -12,11 +12,12 @@ use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_node::clock;
+use quipu_testkit::wait_until;
 use serde_json::{Value, json};
 
 use crate::run::network::Network;
 use crate::run::{said, text};
-use crate::site::{replace_file, surroundings, wait_until};
+use crate::site::{replace_file, surroundings};
 
 /// A network of one node, and the address of its HTTP API.
 struct Node {
@@ -34,15 +35,13 @@ impl Node {
     /// Runs `quipu` with JSON output. `line` is split at spaces.
     #[track_caller]
     fn json(&self, line: &str) -> Value {
-        let words: Vec<&str> = line.split(' ').collect();
-        self.network.quipu(&words).expect(0).json()
+        self.network.ok(line)
     }
 
     /// Runs `quipu` with text output.
     #[track_caller]
     fn text(&self, line: &str) -> String {
-        let words: Vec<&str> = line.split(' ').collect();
-        said(&mut self.network.plain(&words)).expect(0).out
+        self.network.run_text(line).expect(0).out
     }
 
     #[track_caller]
@@ -203,8 +202,14 @@ fn prune_below(node: &Node, height: Height) {
 }
 
 #[test]
-fn operations_are_listed_and_the_failed_one_is_named() {
+fn transactions_are_found_and_described() {
     let node = Node::up();
+    transactions_are_found_by_prefix_and_blocks_name_their_signers(&node);
+    operations_are_listed_and_the_failed_one_is_named(&node);
+    an_expensive_history_comes_in_short_pages_without_gaps(&node);
+}
+
+fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
     let sign = node.signer();
     let mut operations = vec![put("a", "secret"), require("a", Condition::Value("secret".into()))];
     operations.extend((0..23).map(|number| put(format!("\x1b[2J\t{number}"), [0xff])));
@@ -242,7 +247,7 @@ fn operations_are_listed_and_the_failed_one_is_named() {
     assert_eq!(outlines[0], json!({"kind": "put", "namespace": "default", "key": "a"}));
     assert_eq!(outlines[1]["condition"], json!({"value": null}));
 
-    check_text(&node, &applied, &failed);
+    check_text(node, &applied, &failed);
     let unknown = node.network.quipu(&["history", "a", "--namespace", "none"]).expect(4);
     assert!(unknown.error().1.contains("no namespace 'none'"), "{}", unknown.err);
 }
@@ -270,13 +275,11 @@ fn check_text(node: &Node, applied: &Value, failed: &Value) {
     }
 }
 
-#[test]
-fn transactions_are_found_by_prefix_and_blocks_name_their_signers() {
-    let node = Node::up();
+fn transactions_are_found_by_prefix_and_blocks_name_their_signers(node: &Node) {
     let sign = node.signer();
     // Two ids with the same first four digits take a few hundred attempts.
     let mut seen = std::collections::BTreeMap::new();
-    let mut candidates = std::iter::repeat_with(|| sign(vec![put("a", "1")]));
+    let mut candidates = std::iter::repeat_with(|| sign(vec![put("twin", "1")]));
     let pair = candidates.find_map(|new| Some([seen.insert(new.id().to_string()[..4].to_owned(), new.clone())?, new]));
     let outcomes = pair.unwrap().map(|transaction| node.submit(&transaction));
     let mut ids = outcomes.each_ref().map(|outcome| text(&outcome["id"]));
@@ -313,9 +316,7 @@ fn transactions_are_found_by_prefix_and_blocks_name_their_signers() {
     }
 }
 
-#[test]
-fn an_expensive_history_comes_in_short_pages_without_gaps() {
-    let node = Node::up();
+fn an_expensive_history_comes_in_short_pages_without_gaps(node: &Node) {
     let sign = node.signer();
     // Each history exceeds one limit of a page: 2 MiB of listed keys, or 32 MiB of blocks read.
     let long_keys = (0..19).map(|number| put(format!("{number:01024}"), "")).collect();

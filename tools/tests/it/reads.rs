@@ -74,8 +74,8 @@ fn follow(network: &Network, command: &str, between: impl Fn()) -> Vec<String> {
 
 #[test]
 fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
-    let network = organisations::Network::found_with(&["acme", "bank"], &["--without-state-proofs"]);
-    network.until(&["tx", "put", "a", "0"]);
+    let network = organisations::Network::found_with(&["acme"], &["--without-state-proofs"]);
+    network.ok(&["tx", "put", "a", "0"]);
     // A page ends at 2 MiB, so these values put `a` and `z` on different pages.
     std::fs::write(network.path("filler"), "x".repeat(240_000)).unwrap();
     for number in 0..10 {
@@ -260,12 +260,18 @@ fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
 }
 
 #[test]
-fn an_event_says_whether_its_transaction_is_certified() {
+fn reads_name_missing_namespaces_and_certified_events() {
     let network = Network::up(1);
+    a_missing_namespace_is_named_and_a_removed_one_stays_readable(&network);
+    an_event_says_whether_its_transaction_is_certified(&network);
+}
+
+fn an_event_says_whether_its_transaction_is_certified(network: &Network) {
     let node = &network.status()[0];
-    let id = text(&put(&network, b"k", "v")["id"]);
+    let written = put(network, b"k", "v");
+    let (id, height) = (text(&written["id"]), text(&written["height"]));
     get(node, &format!("/v1/transactions/{id}?wait=certified"), 200);
-    let (_, events) = request(node, "/v1/events?from=0&only=transactions");
+    let (_, events) = request(node, &format!("/v1/events?from={height}&only=transactions"));
     let mut lines = events.lines().map(Result::unwrap);
     let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned));
     let event: Value = serde_json::from_str(&data.unwrap()).unwrap();
@@ -276,11 +282,9 @@ fn an_event_says_whether_its_transaction_is_certified() {
     assert_eq!(json!(fields), json!([block["time"], "client", ORGANISATION, null]));
 }
 
-#[test]
-fn a_missing_namespace_is_named_and_a_removed_one_stays_readable() {
-    let network = Network::up(1);
+fn a_missing_namespace_is_named_and_a_removed_one_stays_readable(network: &Network) {
     let node = &network.status()[0];
-    let run = |line: &str| in_shell(&network, line);
+    let run = |line: &str| in_shell(network, line);
     // The chain has no transaction yet, so the first proof needs a new block.
     for read in [
         "scan",

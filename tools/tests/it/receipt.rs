@@ -3,36 +3,30 @@
 use serde_json::{Value, json};
 
 use crate::lie;
-use crate::run::{CommandOutput, command, node_program, quipu, quipu_json, said, text};
+use crate::run::network::Network;
+use crate::run::{CommandOutput, quipu, quipu_json, text};
 
 /// Three nodes in a folder, and a reader in another one who has only what was handed over.
 struct Parties {
-    network: tempfile::TempDir,
+    network: Network,
     reader: tempfile::TempDir,
 }
 
 impl Parties {
-    fn meet() -> Self {
-        let parties = Self {
-            network: tempfile::tempdir().unwrap(),
-            reader: tempfile::tempdir().unwrap(),
-        };
-        parties.quipu(&["network", "up", "--nodes", "3", "--detach"]).expect(0);
+    fn meet(network: Network) -> Self {
+        let reader = tempfile::tempdir().unwrap();
+        let parties = Self { network, reader };
         parties.hand_over("genesis.toml");
         parties
     }
 
     /// `quipu` for the network.
     fn quipu(&self, words: &[&str]) -> CommandOutput {
-        let mut command = command(self.network.path(), &[&["--output", "json"], words].concat());
-        command
-            .env("QUIPU_NETWORK", self.network.path())
-            .env("QUIPU_NODE_BIN", node_program());
-        said(&mut command)
+        self.network.quipu(words)
     }
 
     fn hand_over(&self, file: &str) {
-        std::fs::copy(self.network.path().join(file), self.reader.path().join(file)).unwrap();
+        std::fs::copy(self.network.path(file), self.reader.path().join(file)).unwrap();
     }
 
     /// Gets a receipt, hands it over, and gives what it proves.
@@ -50,24 +44,36 @@ impl Parties {
     }
 }
 
-impl Drop for Parties {
-    fn drop(&mut self) {
-        self.quipu(&["network", "down"]);
-    }
+#[test]
+fn receipts_and_state_proofs_convince_a_reader_who_has_only_the_genesis() {
+    let parties = Parties::meet(Network::up(3));
+    get_state_proofs(&parties);
+    let receipts = get_receipts(&parties);
+    parties.network.down();
+    verify_state_proofs(&parties);
+    verify_receipts(&parties, receipts);
 }
 
-#[test]
-fn a_receipt_proves_a_transaction_to_who_has_only_the_genesis() {
-    let parties = Parties::meet();
+/// What the reader compares the receipts with.
+struct Receipts {
+    put: Value,
+    failed: Value,
+    /// What `receipt get` printed for the failed transaction.
+    first: Value,
+    trust: String,
+}
+
+fn get_receipts(parties: &Parties) -> Receipts {
     let put = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
     let failed = ["tx", "put", "--if-absent", "colour", "blue"];
     let failed = parties.quipu(&failed).expect(6).json();
-    let many: String = (0..3000)
+    let count = quipu_testkit::by_tier(600, 3000);
+    let many: String = (0..count)
         .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
         .collect();
-    std::fs::write(parties.network.path().join("many.ndjson"), many).unwrap();
+    std::fs::write(parties.network.path("many.ndjson"), many).unwrap();
     parties.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
-    let version = parties.quipu(&["get", "key2000"]).expect(0).json()["version"].clone();
+    let version = parties.network.ok(&format!("get key{}", count * 2 / 3))["version"].clone();
     let block = parties.quipu(&["block", "show", &text(&version["height"])]);
     let block = block.expect(0).json();
     let position: usize = text(&version["position"]).parse().unwrap();
@@ -94,8 +100,21 @@ fn a_receipt_proves_a_transaction_to_who_has_only_the_genesis() {
     let unknown = "0".repeat(64);
     let said = parties.quipu(&["receipt", "get", &unknown]).expect(4);
     assert_eq!(said.error().0, "not_found");
-    parties.quipu(&["network", "down"]).expect(0);
+    Receipts {
+        put,
+        failed,
+        first,
+        trust,
+    }
+}
 
+fn verify_receipts(parties: &Parties, receipts: Receipts) {
+    let Receipts {
+        put,
+        failed,
+        first,
+        trust,
+    } = receipts;
     let proven = parties.verify("put", &[]).expect(0).json();
     assert_eq!(
         (&proven["status"], &proven["height"]),
@@ -129,17 +148,15 @@ fn a_receipt_proves_a_transaction_to_who_has_only_the_genesis() {
 }
 
 #[test]
-fn evidence_names_a_liar_to_who_has_only_the_genesis() {
-    let parties = Parties::meet();
-    let network = text(&parties.quipu(&["network", "status"]).expect(0).json()["network"]);
-    parties.quipu(&["network", "down"]).expect(0);
+fn evidence_names_a_liar_to_a_reader_who_has_only_the_genesis() {
+    let parties = Parties::meet(Network::created(3));
     let write = |by: u32, file: &str| {
-        let bytes = lie::evidence(parties.network.path(), &network, by);
+        let bytes = lie::evidence(parties.network.dir(), by);
         std::fs::write(parties.reader.path().join(file), bytes).unwrap();
     };
     write(2, "lied");
     write(3, "slander");
-    let left = lie::overruled(parties.network.path(), &network);
+    let left = lie::overruled(parties.network.dir());
     std::fs::write(parties.reader.path().join("contradiction-7"), &left).unwrap();
     let forged = [&left[..left.len() - 10], &[0; 10]].concat();
     std::fs::write(parties.reader.path().join("contradiction-8"), forged).unwrap();
@@ -168,9 +185,7 @@ fn evidence_names_a_liar_to_who_has_only_the_genesis() {
     }
 }
 
-#[test]
-fn a_value_or_its_absence_is_proven_to_who_has_only_the_genesis() {
-    let parties = Parties::meet();
+fn get_state_proofs(parties: &Parties) {
     let first = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
     let then = text(&first["height"]);
     parties.quipu(&["tx", "put", "colour", "blue"]).expect(0);
@@ -203,8 +218,9 @@ fn a_value_or_its_absence_is_proven_to_who_has_only_the_genesis() {
     assert_eq!(old.error().0, "not_proven");
     let far = parties.quipu(&["get", "colour", "--proof", "--at", "100000"]).expect(4);
     assert_eq!(far.error().0, "not_found");
-    parties.quipu(&["network", "down"]).expect(0);
+}
 
+fn verify_state_proofs(parties: &Parties) {
     let verify = |file: &str, more: &[&str]| {
         let words = ["proof", "verify", file, "--genesis", "genesis.toml"];
         quipu_json(parties.reader.path(), &[&words[..], more].concat())

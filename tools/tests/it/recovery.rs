@@ -2,29 +2,51 @@
 //! organisations' approval, and every copy of the chain shows the recovery record.
 
 use std::process::Command;
+use std::sync::Mutex;
 
+use quipu_testkit::{by_tier, wait_until};
 use serde_json::{Value, json};
 
 use crate::organisations::Network;
-use crate::run::text;
+use crate::run::network::listed;
+use crate::run::{number, text};
 
-/// Writes until nobody acknowledges any more; gives the height of each write that was, in order.
-fn write(network: &Network) -> Vec<u64> {
-    let mut heights = Vec::new();
-    loop {
-        let (key, value) = (format!("key{}", heights.len()), format!("value{}", heights.len()));
+/// Writes until a write is not acknowledged, and records the height of each one that is.
+fn write(network: &Network, heights: &Mutex<Vec<u64>>) {
+    for count in 0.. {
+        let (key, value) = (format!("key{count:05}"), format!("value{count}"));
         let put = network.quipu(&["tx", "put", &key, &value, "--timeout", "5s"]);
         if put.code != Some(0) {
-            return heights;
+            return;
         }
-        heights.push(text(&put.json()["height"]).parse().unwrap());
+        heights.lock().unwrap().push(number(&put.json()["height"]));
     }
+}
+
+/// Kills acme and bank during writes, once city has a certificate for some. Returns the heights of all acknowledged ones.
+fn lose_the_quorum_under_load(network: &Network) -> Vec<u64> {
+    let heights = Mutex::default();
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| write(network, &heights));
+        let height = || heights.lock().unwrap().get(by_tier(8, 50)).copied();
+        wait_until("the load has made progress", || {
+            height().is_some() || load.is_finished()
+        });
+        wait_until("city has a certificate for it", || {
+            let status = network.ok(&["network", "status"]);
+            let certified = listed(&status)[2]["certified"].as_str();
+            certified.and_then(|certified| certified.parse().ok()) >= height()
+        });
+        network.running["acme"].kill();
+        network.running["bank"].kill();
+    });
+    heights.into_inner().unwrap()
 }
 
 #[test]
 fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_copy_shows_it() {
     let mut network = Network::found(&["acme", "bank", "city"]);
-    network.until(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
 
     // While a quorum is there, nothing can be recovered: not on a running node, and not on a stopped one.
     let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
@@ -34,15 +56,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
     network.start("city");
 
-    let written = std::thread::scope(|scope| {
-        let load = scope.spawn(|| write(&network));
-        network.until(&["get", "key50", "--proof"]);
-        for name in ["acme", "bank"] {
-            // A kill is all that another thread may do to them.
-            network.running[name].kill();
-        }
-        load.join().unwrap()
-    });
+    let written = lose_the_quorum_under_load(&network);
     network.destroy("acme");
     network.destroy("bank");
     network.stop("city");
@@ -74,15 +88,15 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     );
 
     network.start("city");
-    let after = network.until(&["tx", "put", "after", "value", "--wait", "certified"]);
-    let scar = text(&after["recovered"]);
-    let recovery = network.until(&["block", "show", &scar])["recoveries"][0].clone();
+    let after = network.ok(&["tx", "put", "after", "value", "--wait", "certified"]);
+    let height = text(&after["recovered"]);
+    let recovery = network.ok(&["block", "show", &height])["recoveries"][0].clone();
     assert_eq!(
         (&recovery["survivor"], &recovery["organisations"]),
         (&json!("city"), &json!(["acme", "city"]))
     );
     let certified: u64 = text(&recovery["certified"]).parse().unwrap();
-    let ended = scar.parse::<u64>().unwrap() - 1;
+    let ended = height.parse::<u64>().unwrap() - 1;
     let kept = written.iter().filter(|height| **height <= ended).count();
     let proven = written.iter().filter(|height| **height <= certified).count();
     println!(
@@ -92,7 +106,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     assert!(proven > 5, "the load made progress: {written:?}, certified {certified}");
 
     // Two new machines, and the network has its three votes again.
-    let city = &network.until(&["node", "list"])["nodes"][0];
+    let city = &network.ok(&["node", "list"])["nodes"][0];
     network.contacts = vec![format!("{}@{}", text(&city["key"]), text(&city["address"]))];
     for name in ["acme2", "bank2"] {
         network.init(name);
@@ -100,11 +114,16 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     }
     network.change(&["node", "add", "acme2/node.pub.toml", "bank2/node.pub.toml"]);
     network.change(&["node", "promote", "acme2", "bank2"]);
-    network.until(&["tx", "put", "last", "value"]);
-    for number in 0..kept {
-        let value = network.until(&["get", &format!("key{number}")]);
-        assert_eq!(value["value"], format!("value{number}"));
-    }
+    network.ok(&["tx", "put", "last", "value"]);
+    let scan = network.ok(&["scan", "key", "--limit", &kept.to_string()]);
+    let values = Vec::from_iter(
+        scan["entries"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|entry| text(&entry["value"])),
+    );
+    assert_eq!(values, Vec::from_iter((0..kept).map(|count| format!("value{count}"))));
     for report in network.verify(&["city", "acme2", "bank2"]) {
         assert_eq!(
             (&report["ok"], &report["recoveries"]),
@@ -129,11 +148,11 @@ fn go_on(network: &mut Network, survivor: &str) -> String {
 fn another_node_that_is_left_follows_the_survivor() {
     let names = ["acme", "bank", "city", "dune", "east"];
     let mut network = Network::found(&names);
-    network.until(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
     names[..3].iter().for_each(|name| network.destroy(name));
     // It still runs, with its old membership, when the survivor comes back.
     network.stop("dune");
-    let wrong = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "nobody"];
+    let wrong = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "unknown"];
     let refused = network.daemon(&wrong).expect(1);
     assert!(
         refused.err.contains("the other nodes are acme, bank, city, east"),
@@ -144,9 +163,9 @@ fn another_node_that_is_left_follows_the_survivor() {
     let stand = network.daemon(&request).expect(0).out;
     assert!(stand.contains("east\treachable, its tip is block"), "{stand}");
     go_on(&mut network, "dune");
-    network.until(&["tx", "put", "after", "value"]);
+    network.ok(&["tx", "put", "after", "value"]);
     network.change(&["node", "promote", "east"]);
-    assert_eq!(network.until(&["get", "first"])["value"], "value");
+    assert_eq!(network.ok(&["get", "first"])["value"], "value");
     let reports = network.verify(&["dune", "east"]);
     assert_eq!(reports[0]["recoveries"], reports[1]["recoveries"]);
     assert_eq!(reports[0]["recoveries"].as_array().unwrap().len(), 1);
@@ -160,7 +179,7 @@ fn term(block: &Value) -> u64 {
 #[test]
 fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
     let mut network = Network::found(&["acme", "bank"]);
-    network.until(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
     network.stop("acme");
     for copy in ["old", "older"] {
         let copied = Command::new("cp")
@@ -170,7 +189,7 @@ fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
         assert!(copied.unwrap().success());
     }
     network.start("acme");
-    network.until(&["tx", "put", "later", "value", "--wait", "certified"]);
+    network.ok(&["tx", "put", "later", "value", "--wait", "certified"]);
     network.destroy("bank");
     network.stop("acme");
     std::fs::remove_dir_all(network.path("acme/data")).unwrap();
@@ -182,12 +201,12 @@ fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
         .out;
     assert!(stand.contains("This copy is incomplete"), "{stand}");
     go_on(&mut network, "acme");
-    assert_eq!(network.until(&["get", "first"])["value"], "value");
+    assert_eq!(network.ok(&["get", "first"])["value"], "value");
     network.quipu(&["get", "later"]).expect(4);
-    let last_term = term(&network.until(&["block", "show"]));
+    let last_term = term(&network.ok(&["block", "show"]));
     assert_eq!(network.verify(&["acme"])[0]["recoveries"].as_array().unwrap().len(), 1);
 
-    // What it wrote since is lost as well: nobody has decided to give that up.
+    // What it wrote since is lost as well: the organisations have not decided to give that up.
     std::fs::remove_dir_all(network.path("acme/data")).unwrap();
     std::fs::rename(network.path("older"), network.path("acme/data")).unwrap();
     let refused = network
@@ -195,19 +214,19 @@ fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
         .expect(1);
     assert!(refused.err.contains("was recovered once already"), "{}", refused.err);
 
-    // Once they have, this node signs nothing in a term in which it has signed before: nobody can call it a liar.
+    // Once they have, this node signs nothing in a term in which it has signed before: there can be no evidence against it.
     std::fs::remove_file(network.path("acme/watermark")).unwrap();
     go_on(&mut network, "acme");
-    let again = network.until(&["tx", "put", "again", "value"]);
-    let block = network.until(&["block", "show", &text(&again["height"])]);
+    let again = network.ok(&["tx", "put", "again", "value"]);
+    let block = network.ok(&["block", "show", &text(&again["height"])]);
     assert!(term(&block) > last_term, "{block}");
 }
 
-/// Who votes changes under certificates, or not at all: that is said before anybody signs, and after.
+/// Who votes changes under certificates, or not at all: that is said before the organisations sign, and after.
 #[test]
 fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
     let mut network = Network::found_with(&["acme", "bank"], &["--without-certificates"]);
-    network.until(&["tx", "put", "first", "value"]);
+    network.ok(&["tx", "put", "first", "value"]);
     network.destroy("bank");
     network.stop("acme");
     let request = ["recover", "--dir", "acme", "--request", "go-on"];
@@ -219,5 +238,5 @@ fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
             "{said}"
         );
     }
-    assert_eq!(network.until(&["get", "first"])["value"], "value");
+    assert_eq!(network.ok(&["get", "first"])["value"], "value");
 }

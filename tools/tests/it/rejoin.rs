@@ -1,12 +1,12 @@
 //! End to end: a node loses its disk, rejoins as a new node by state sync during writes, becomes a voter again, and
 //! backfills the whole chain.
 
-use std::time::{Duration, Instant};
-
-use crate::run::daemon::{self, Daemon};
-use crate::run::network::Network;
-use crate::run::text;
+use quipu_testkit::{by_tier, wait_for};
 use serde_json::{Value, json};
+
+use crate::load;
+use crate::run::network::Network;
+use crate::run::{daemon, text};
 
 fn put(network: &Network, number: u32) {
     let (key, value) = (format!("key{number}"), format!("value{number}"));
@@ -22,8 +22,7 @@ fn shown(network: &Network, name: &str) -> Value {
 #[test]
 fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() {
     let network = Network::up(3);
-    let load = ["bench", "--transactions", "400", "--clients", "2"];
-    network.quipu(&load).expect(0);
+    load::write_while(network.dir(), "client.key", 2, |count| count < by_tier(60, 200));
     network.quipu(&["network", "stop", "node3"]).expect(0);
     std::fs::remove_dir_all(network.path("node3/data")).unwrap();
     // The old directory is never taken for the one that it was.
@@ -36,23 +35,20 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
     let eager = config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20");
     assert_ne!(config, eager);
     std::fs::write(file, eager).unwrap();
-    let again = Daemon::start(network.dir(), "again");
+    let again = daemon::start(network.dir(), "again");
 
     put(&network, 0);
     let replace = ["node", "replace", "node3", "again/node.pub.toml"];
     network.quipu(&replace).expect(0);
     put(&network, 1);
-    let begun = Instant::now();
-    let is_whole = |node: &Value| node["role"] == "learner" && node["arriving"].is_null();
-    while !is_whole(&shown(&network, "again")) {
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "{}",
-            shown(&network, "again")
-        );
+    wait_for("the node has backfilled the chain", || {
         put(&network, 2);
-    }
-    let log = std::fs::read_to_string(network.path("again/node.log")).unwrap();
+        let node = shown(&network, "again");
+        (node["role"] == "learner" && node["arriving"].is_null())
+            .then_some(())
+            .ok_or(node)
+    });
+    let log = again.log();
     assert!(log.contains("state sync complete"), "{log}");
     network.quipu(&["node", "promote", "again"]).expect(0);
     // Of three voters one more can go now.

@@ -1,11 +1,12 @@
 //! End to end: change requests that administrators sign on separate machines. The network applies a request only if it
 //! has enough signatures and leaves a reachable quorum.
 
-use std::time::{Duration, Instant};
+use quipu_testkit::wait_until;
+use serde_json::{Value, json};
 
 use crate::organisations::Network;
+use crate::run::network::listed;
 use crate::run::text;
-use serde_json::json;
 
 const BOTH: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
 
@@ -19,17 +20,22 @@ impl Network {
 
     /// The key that a member is listed with.
     fn key_of(&self, member: &str) -> Option<String> {
-        let listed = self.until(&["member", "list"]);
-        let mut members = listed["members"].as_array().unwrap().iter();
-        let found = members.find(|listed| listed["name"] == member)?;
+        let list = self.ok(&["member", "list"]);
+        let mut members = list["members"].as_array().unwrap().iter();
+        let found = members.find(|entry| entry["name"] == member)?;
         Some(text(&found["key"]))
     }
 }
 
 #[test]
-fn members_come_change_their_keys_and_go_as_enough_administrators_sign() {
+fn a_request_needs_enough_signatures_and_a_reachable_quorum() {
     let network = Network::found(&["acme", "bank", "city"]);
-    network.until(&["tx", "put", "first", "value"]);
+    network.ok(&["tx", "put", "first", "value"]);
+    members_come_change_their_keys_and_go_as_enough_administrators_sign(&network);
+    a_change_that_leaves_no_reachable_quorum_is_refused_with_the_count(&network);
+}
+
+fn members_come_change_their_keys_and_go_as_enough_administrators_sign(network: &Network) {
     for key in ["guest.key", "next.key"] {
         network.quipu(&["key", "generate", key]).expect(0);
     }
@@ -51,7 +57,7 @@ fn members_come_change_their_keys_and_go_as_enough_administrators_sign() {
     assert!(refused.1.contains("1 approvals, 2 are needed"), "{}", refused.1);
     assert!(!network.writes("guest.key"), "nothing was changed");
 
-    // Whoever holds no administrator's key adds nothing.
+    // Only the key of an administrator adds a signature.
     let sign = |key: &str| network.quipu(&["request", "sign", "add", "--administrator", key]);
     assert_eq!(sign("clerk-bank.key").expect(1).error().0, "not_an_administrator");
     assert_eq!(sign("city.key").expect(0).json()["approvals"], json!(["acme", "city"]));
@@ -75,23 +81,10 @@ fn members_come_change_their_keys_and_go_as_enough_administrators_sign() {
     );
 }
 
-#[test]
-fn what_the_nodes_that_answer_could_not_bear_is_refused_with_the_count() {
-    let mut network = Network::found(&["acme", "bank", "city"]);
-    network.until(&["tx", "put", "first", "value"]);
-    network.until(&["node", "transfer-leader", "bank", "--administrator", "acme.key"]);
-    let leads = || {
-        let status = network.quipu(&["network", "status"]).expect(0).json();
-        let nodes = status["nodes"].as_array().unwrap().clone();
-        nodes
-            .iter()
-            .any(|node| node["name"] == "bank" && node["role"] == "leader")
-    };
-    let begun = Instant::now();
-    while !leads() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "bank does not lead");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+fn a_change_that_leaves_no_reachable_quorum_is_refused_with_the_count(network: &Network) {
+    network.ok(&["node", "transfer-leader", "bank", "--administrator", "acme.key"]);
+    let bank = || -> Value { listed(&network.ok(&["network", "status"]))[1].clone() };
+    wait_until("bank is the leader", || bank()["role"] == "leader");
 
     // One that was never started has no vote to get.
     network.init("dune");
@@ -100,9 +93,9 @@ fn what_the_nodes_that_answer_could_not_bear_is_refused_with_the_count() {
     let refused = network.quipu(&[&promote[..], &BOTH].concat()).expect(6).error();
     assert_eq!(refused.0, "behind");
 
-    network.stop("city");
-    // Until the leader knows that it is gone, the change would begin, and wait for it.
-    std::thread::sleep(Duration::from_secs(5));
+    network.running["city"].kill();
+    // Until then, the change would begin and wait for city.
+    wait_until("the leader misses city", || bank()["reaches"] == json!(["acme"]));
     let remove = ["node", "remove", "acme"];
     let refused = network.quipu(&[&remove[..], &BOTH].concat()).expect(6).error();
     assert_eq!(
@@ -112,5 +105,5 @@ fn what_the_nodes_that_answer_could_not_bear_is_refused_with_the_count() {
             "need 2 of 2 voters, but only 1 responded; unreachable: city".to_owned()
         )
     );
-    network.until(&["tx", "put", "last", "value"]);
+    network.ok(&["tx", "put", "last", "value"]);
 }

@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use quipu_testkit::wait_until;
+
 use crate::run::daemon::{daemon, free_address};
 use crate::run::quipu;
-use crate::site::{Site, wait_until};
+use crate::site::Site;
 
 /// Rotates a node's key, and waits until the node runs with the new one.
 fn rotate(site: &Site, name: &str) {

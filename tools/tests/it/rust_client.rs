@@ -17,9 +17,10 @@ use quipu_client::ledger::operation::{Condition, Namespace, Operation};
 use quipu_client::ledger::policy::{Detail, Name};
 use quipu_client::ledger::result::Outcome;
 use quipu_client::{Applied, Asset, Client, ClientSettings, KnownNetwork, ReadOptions, WriteError, Writer};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::run::network::Network;
+use crate::load::{connect, put};
+use crate::run::network::{Network, signal};
 use crate::run::said;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,8 +28,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_secs(1);
 
 #[tokio::test]
-async fn the_example_writes_a_key_and_reads_it_back() {
+async fn the_example_writes_a_key_and_reports_every_outcome() {
     let network = Network::up(1);
+    writes_a_key_and_reads_it_back(&network).await;
+    distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accepted(&network).await;
+}
+
+async fn writes_a_key_and_reads_it_back(network: &Network) {
     let mut out = Vec::new();
     hello::run(network.dir(), "greeting", "hello", &mut out).await.unwrap();
 
@@ -39,11 +45,8 @@ async fn the_example_writes_a_key_and_reads_it_back() {
     assert_eq!(stored.out.trim_end(), "hello");
 }
 
-#[tokio::test]
-async fn the_example_distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accepted() {
-    let network = Network::up(1);
-    let pid = network.status()[0]["pid"].to_string();
-    let pid = Pid::from_raw(pid.trim_matches('"').parse().unwrap()).unwrap();
+async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accepted(network: &Network) {
+    let node = &network.status()[0];
     let genesis = ceremony::read_complete(&network.path("genesis.toml")).unwrap();
     let secret = key_file::read(&network.path("client.key"), None).unwrap();
     let connect = || Client::for_network(KnownNetwork::new(genesis.block()), &secret, ClientSettings::default());
@@ -63,10 +66,10 @@ async fn the_example_distinguishes_an_unknown_outcome_from_a_transaction_that_wa
     assert!(rejected.starts_with("not accepted: operation 0"), "{rejected}");
 
     let transaction = put("default");
-    kill_process(pid, Signal::STOP).unwrap();
+    signal(node, Signal::STOP);
     let unanswered = hello::submit(&client, &transaction, SHORT).await;
     let unsent = hello::submit(&connect().unwrap(), &put("default"), SHORT).await;
-    kill_process(pid, Signal::CONT).unwrap();
+    signal(node, Signal::CONT);
     assert_eq!(
         unanswered.unwrap_err().to_string(),
         format!("outcome unknown: check `quipu tx show {}`", transaction.id())
@@ -106,32 +109,6 @@ fn the_client_depends_on_no_database_http_server_or_linux_crate() {
 }
 
 // The functions below are parts of the tests in `clients.rs`, whose networks they share.
-
-fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
-    let (genesis, key) = (
-        ceremony::read_complete(genesis).unwrap(),
-        key_file::read(key, None).unwrap(),
-    );
-    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
-    let writer = client.writer(&key, genesis.network_id(), TIMEOUT);
-    (client, writer)
-}
-
-fn put(namespace: &str, key: &str) -> Operation {
-    Operation::Put {
-        namespace: Namespace::new(namespace).unwrap(),
-        key: key.into(),
-        value: "value".into(),
-    }
-}
-
-/// Writes to a network whose `max_lifetime` is below the writer's default.
-pub(crate) fn write_with_a_short_lifetime(dir: &Path) {
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (_, writer) = connect(&dir.join("genesis.toml"), &dir.join("clerk-acme.key"));
-        assert!(!writer.apply(&[put("default", "rust")]).await.unwrap().repeated);
-    });
-}
 
 /// Checks when a repeated payment counts as made. The example `payments` must have defined the asset `tag`.
 pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {

@@ -19,7 +19,7 @@ use quipu_ledger::shard::stored_key;
 use serde_json::{Value, json};
 
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said, text};
+use crate::run::{CommandOutput, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,7 +35,7 @@ impl Sharded {
 
     /// Runs `quipu` with JSON output. The words of `line` are separated by single spaces.
     fn run(&self, line: &str) -> CommandOutput {
-        self.0.quipu(&Vec::from_iter(line.split(' ')))
+        self.0.run(line)
     }
 
     #[track_caller]
@@ -50,7 +50,7 @@ impl Sharded {
     }
 
     fn plain(&self, line: &str) -> CommandOutput {
-        said(&mut self.0.plain(&Vec::from_iter(line.split(' '))))
+        self.0.run_text(line)
     }
 
     fn write(&self, name: &str, content: impl std::fmt::Display) {
@@ -416,15 +416,11 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     let import = "tx import notes.ndjson --key k --value v --namespace notes --save notes.tx --resume";
     std::thread::scope(|scope| {
         for line in [&format!("tx put {far} late"), import, pay, issue] {
-            let line = format!("{line} --timeout 1s");
+            let line = format!("{line} --timeout 4s");
             let (net, id) = (&net, &id);
             scope.spawn(move || {
-                // On a loaded machine, one of the requests can miss the short timeout.
-                let mut attempts = std::iter::repeat_with(|| net.plain(&line)).take(30);
-                let failed = attempts.find(|it| it.err.contains(&format!("it is intent {id}")));
-                let failed = failed
-                    .unwrap_or_else(|| panic!("`{line}` never named the intent"))
-                    .expect(6);
+                let failed = net.plain(&line).expect(6);
+                assert_has(&failed.err, &format!("it is intent {id}"));
                 assert_has(&failed.err, "quipu relay");
             });
         }

@@ -3,11 +3,14 @@
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use crate::run::daemon::free_address;
-use crate::site::link::{Links, Quality};
-use crate::site::{Site, wait_until};
+use quipu_testkit::{by_tier, wait_until};
 
-/// Makes a node that everybody reaches over a link of this quality. Returns the address that bypasses the link.
+use crate::run::daemon::free_address;
+use crate::run::number;
+use crate::site::Site;
+use crate::site::link::{Links, Quality};
+
+/// Makes a node that clients and other nodes reach over a link of this quality. Returns the address that bypasses the link.
 fn init_behind(site: &mut Site, links: &Links, name: &str, quality: Quality) -> String {
     let direct = free_address();
     site.init(name, &links.to(&direct, quality), &["--listen", &direct]);
@@ -17,9 +20,9 @@ fn init_behind(site: &mut Site, links: &Links, name: &str, quality: Quality) -> 
 /// Imports that many values of 2 kB that do not compress, at `contact`.
 fn fill(site: &Site, contact: &str, count: usize) {
     let mut rows = "key,value\n".to_owned();
-    for number in 0..count {
+    for index in 0..count {
         let value: Vec<u8> = rand::random_iter().take(1_000).collect();
-        writeln!(rows, "k{number:06},{}", hex::encode(value)).unwrap();
+        writeln!(rows, "k{index:06},{}", hex::encode(value)).unwrap();
     }
     std::fs::write(site.path("rows.csv"), rows).unwrap();
     let import = format!("tx import rows.csv --key key --value value --timeout 300s --contact {contact}");
@@ -29,17 +32,19 @@ fn fill(site: &Site, contact: &str, count: usize) {
 #[test]
 fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
     let (mut site, links) = (Site::new(), Links::new());
+    // Either response takes as long.
+    let (count, bits_per_second) = by_tier((250, 1_250_000), (1_000, 5_000_000));
     let quality = Quality {
         round_trip: Duration::from_millis(50),
         loss: 0.0,
-        bits_per_second: 5_000_000,
+        bits_per_second,
     };
     let direct = init_behind(&mut site, &links, "a", quality);
     site.found();
     site.start_all();
-    fill(&site, &format!("{}@{direct}", site.key("a")), 1_000);
+    fill(&site, &format!("{}@{direct}", site.key("a")), count);
     let scan = site.quipu("scan --limit 1000 --timeout 120s").expect(0).json();
-    assert_eq!(scan["entries"].as_array().unwrap().len(), 1_000);
+    assert_eq!(scan["entries"].as_array().unwrap().len(), count);
 }
 
 #[test]
@@ -65,43 +70,36 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
 /// filled the link until nothing committed.
 #[test]
 fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
-    // The values take 800 kB. After an election, blocks are rightly sent again, so such a run is repeated.
-    for _ in 0..3 {
-        let (bytes, had_election) = bytes_sent_over_a_slow_link();
-        if bytes < 4_000_000 {
-            return;
-        }
-        assert!(had_election, "the leader sent {bytes} bytes");
-    }
-    panic!("the leader sent too much in each of three runs, and each had an election");
-}
-
-/// The bytes that a leader sends to its follower during a bulk write, and whether there was an election meanwhile.
-fn bytes_sent_over_a_slow_link() -> (usize, bool) {
     let (mut site, links) = (Site::new(), Links::new());
     let quality = Quality {
         round_trip: Duration::from_millis(50),
         loss: 0.0,
         bits_per_second: 1_000_000,
     };
-    let mut nodes = ["a", "b"].map(|name| (name, init_behind(&mut site, &links, name, quality)));
+    // The follower is a learner, so there can be no election, after which blocks would rightly be sent again.
+    let leader = init_behind(&mut site, &links, "a", quality);
     site.found();
+    let follower = init_behind(&mut site, &links, "b", quality);
     site.start_all();
-    let leader = site.leader();
-    nodes.sort_by_key(|(name, _)| *name != leader);
-    let leadership = || Vec::from_iter(site.status().iter().map(|node| node["term"].clone()));
-    let terms = leadership();
-    // The client bypasses both links. It may resend to the follower, whose forwarded copies go the other way.
-    let contacts = nodes
-        .each_ref()
-        .map(|(name, direct)| format!("{}@{direct}", site.key(name)));
-    fill(&site, &contacts.join(" --contact "), 400);
-    let bytes = links.bytes(&nodes[0].1, &nodes[1].1);
-    println!(
-        "the leader sent {bytes} bytes; terms {terms:?}, then {:?}",
-        leadership()
-    );
-    (bytes, leadership() != terms)
+    site.quipu("node add b/node.pub.toml --timeout 60s").expect(0);
+    // The client bypasses both links.
+    let contacts = format!("{}@{leader},{}@{follower}", site.key("a"), site.key("b"));
+    site.variables.push(("QUIPU_CONTACTS", contacts));
+    let catch_up = || {
+        let leader = site.status().swap_remove(0);
+        wait_until("the follower has the leader's blocks", || {
+            let follower = &site.status()[1];
+            follower["role"] == "learner" && number(&follower["height"]) >= number(&leader["height"])
+        });
+        leader["term"].clone()
+    };
+    let term = catch_up();
+    fill(&site, &format!("{}@{leader}", site.key("a")), 400);
+    assert_eq!(catch_up(), term);
+    let bytes = links.bytes(&leader, &follower);
+    println!("the leader sent {bytes} bytes");
+    // The values take 800 kB, and half of that if they are compressed.
+    assert!((400_000..4_000_000).contains(&bytes));
 }
 
 #[test]

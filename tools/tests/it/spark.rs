@@ -4,12 +4,11 @@
 mod harness;
 mod sql;
 
+use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
-use std::{fs, thread};
 
-use quipu_testkit::S3Server;
+use quipu_testkit::{S3Server, wait_until};
 use serde_json::{Value, json};
 
 use self::harness::{Session, Spark};
@@ -99,11 +98,8 @@ case "$*" in *--stage=replay*)
 esac"#;
     wrap_quipu(cases.dir(), "stops once", stop_once);
     session.send(&audit(SOUND, json!({"quipu": "stops once"})));
-    let (marker, start) = (cases.dir().join("stopped/folder"), Instant::now());
-    while !marker.exists() {
-        assert!(start.elapsed() < Duration::from_secs(300), "the replay does not start");
-        thread::sleep(Duration::from_millis(20));
-    }
+    let marker = cases.dir().join("stopped/folder");
+    wait_until("the replay has started", || marker.exists());
     let folder = fs::read_to_string(&marker).unwrap();
     assert!(spark.cluster.kill_worker_of(Path::new(folder.trim())), "{folder}");
     fs::remove_file(marker).unwrap();

@@ -7,16 +7,6 @@ use serde_json::{Value, json};
 use crate::run::network::Network;
 use crate::run::{CommandOutput, quipu_json, said, text};
 
-/// Runs `quipu` with JSON output. Arguments are split at spaces.
-fn run(network: &Network, line: &str) -> CommandOutput {
-    network.quipu(&line.split(' ').collect::<Vec<_>>())
-}
-
-/// Like [`run`], with text output.
-fn run_text(network: &Network, line: &str) -> CommandOutput {
-    said(&mut network.plain(&line.split(' ').collect::<Vec<_>>()))
-}
-
 /// Runs `tx apply -` with these operations on standard input.
 fn apply(network: &Network, operations: &Value) -> CommandOutput {
     fs::write(network.path("operations.json"), operations.to_string()).unwrap();
@@ -25,16 +15,24 @@ fn apply(network: &Network, operations: &Value) -> CommandOutput {
 }
 
 fn state(network: &Network) -> String {
-    run_text(network, "scan").expect(0).out.replace('\t', "=")
+    network.run_text("scan").expect(0).out.replace('\t', "=")
 }
 
 #[test]
-fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed() {
+fn transactions_are_built_signed_and_explained() {
     let network = Network::up(1);
-    run(&network, "tx put a 1").expect(0);
-    let version = run(&network, "get a").expect(0).json()["version"].clone();
+    // The first two need an empty state.
+    deletes_and_lists_of_operations_are_atomic_and_name_what_failed(&network);
+    transactions_signed_offline_take_effect_only_when_they_are_submitted(&network);
+    errors_escape_keys_values_and_file_names(&network);
+    a_receipt_verifies_only_the_file_whose_hash_took_effect(&network);
+}
+
+fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed(network: &Network) {
+    network.run("tx put a 1").expect(0);
+    let version = network.run("get a").expect(0).json()["version"].clone();
     for condition in ["--if-absent", "--if-value 2", "--if-version 0.0"] {
-        let failed = run(&network, &format!("tx delete a {condition}")).expect(6).json();
+        let failed = network.run(&format!("tx delete a {condition}")).expect(6).json();
         assert_eq!(failed["failed_operation"], "0", "{condition}");
     }
 
@@ -44,48 +42,46 @@ fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed() {
         {"op": "delete", "key": "a"},
         {"op": "require", "key": "b\n", "value": "yes"},
     ]);
-    assert_eq!(apply(&network, &operations).expect(6).json()["failed_operation"], "3");
+    assert_eq!(apply(network, &operations).expect(6).json()["failed_operation"], "3");
     let named = "operation 3: the required condition did not hold (require 'b\\n' in default to have value 'yes')";
     for line in [
         "tx apply operations.json --save failed.signed",
         "tx submit failed.signed",
     ] {
-        let failed = run_text(&network, line).expect(6);
+        let failed = network.run_text(line).expect(6);
         assert!(
             failed.out.contains(named) && failed.err.contains(named),
             "{line}: {}",
             failed.out
         );
     }
-    assert_eq!(state(&network), "a=1\n");
+    assert_eq!(state(network), "a=1\n");
 
     operations[3] = json!({"op": "delete", "key": "b", "namespace": "nowhere"});
-    let (code, message) = apply(&network, &operations).expect(6).error();
+    let (code, message) = apply(network, &operations).expect(6).error();
     assert_eq!(code, "not_permitted");
     assert!(message.ends_with("(delete 'b' in nowhere)"), "{message}");
     operations[3] = json!({"op": "delete", "kye": "b"});
-    let (_, message) = apply(&network, &operations).expect(2).error();
+    let (_, message) = apply(network, &operations).expect(2).error();
     assert!(message.starts_with("standard input: operation 3, line 1"), "{message}");
-    let (_, message) = run(&network, "tx apply /dev/zero").expect(2).error();
+    let (_, message) = network.run("tx apply /dev/zero").expect(2).error();
     assert!(message.contains("at most 4194304 bytes"), "{message}");
     operations[3] = json!({"op": "put", "key": "b", "value": "x".repeat(300_000)});
-    let (_, message) = apply(&network, &operations).expect(2).error();
+    let (_, message) = apply(network, &operations).expect(2).error();
     assert!(message.starts_with("the transaction has 300"), "{message}");
 
     operations[3] = json!({"op": "require", "key": "a", "absent": true});
-    let applied = apply(&network, &operations).expect(0).json();
+    let applied = apply(network, &operations).expect(0).json();
     assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
-    assert_eq!(state(&network), "hex:ff=hex:fe\n");
-    run(&network, "tx delete --hex ff --if-value fe").expect(0);
-    assert_eq!(state(&network), "");
-    run(&network, "tx delete a --if-present").expect(6);
+    assert_eq!(state(network), "hex:ff=hex:fe\n");
+    network.run("tx delete --hex ff --if-value fe").expect(0);
+    assert_eq!(state(network), "");
+    network.run("tx delete a --if-present").expect(6);
 }
 
-#[test]
-fn errors_escape_keys_values_and_file_names() {
-    let network = Network::up(1);
-    let id = text(&run(&network, "tx put a 1").expect(0).json()["id"]);
-    run(&network, &format!("receipt get {id} --out receipt")).expect(0);
+fn errors_escape_keys_values_and_file_names(network: &Network) {
+    let id = text(&network.run("tx put a 1").expect(0).json()["id"]);
+    network.run(&format!("receipt get {id} --out receipt")).expect(0);
     fs::write(network.path("\x1b[2J"), "\x1b[2J".repeat(1000)).unwrap();
     let lines = [
         "get \x1b[2J",
@@ -96,14 +92,12 @@ fn errors_escape_keys_values_and_file_names() {
         "tx put a --hash-file missing\x1b[2J",
         "receipt verify receipt --genesis genesis.toml --file \x1b[2J",
     ];
-    let errors = lines.map(|line| run_text(&network, line).err);
+    let errors = lines.map(|line| network.run_text(line).err);
     let is_escaped = |error: &&String| error.contains("\\u{1b}[2J") && !error.contains('\x1b') && error.len() < 500;
     assert_eq!(errors.iter().filter(is_escaped).count(), lines.len(), "{errors:#?}");
 }
 
-#[test]
-fn transactions_signed_offline_take_effect_only_when_they_are_submitted() {
-    let network = Network::up(1);
+fn transactions_signed_offline_take_effect_only_when_they_are_submitted(network: &Network) {
     let offline = tempfile::tempdir().unwrap();
     for file in ["genesis.toml", "client.key"] {
         fs::copy(network.path(file), offline.path().join(file)).unwrap();
@@ -121,50 +115,45 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted() {
     };
     let files = [("put a 1", "put"), ("apply list", "apply"), ("delete a", "delete")];
     let signed = files.map(|(command, file)| sign(command, file));
-    assert_eq!(state(&network), "");
+    assert_eq!(state(network), "");
     for (((_, file), signed), after) in files.iter().zip(signed).zip(["a=1\n", "a=1\nb=2\n", "b=2\n"]) {
-        let executed = run(&network, &format!("tx submit {file}")).expect(0).json();
+        let executed = network.run(&format!("tx submit {file}")).expect(0).json();
         assert_eq!(executed["id"], signed["id"]);
-        assert_eq!(state(&network), after);
+        assert_eq!(state(network), after);
     }
 
     let later = sign("put c 3 --expires-in 2h", "later");
     let [from, until] = ["valid_from", "expires_at"].map(|name| text(&later[name]).parse::<u64>().unwrap());
     assert_eq!(until - from, 600_000);
-    let (_, early) = run(&network, "tx submit later").expect(6).error();
+    let (_, early) = network.run("tx submit later").expect(6).error();
     assert!(early.contains("; it becomes valid in 110 min"), "{early}");
-    run(&network, "tx put c 3 --offline").expect(2);
-    run(&network, "tx put c 3 --offline --save c --wait certified").expect(2);
+    network.run("tx put c 3 --offline").expect(2);
+    network.run("tx put c 3 --offline --save c --wait certified").expect(2);
 
     // The default expiry follows a maximum lifetime that is lower than the one in the genesis.
-    run(&network, "parameter set max_lifetime 1min").expect(0);
-    run(&network, "tx put c 3").expect(0);
-    run(&network, "tx put c 3 --expires-in 5min").expect(6);
+    network.run("parameter set max_lifetime 1min").expect(0);
+    network.run("tx put c 3").expect(0);
+    network.run("tx put c 3 --expires-in 5min").expect(6);
     fs::write(network.path("records.ndjson"), "{\"id\": \"d\"}\n").unwrap();
-    run(&network, "tx import records.ndjson --key id").expect(0);
+    network.run("tx import records.ndjson --key id").expect(0);
 }
 
-#[test]
-fn a_receipt_verifies_only_the_file_whose_hash_took_effect() {
-    let network = Network::up(1);
+fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     // The million-letter test vector of SHA-256, which is larger than a transaction.
     let hash = "sha256:cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
     fs::write(network.path("original"), "a".repeat(1_000_000)).unwrap();
     fs::write(network.path("changed"), "a".repeat(999_999) + "b").unwrap();
     let verify = |executed: CommandOutput, file: &str| {
         let id = text(&executed.json()["id"]);
-        run(&network, &format!("receipt get {id} --out receipt")).expect(0);
-        run(
-            &network,
-            &format!("receipt verify receipt --genesis genesis.toml --file {file}"),
-        )
+        network.run(&format!("receipt get {id} --out receipt")).expect(0);
+        network.run(&format!("receipt verify receipt --genesis genesis.toml --file {file}"))
     };
-    let put = |options| run(&network, &format!("tx put doc --hash-file original {options}"));
+    let put = |options| network.run(&format!("tx put doc --hash-file original {options}"));
 
     let matched = verify(put("--if-absent").expect(0), "original").expect(0).json();
     let expected = json!({"file": "original", "hash": hash, "namespace": "default", "key": "doc"});
     assert_eq!(matched["matched"], expected);
-    assert_eq!(run(&network, "get doc").expect(0).json()["value"], hash);
+    assert_eq!(network.run("get doc").expect(0).json()["value"], hash);
     assert_eq!(
         verify(put("--if-present"), "changed").expect(3).error().0,
         "another_file"
@@ -184,6 +173,6 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect() {
         ),
         (json!([with_hash("put"), {"op": "delete", "key": "doc"}]), 3),
     ] {
-        verify(apply(&network, &operations).expect(0), "original").expect(code);
+        verify(apply(network, &operations).expect(0), "original").expect(code);
     }
 }

@@ -2,7 +2,7 @@
 //! program's level.
 
 use std::fs::{self, File};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::protocol::RequestBody;
@@ -18,6 +18,7 @@ use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{LogChange, Store};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
 use crate::organisations::Network;
@@ -60,7 +61,7 @@ fn levels(network: &Network) -> Value {
 #[test]
 fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     let mut network = Network::found(&["acme", "bank"]);
-    network.until(&["tx", "put", "first", "value"]);
+    network.ok(&["tx", "put", "first", "value"]);
     let add = "namespace add deeds --policy owned --writers everyone";
     run(&network, 0, &format!("{add} {BOTH} --sign stale"));
 
@@ -188,7 +189,7 @@ fn reuse_the_names_of_an_organisation(network: &Network) {
 #[test]
 fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
     let network = run::network::Network::up(1);
-    let run = |code, line: &str| network.quipu(&Vec::from_iter(line.split(' '))).expect(code);
+    let run = |code, line: &str| network.run(line).expect(code);
     run(0, "network upgrade --sign upgrade");
 
     // This version refuses to list the namespace, so the test sends the change as an earlier release would.
@@ -199,22 +200,15 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
     let administrator = key_file::read(&network.path("administrator.key"), None).unwrap();
     file.signed.approve("development", &administrator);
     let request = codec::encode(file.signed.change.as_ref().unwrap());
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let nodes = Vec::from_iter(file.membership().nodes.iter().map(Endpoint::from));
-        let client = Client::new(nodes, &administrator, ClientSettings::default()).unwrap();
-        let (started, wait) = (Instant::now(), Duration::from_secs(60));
-        while client
-            .membership(wait)
-            .await
-            .unwrap()
-            .rights(&system_namespace())
-            .is_none()
-        {
-            let request = request.clone();
-            let response = client.call(RequestBody::Change { request }, wait).await;
-            assert!(started.elapsed() < wait, "{response:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    let (runtime, timeout) = (tokio::runtime::Runtime::new().unwrap(), Duration::from_secs(60));
+    let _entered = runtime.enter();
+    let nodes = Vec::from_iter(file.membership().nodes.iter().map(Endpoint::from));
+    let client = Client::new(nodes, &administrator, ClientSettings::default()).unwrap();
+    wait_for("the namespace is listed", || {
+        let request = request.clone();
+        let response = runtime.block_on(client.call(RequestBody::Change { request }, timeout));
+        let membership = runtime.block_on(client.membership(timeout)).unwrap();
+        membership.rights(&system_namespace()).map(drop).ok_or(response)
     });
     run(0, "namespace remove quipu.system");
 
@@ -262,7 +256,7 @@ fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
 #[test]
 fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
     let network = run::network::Network::up(1);
-    let run = |code, line: &str| network.quipu(&Vec::from_iter(line.split(' '))).expect(code);
+    let run = |code, line: &str| network.run(line).expect(code);
     network.down();
     run(0, "export node1 --out chain");
     let imported = run(0, "import chain --genesis genesis.toml --dir backup").json();

@@ -4,29 +4,13 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::lie;
+use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, command, node_program, said, text};
-
-/// Three nodes in a folder.
-struct Network(tempfile::TempDir);
+use crate::run::{CommandOutput, said, text};
 
 impl Network {
-    fn up() -> Self {
-        let network = Self(tempfile::tempdir().unwrap());
-        network.quipu(&["network", "up", "--nodes", "3", "--detach"]).expect(0);
-        network
-    }
-
-    fn quipu(&self, words: &[&str]) -> CommandOutput {
-        let mut command = command(self.0.path(), &[&["--output", "json"], words].concat());
-        command
-            .env("QUIPU_NETWORK", self.0.path())
-            .env("QUIPU_NODE_BIN", node_program());
-        said(&mut command)
-    }
-
     /// What the other program says of a file.
-    fn verify(&self, words: &[&str]) -> CommandOutput {
+    fn verify_py(&self, words: &[&str]) -> CommandOutput {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
         let mut python = Command::new("python3");
         python
@@ -34,18 +18,18 @@ impl Network {
             .arg(program)
             .args(words)
             .args(["--genesis", "genesis.toml"]);
-        said(python.current_dir(self.0.path()))
+        said(python.current_dir(self.dir()))
     }
 
     /// Changes single bytes all over a file: each time it must be refused, in words.
     fn expect_every_change_found(&self, kind: &str, file: &str, changes: usize) {
-        let bytes = std::fs::read(self.0.path().join(file)).unwrap();
-        for number in quipu_testkit::sample(0..changes, 3) {
+        let bytes = std::fs::read(self.path(file)).unwrap();
+        for number in quipu_testkit::sample(0..changes, 6) {
             let mut changed = bytes.clone();
             let place = number * (bytes.len() - 1) / (changes - 1);
             changed[place] ^= 1 << (number % 8);
-            std::fs::write(self.0.path().join("changed"), changed).unwrap();
-            let refused = self.verify(&[kind, "changed"]);
+            std::fs::write(self.path("changed"), changed).unwrap();
+            let refused = self.verify_py(&[kind, "changed"]);
             println!("byte {place}: {}", refused.err.trim_end());
             assert!(
                 refused.err.starts_with("error: changed is refused: "),
@@ -60,12 +44,6 @@ impl Network {
     }
 }
 
-impl Drop for Network {
-    fn drop(&mut self) {
-        self.quipu(&["network", "down"]);
-    }
-}
-
 /// Of one key now and after the block of `height`, of one that is not there, and of several.
 fn get_state_proofs(network: &Network, height: &str) {
     let get = |key, file, more: &[&str]| network.quipu(&[&["get", key, "--proof", "--out", file], more].concat());
@@ -77,7 +55,7 @@ fn get_state_proofs(network: &Network, height: &str) {
 }
 
 fn expect_state_proofs_true(network: &Network) {
-    let proven = |file| network.verify(&["proof", file]).expect(0).out;
+    let proven = |file| network.verify_py(&["proof", file]).expect(0).out;
     let [now, past, nothing, several] = ["now", "past", "nothing", "several"].map(proven);
     assert!(now.contains("colour green, written in "), "{now}");
     assert!(past.contains("colour red, written in "), "{past}");
@@ -92,14 +70,14 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     if !python_is_there() {
         return;
     }
-    let network = Network::up();
+    let network = Network::up(3);
     let put = network.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
     let failed = network.quipu(&["tx", "put", "--if-absent", "colour", "blue"]);
     let failed = failed.expect(6).json();
     let many: String = (0..300)
         .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
         .collect();
-    std::fs::write(network.0.path().join("many.ndjson"), many).unwrap();
+    std::fs::write(network.path("many.ndjson"), many).unwrap();
     network.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
     network.quipu(&["node", "remove", "node3"]).expect(0);
     network
@@ -118,37 +96,40 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     network.quipu(&["network", "down"]).expect(0);
     network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
 
-    let proven = network.verify(&["export", "chain", "--expect", &known]).expect(0).out;
+    let proven = network
+        .verify_py(&["export", "chain", "--expect", &known])
+        .expect(0)
+        .out;
     assert!(proven.contains("\ntransactions  303\n"), "{proven}");
     assert!(
         proven.contains("as a majority has signed: node1 of development"),
         "{proven}"
     );
-    let proven = network.verify(&["receipt", "put", "--max-age", "1h"]).expect(0).out;
+    let proven = network.verify_py(&["receipt", "put", "--max-age", "1h"]).expect(0).out;
     assert!(proven.contains("position 0, and was applied"), "{proven}");
     assert!(proven.contains("in default, set colour to red"), "{proven}");
-    let proven = network.verify(&["receipt", "failed"]).expect(0).out;
+    let proven = network.verify_py(&["receipt", "failed"]).expect(0).out;
     assert!(proven.contains("the condition of operation 0 did not hold"), "{proven}");
 
     expect_state_proofs_true(&network);
 
     let unknown = format!("1:{}", "0".repeat(64));
-    network.verify(&["export", "chain", "--expect", &unknown]).expect(3);
-    network.verify(&["receipt", "put", "--max-age", "0s"]).expect(3);
-    network.verify(&["proof", "now", "--max-age", "1h"]).expect(0);
-    network.verify(&["proof", "past", "--max-age", "1h"]).expect(3);
-    network.verify(&["receipt", "failed", "--trust", &known]).expect(3);
-    network.verify(&["receipt", "nowhere"]).expect(1);
-    network.verify(&["receipt"]).expect(2);
+    network.verify_py(&["export", "chain", "--expect", &unknown]).expect(3);
+    network.verify_py(&["receipt", "put", "--max-age", "0s"]).expect(3);
+    network.verify_py(&["proof", "now", "--max-age", "1h"]).expect(0);
+    network.verify_py(&["proof", "past", "--max-age", "1h"]).expect(3);
+    network.verify_py(&["receipt", "failed", "--trust", &known]).expect(3);
+    network.verify_py(&["receipt", "nowhere"]).expect(1);
+    network.verify_py(&["receipt"]).expect(2);
     network.expect_every_change_found("export", "chain", 24);
     network.expect_every_change_found("receipt", "put", 24);
     network.expect_every_change_found("proof", "past", 24);
     // The key that was asked for is the reader's own word; but it must be one.
-    let path = network.0.path().join("nothing");
+    let path = network.path("nothing");
     let mut absent = std::fs::read(&path).unwrap();
     absent[3] ^= 0x40;
     std::fs::write(&path, absent).unwrap();
-    network.verify(&["proof", "nothing"]).expect(3);
+    network.verify_py(&["proof", "nothing"]).expect(3);
 }
 
 #[test]
@@ -156,17 +137,16 @@ fn another_program_names_a_liar_by_evidence() {
     if !python_is_there() {
         return;
     }
-    let network = Network::up();
-    let id = text(&network.quipu(&["network", "status"]).expect(0).json()["network"]);
+    let network = Network::created(3);
     for (by, file) in [(2, "lied"), (3, "slander")] {
-        let evidence = lie::evidence(network.0.path(), &id, by);
-        std::fs::write(network.0.path().join(file), evidence).unwrap();
+        let evidence = lie::evidence(network.dir(), by);
+        std::fs::write(network.path(file), evidence).unwrap();
     }
-    let proven = network.verify(&["evidence", "lied"]).expect(0).out;
+    let proven = network.verify_py(&["evidence", "lied"]).expect(0).out;
     assert!(proven.contains("node2 of development has signed"), "{proven}");
-    network.verify(&["evidence", "slander"]).expect(3);
-    std::fs::write(network.0.path().join("left"), lie::overruled(network.0.path(), &id)).unwrap();
-    let proven = network.verify(&["evidence", "left"]).expect(0).out;
+    network.verify_py(&["evidence", "slander"]).expect(3);
+    std::fs::write(network.path("left"), lie::overruled(network.dir())).unwrap();
+    let proven = network.verify_py(&["evidence", "left"]).expect(0).out;
     assert!(
         proven.contains("node2 of development, node3 of development"),
         "{proven}"

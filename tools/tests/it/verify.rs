@@ -9,18 +9,14 @@ use quipu_ledger::evidence::Evidence;
 use quipu_ledger::store::{LogChange, Store};
 use serde_json::Value;
 
-use crate::run::{CommandOutput, command, node_program, said, text};
+use crate::run::{self, CommandOutput, said, text};
 
-/// A network of three in the folder `net` of another one, in which all is run.
-struct Network {
-    dir: tempfile::TempDir,
-}
+/// A network of three in the subfolder `net`, so that `node1` names a running node and `net/node1` its folder.
+struct Network(run::network::Network);
 
 impl Network {
     fn up() -> Self {
-        let network = Self {
-            dir: tempfile::tempdir().unwrap(),
-        };
+        let network = Self(run::network::Network::none());
         network
             .quipu(&["network", "up", "--dir", "net", "--nodes", "3", "--detach"])
             .expect(0);
@@ -28,12 +24,7 @@ impl Network {
     }
 
     fn quipu(&self, words: &[&str]) -> CommandOutput {
-        let mut command = command(self.dir.path(), &[&["--output", "json"], words].concat());
-        said(
-            command
-                .env("QUIPU_NETWORK", "net")
-                .env("QUIPU_NODE_BIN", node_program()),
-        )
+        said(self.0.command(words).env("QUIPU_NETWORK", "net"))
     }
 
     /// `verify`, with the genesis.
@@ -47,20 +38,19 @@ impl Network {
     }
 }
 
-impl Drop for Network {
-    fn drop(&mut self) {
-        let _ = self.quipu(&["network", "down"]);
-    }
-}
-
 fn height(report: &Value) -> u64 {
     text(&report["height"]).parse().unwrap()
 }
 
 #[test]
-fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it() {
+fn running_nodes_and_copies_are_verified_and_compared() {
     let network = Network::up();
     (0..3).for_each(|value| network.put(&value.to_string()));
+    the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(&network);
+    a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(&network);
+}
+
+fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(network: &Network) {
     let headers = network.verify(&["node2", "--level", "headers"]).expect(0).json();
     assert_eq!(
         (&headers["level"], &headers["transactions"]),
@@ -82,8 +72,8 @@ fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it() {
         (&true.into(), &"shorter".into())
     );
     assert!(height(&behind["against"]) > height(&behind), "{behind}");
-    let nobody = network.verify(&["net/node1", "--against", "node1"]).expect(5);
-    assert_eq!(nobody.out, "", "the node is stopped: nothing was compared");
+    let stopped = network.verify(&["net/node1", "--against", "node1"]).expect(5);
+    assert_eq!(stopped.out, "", "the node is stopped: nothing was compared");
 }
 
 /// Makes a copy of the chain in `from` whose last block with transactions is another one, signed by the same leader.
@@ -112,10 +102,7 @@ fn rewrite(net: &Path, from: &Path, into: &Path) -> Height {
     height
 }
 
-#[test]
-fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others() {
-    let network = Network::up();
-    (0..3).for_each(|value| network.put(&value.to_string()));
+fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(network: &Network) {
     network.quipu(&["network", "down"]).expect(0);
     let same = network
         .verify(&["net/node1", "--against", "net/node2"])
@@ -130,7 +117,7 @@ fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others() {
     let exported = network.verify(&["chain", "--against", "net/node3"]).expect(0).json();
     assert_eq!(exported["against"]["findings"], Value::Array(vec![]));
 
-    let dir = network.dir.path();
+    let dir = network.0.dir();
     let data = dir.join("net/node1/data");
     let store = if data.join("CURRENT").exists() {
         data

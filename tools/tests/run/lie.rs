@@ -6,6 +6,7 @@ use std::path::Path;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key_file;
+use quipu_genesis::ceremony;
 use quipu_ledger::block::{BlockKind, ExecutionCommitment, HEADER_VERSION, Header};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
@@ -13,13 +14,19 @@ use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim
 use quipu_ledger::receipt::{Certification, CertifiedHeader, MembershipAnchor};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
+fn network_id(folder: &Path) -> NetworkId {
+    ceremony::read_complete(&folder.join("genesis.toml"))
+        .unwrap()
+        .network_id()
+}
+
 /// Returns evidence in which node2 of the network in `folder` signed two different blocks of one height, and which
 /// accuses `by`.
-pub(crate) fn evidence(folder: &Path, network: &str, by: u32) -> Vec<u8> {
+pub(crate) fn evidence(folder: &Path, by: u32) -> Vec<u8> {
     let key = key_file::read(&folder.join("node2/node.key"), None).unwrap();
     let said = [1, 2].map(|block| {
         let statement = CommitStatement {
-            network: NetworkId(network.parse::<Hash>().unwrap()),
+            network: network_id(folder),
             engine: EngineId::Raft,
             view: Term(3),
             height: Height(7),
@@ -33,10 +40,10 @@ pub(crate) fn evidence(folder: &Path, network: &str, by: u32) -> Vec<u8> {
 }
 
 /// Returns the halt proof of a node that stopped because node2 and node3 signed a block that conflicts with its own.
-pub(crate) fn overruled(folder: &Path, network: &str) -> Vec<u8> {
+pub(crate) fn overruled(folder: &Path) -> Vec<u8> {
     let header = Header {
         version: HEADER_VERSION,
-        network: NetworkId(network.parse::<Hash>().unwrap()),
+        network: network_id(folder),
         height: Height(7),
         term: Term(3),
         previous: Hash::ZERO,

@@ -63,6 +63,17 @@ pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("not text: {value}")).to_owned()
 }
 
+/// A number that the output gives as text.
+#[track_caller]
+pub(crate) fn number(value: &Value) -> u64 {
+    text(value).parse().unwrap()
+}
+
+/// Splits a command line at spaces.
+pub(crate) fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
 /// Builds a `quipu` command that runs in `dir`, without the environment variables that select a network or key.
 pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));

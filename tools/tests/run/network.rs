@@ -1,25 +1,35 @@
-//! Fixture: a development network in a temporary folder. Its nodes are stopped on drop.
+//! Fixture: development networks in a temporary folder. Their nodes and archive peers are killed on drop.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::key_file;
+use quipu_genesis::{NodeFile, development};
+use quipu_testkit::{print_logs_on_failure, wait_for, wait_until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{CommandOutput, command, node_program, said, text};
+use super::{CommandOutput, command, daemon, node_program, said, text, words};
 
-/// The folder of a development network.
+/// The folder of a development network, or of several in its subfolders.
 pub(crate) struct Network(tempfile::TempDir);
 
 impl Network {
     /// Starts `nodes` nodes and checks that one of them is the leader.
     pub(crate) fn up(nodes: u32) -> Self {
-        let network = Self::none();
-        let count = nodes.to_string();
-        let up = network.quipu(&["network", "up", "--nodes", &count, "--detach"]);
-        let up = up.expect(0).json();
+        let network = Self::created(nodes);
+        let up = network.ok("network up --detach");
         let roles: Vec<&Value> = listed(&up).iter().map(|node| &node["role"]).collect();
         assert_eq!(roles.iter().filter(|role| **role == "leader").count(), 1, "{roles:?}");
+        network
+    }
+
+    /// A network of `nodes` nodes that have never run.
+    pub(crate) fn created(nodes: u32) -> Self {
+        let network = Self::none();
+        create(network.dir(), nodes);
         network
     }
 
@@ -36,11 +46,28 @@ impl Network {
         self.dir().join(name)
     }
 
-    /// `quipu` for this network, in JSON.
+    /// Runs `quipu` for this network, with JSON output.
     pub(crate) fn quipu(&self, words: &[&str]) -> CommandOutput {
         said(&mut self.command(words))
     }
 
+    /// Like [`Self::quipu`], with arguments that are separated by spaces.
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
+        self.quipu(&words(line))
+    }
+
+    /// Like [`Self::run`], with text output.
+    pub(crate) fn run_text(&self, line: &str) -> CommandOutput {
+        said(&mut self.plain(&words(line)))
+    }
+
+    /// Like [`Self::run`], for a command that must succeed. Returns its output.
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> Value {
+        self.run(line).expect(0).json()
+    }
+
+    /// Builds a `quipu` command for this network, with JSON output.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         self.plain(&[&["--output", "json"], words].concat())
     }
@@ -56,24 +83,17 @@ impl Network {
 
     /// Returns the status of each node.
     pub(crate) fn status(&self) -> Vec<Value> {
-        listed(&self.quipu(&["network", "status"]).expect(0).json()).clone()
+        listed(&self.ok("network status")).clone()
     }
 
+    /// Waits for a leader, and returns its name.
     pub(crate) fn leader(&self) -> String {
-        let begun = Instant::now();
-        loop {
-            let nodes = self.status();
-            if let Some(leader) = nodes.iter().find(|node| node["role"] == "leader") {
-                return text(&leader["name"]);
-            }
-            assert!(begun.elapsed() < Duration::from_secs(60), "no leader: {nodes:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        text(&wait_for_leader(|| self.status())["name"])
     }
 
     /// Stops everything.
     pub(crate) fn down(&self) {
-        let down = self.quipu(&["network", "down"]).expect(0).json();
+        let down = self.ok("network down");
         let stopped = |node: &Value| node["role"] == "stopped" && node["pid"].is_null();
         assert!(listed(&down).iter().all(stopped), "{down}");
     }
@@ -81,11 +101,71 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        let _ended = self.quipu(&["network", "down"]);
+        kill_daemons(self.dir());
+        print_logs_on_failure(self.dir());
     }
+}
+
+/// Creates what `quipu network up` would in `dir`, but with reserved ports. The command takes any free port, so another
+/// test could take that of a stopped node. A test that restarts a node therefore creates its network here.
+pub(crate) fn create(dir: &Path, nodes: u32) {
+    fs::create_dir_all(dir).unwrap();
+    let nodes = Vec::from_iter((1..=nodes).map(|number| {
+        daemon::init(dir, &format!("node{number}"));
+        NodeFile::read(&dir.join(format!("node{number}/node.pub.toml"))).unwrap()
+    }));
+    let [administrator, client] = ["administrator.key", "client.key"].map(|file| {
+        let key = SecretKey::generate().unwrap();
+        key_file::write(&dir.join(file), &key, None).unwrap();
+        key
+    });
+    let now = quipu_node::clock::wall();
+    let genesis = development::genesis("development", now, &nodes, &administrator, client.public()).unwrap();
+    for folder in nodes.iter().map(|node| node.name.as_str()).chain([""]) {
+        genesis.write(&dir.join(folder).join("genesis.toml")).unwrap();
+    }
+}
+
+/// Kills the processes in the pid files below `dir`. `quipu network down` would take half a second for each network.
+fn kill_daemons(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            kill_daemons(&path);
+        } else if let Some(pid) = running_process(&path) {
+            let _has_just_exited = kill_process(pid, Signal::KILL);
+            wait_until("a killed process has exited", || running_process(&path).is_none());
+        }
+    }
+}
+
+/// The process in a pid file, if it runs. Its start time tells it from a later process with the same id.
+fn running_process(file: &Path) -> Option<Pid> {
+    file.extension().filter(|extension| *extension == "pid")?;
+    let content = fs::read_to_string(file).ok()?;
+    let mut fields = content.split(' ');
+    let pid = fields.next()?.parse().ok()?;
+    let stat = procfs::process::Process::new(pid).ok()?.stat().ok()?;
+    let is_running = stat.starttime.to_string() == fields.next()? && !matches!(stat.state, 'Z' | 'X');
+    Pid::from_raw(pid).filter(|_| is_running)
 }
 
 /// Returns the nodes in the output of a `network` subcommand.
 pub(crate) fn listed(answer: &Value) -> &Vec<Value> {
     answer["nodes"].as_array().unwrap()
+}
+
+/// Polls the status of all nodes until one is the leader, and returns its status.
+#[track_caller]
+pub(crate) fn wait_for_leader(status: impl Fn() -> Vec<Value>) -> Value {
+    wait_for("there is a leader", || {
+        let nodes = status();
+        nodes.iter().find(|node| node["role"] == "leader").cloned().ok_or(nodes)
+    })
+}
+
+/// Sends a signal to the process of a node, which is given by its status.
+pub(crate) fn signal(node: &Value, signal: Signal) {
+    let pid = node["pid"].as_i64().unwrap().try_into().unwrap();
+    kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
 }

@@ -1,11 +1,12 @@
 //! Fixture: a network for HTTP clients, whose last node requires a token. Also checks that the clients' runtimes are
 //! installed.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::network::Network;
+use super::network::{Network, listed};
 use super::text;
 
 const TOKEN: &str = "open sesame";
@@ -21,49 +22,60 @@ pub(crate) struct Web {
 impl Web {
     /// Three nodes that run.
     pub(crate) fn up() -> Self {
-        let network = Network::up(3);
-        let mut settings = std::fs::OpenOptions::new();
-        let mut settings = settings.append(true).open(network.path("node3/node.toml")).unwrap();
-        writeln!(
-            settings,
-            "\n[[http.tokens]]\nname = \"tests\"\nsha256 = \"{TOKEN_SHA256}\""
-        )
-        .unwrap();
-        network.quipu(&["network", "stop", "node3"]).expect(0);
-        network.quipu(&["network", "start", "node3"]).expect(0);
-        network.leader();
-        let nodes: Vec<String> = network.status().iter().map(|node| text(&node["http"])).collect();
+        let network = Network::created(3);
+        let token = format!("[[http.tokens]]\nname = \"tests\"\nsha256 = \"{TOKEN_SHA256}\"");
+        for (node, more) in [("node1", ""), ("node2", ""), ("node3", &token)] {
+            // No test waits for an election, and fewer heartbeats save a third of an idle node's CPU time.
+            let config = File::options().append(true).open(network.path(node).join("node.toml"));
+            writeln!(
+                config.unwrap(),
+                "\n[timing]\nelection_ms = 1000\nheartbeat_ms = 250\n{more}"
+            )
+            .unwrap();
+        }
+        let up = network.ok("network up --detach");
+        let nodes: Vec<String> = listed(&up).iter().map(|node| text(&node["http"])).collect();
         Self {
             nodes: nodes.join(","),
             network,
         }
     }
 
-    /// Compiles the TypeScript client in `folder` if its source has changed. Compiling it every time would truncate
-    /// files that another test is importing.
-    pub(crate) fn compile_client(&self, folder: &str) {
-        let script = r#"changed=$(find src -newer dist/index.js) && test -z "$changed" || npm run prepare"#;
-        self.run(folder, &["sh", "-c", script], &[]);
-    }
-
-    /// Runs a program in a folder below `tools/`; it must succeed. What it says is printed.
+    /// Like [`run`], with the variables that lead to this network.
     pub(crate) fn run(&self, folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
-        let [program, words @ ..] = words else {
-            panic!("no program")
-        };
-        let mut command = Command::new(program);
-        command
-            .args(words)
-            .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
-            .env("QUIPU_NODES", &self.nodes)
-            .env("QUIPU_DIR", self.network.dir())
-            .env("QUIPU_TOKEN", TOKEN)
-            .envs(variables.iter().copied());
-        let output = command.output().unwrap();
-        println!("{}", String::from_utf8_lossy(&output.stdout));
-        println!("{}", String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{program} in {folder} fails");
+        let own = [
+            ("QUIPU_NODES", Path::new(&self.nodes)),
+            ("QUIPU_DIR", self.network.dir()),
+            ("QUIPU_TOKEN", Path::new(TOKEN)),
+        ];
+        run(folder, words, &[&own, variables].concat());
     }
+}
+
+/// Runs a program in a folder below `tools/`, and prints its output. It must succeed.
+pub(crate) fn run(folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
+    let mut command = Command::new(words[0]);
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
+    let output = command
+        .args(&words[1..])
+        .envs(variables.iter().copied())
+        .output()
+        .unwrap();
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    println!("{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{} in {folder} fails", words[0]);
+}
+
+/// Compiles the TypeScript client and its examples if their source has changed. Compiling them every time, or twice at
+/// once, would truncate files that another test is importing.
+pub(crate) fn compile_client() {
+    let script =
+        r#"changed=$(find src example -newer dist/example/built.json) && test -z "$changed" || npm run prepare"#;
+    run(
+        "clients/typescript",
+        &["flock", "package.json", "sh", "-c", script],
+        &[],
+    );
 }
 
 /// Python, with the packages that programs in it need.
@@ -92,9 +104,10 @@ pub(crate) fn node_js_is_there(folder: &str) -> bool {
     is_there || missing("Node.js of 20 or later with the packages of its lock files")
 }
 
-/// The path of a headless browser, if one is installed.
+/// The path of a browser, if one is installed. The headless shell needs about a third less CPU time than Chromium.
 pub(crate) fn chromium() -> Option<PathBuf> {
-    program("chromium").or_else(|| {
+    let found = ["chromium-headless-shell", "chromium"].into_iter().find_map(program);
+    found.or_else(|| {
         missing("chromium");
         None
     })

@@ -3,13 +3,12 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::market::{LEDGERS, Market};
-use crate::run::network::listed;
+use crate::run::network::{listed, signal, wait_for_leader};
 use crate::run::text;
-use crate::site::wait_until;
 
 fn nodes(market: &Market, ledger: &str) -> Vec<Value> {
     listed(&market.ok(ledger, "network status")).clone()
@@ -17,21 +16,9 @@ fn nodes(market: &Market, ledger: &str) -> Vec<Value> {
 
 /// Kills the leader of `ledger` with SIGKILL, and returns its name.
 fn kill_leader(market: &Market, ledger: &str) -> String {
-    let mut leader = None;
-    wait_until("there is a leader", || {
-        leader = nodes(market, ledger).into_iter().find(|node| node["role"] == "leader");
-        leader.is_some()
-    });
-    let leader = leader.unwrap();
-    signal(std::slice::from_ref(&leader), Signal::KILL);
+    let leader = wait_for_leader(|| nodes(market, ledger));
+    signal(&leader, Signal::KILL);
     text(&leader["name"])
-}
-
-fn signal(nodes: &[Value], signal: Signal) {
-    for node in nodes {
-        let pid = node["pid"].to_string().trim_matches('"').parse().unwrap();
-        kill_process(Pid::from_raw(pid).unwrap(), signal).unwrap();
-    }
 }
 
 /// Runs one swap for each entry. It is carried to the phase, if one is given. Then a client continues it while the
@@ -79,7 +66,8 @@ fn swap_under_kills(rounds: &[(Option<&str>, &str, u64)]) {
 
 #[test]
 fn a_swap_survives_the_loss_of_its_client_and_of_a_leader() {
-    swap_under_kills(&[(Some("prepared"), "bonds", 0), (Some("decided"), "cash", 0)]);
+    let rounds = [(Some("prepared"), "bonds", 0), (Some("decided"), "cash", 0)];
+    swap_under_kills(&rounds[..quipu_testkit::by_tier(1, 2)]);
 }
 
 #[test]
@@ -102,7 +90,7 @@ fn locks_wait_for_a_home_ledger_that_is_cut_off_beyond_the_deadline() {
     let prepared = begun.elapsed();
 
     // A stopped process neither responds nor closes its connections, like one behind a partition.
-    let home = nodes(&market, "bonds");
+    let home = nodes(&market, "bonds").remove(0);
     signal(&home, Signal::STOP);
     std::thread::sleep((prepared + deadline).saturating_sub(begun.elapsed()));
     let relayed = market.run("cash", "relay --once --key bob.key --timeout 1s");

@@ -118,8 +118,14 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
 }
 
 #[test]
-fn two_owners_swap_on_one_ledger_without_a_link() {
+fn intents_work_without_a_link_and_end_without_their_home() {
     let market = Market::unlinked(1);
+    two_owners_swap_on_one_ledger_without_a_link(&market);
+    market.ok("bonds", "link add cash --both");
+    administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict(&market);
+}
+
+fn two_owners_swap_on_one_ledger_without_a_link(market: &Market) {
     market.ok("bonds", "network upgrade");
     let swap = |name: &str, condition: &str| {
         market.write(
@@ -147,9 +153,7 @@ fn two_owners_swap_on_one_ledger_without_a_link() {
     );
 }
 
-#[test]
-fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict() {
-    let market = Market::linked(1);
+fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict(market: &Market) {
     let [ended, open] = ["ended", "open"];
     let id = market.trade(ended, 10, "1h");
     market.ok("bonds", "intent send ended.intent --key alice.key --until decided");

@@ -4,24 +4,24 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::run::{CommandOutput, command, node_program, said, text};
+use crate::run::network::{self, Network};
+use crate::run::{CommandOutput, said, text, words};
 
 pub(super) const LEDGERS: [&str; 2] = ["bonds", "cash"];
 
-pub(super) struct Market(tempfile::TempDir);
+pub(super) struct Market(Network);
 
 impl Market {
     pub(super) fn unlinked(nodes: u32) -> Self {
-        let market = Self(tempfile::tempdir().unwrap());
-        let keys = ["alice", "bob"].map(|name| {
-            let mut generate = command(market.0.path(), &["key", "generate", &format!("{name}.key")]);
-            (name, said(&mut generate).expect(0).out.trim().to_owned())
-        });
+        let market = Self(Network::none());
+        let keys =
+            ["alice", "bob"].map(|name| (name, text(&market.0.ok(&format!("key generate {name}.key"))["public"])));
         std::thread::scope(|scope| {
             for (ledger, owner, amount) in [("bonds", "alice", 10), ("cash", "bob", 100)] {
                 let (market, keys) = (&market, &keys);
                 scope.spawn(move || {
-                    market.ok(ledger, &format!("network up --nodes {nodes} --detach"));
+                    network::create(&market.0.path(ledger), nodes);
+                    market.ok(ledger, "network up --detach");
                     market.ok(ledger, "namespace add assets --policy assets --writers everyone");
                     market.ok(
                         ledger,
@@ -46,12 +46,7 @@ impl Market {
     }
 
     pub(super) fn command(&self, ledger: &str, line: &str) -> Command {
-        let words = ["--output", "json", "--network", ledger]
-            .into_iter()
-            .chain(line.split(' '));
-        let mut command = command(self.0.path(), &Vec::from_iter(words));
-        command.env("QUIPU_NODE_BIN", node_program());
-        command
+        self.0.command(&words(&format!("--network {ledger} {line}")))
     }
 
     pub(super) fn run(&self, ledger: &str, line: &str) -> CommandOutput {
@@ -64,7 +59,7 @@ impl Market {
     }
 
     pub(super) fn write(&self, name: &str, content: &Value) {
-        std::fs::write(self.0.path().join(name), content.to_string()).unwrap();
+        std::fs::write(self.0.path(name), content.to_string()).unwrap();
     }
 
     /// Writes `NAME.intent`, in which Alice sells a bond to Bob. `bonds` is its home. Returns its id.
@@ -124,13 +119,5 @@ impl Market {
             "bonds",
             &format!("verify bonds/{node} --genesis bonds/genesis.toml --linked cash/{node} cash/genesis.toml"),
         )
-    }
-}
-
-impl Drop for Market {
-    fn drop(&mut self) {
-        for ledger in LEDGERS {
-            let _stopped = self.run(ledger, "network down");
-        }
     }
 }

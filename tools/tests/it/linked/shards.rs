@@ -13,16 +13,11 @@ use quipu_crypto::id::NetworkId;
 use quipu_crypto::key_file;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::range::KeyRange;
-use quipu_testkit::by_tier;
+use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
 use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
-use crate::site::wait_until;
-
-fn run(network: &Network, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' ')))
-}
+use crate::run::text;
 
 fn default() -> Namespace {
     Namespace::new("default").unwrap()
@@ -105,7 +100,7 @@ fn interrupt(network: &Network, line: &str) {
     let mut mover = mover.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("buckets are frozen", || {
         assert_eq!(mover.try_wait().unwrap(), None, "the move ended before it was seen");
-        let listed = run(network, "shard list");
+        let listed = network.run("shard list");
         listed.code == Some(0) && column(&listed.json(), "frozen").iter().any(|frozen| *frozen > 0)
     });
     mover.kill().unwrap();
@@ -114,12 +109,15 @@ fn interrupt(network: &Network, line: &str) {
 
 #[test]
 fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
-    const KEYS: usize = 10_000;
+    // The tolerance is seven standard deviations of the number of keys that move.
+    let (keys, tolerance) = by_tier((2_500, 150), (10_000, 300));
     let (network, nodes) = (Network::none(), by_tier(1, 3));
-    run(&network, &format!("network up --shards 3 --nodes {nodes} --detach")).expect(0);
+    network
+        .run(&format!("network up --shards 3 --nodes {nodes} --detach"))
+        .expect(0);
     let runtime = quipu_client::transport::runtime().unwrap();
     let shards = runtime.block_on(connect(&network));
-    let mut preload = Vec::from_iter((0..KEYS).map(|number| put(&format!("key/{number}"), number.to_string())));
+    let mut preload = Vec::from_iter((0..keys).map(|number| put(&format!("key/{number}"), number.to_string())));
     // Values of the largest size, and a bucket with more keys than fit into one batch.
     preload.extend((0..8).map(|number| put(&format!("large/{number}"), vec![number; 128 * 1024])));
     preload.extend((0..2400).map(|number| put(&format!("tagged/{{{}}}/{number}", number % 8), "")));
@@ -147,7 +145,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
             scope.spawn(|| runtime.block_on(join_all((0..4).map(|writer| write_until(&shards, writer, &stop)))));
         let added = scope.spawn(|| {
             interrupt(&network, "shard add");
-            run(&network, "shard add --timeout 120s").expect(0).json()
+            network.run("shard add --timeout 120s").expect(0).json()
         });
         let added = added.join();
         stop.store(true, Ordering::Relaxed);
@@ -190,19 +188,19 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     // ledger's tests check the range of 20 to 30 % on fixed ids.
     let (moved, share) = (
         moved.iter().filter(|key| key.starts_with("key/")).count(),
-        column(&added, "buckets")[3] * KEYS / 4096,
+        column(&added, "buckets")[3] * keys / 4096,
     );
     assert!(
-        moved.abs_diff(share) < 300 && (1_700..3_300).contains(&moved),
+        moved.abs_diff(share) < tolerance && (17..33).contains(&(100 * moved / keys)),
         "{moved} keys moved, {share} were expected"
     );
 
     // The ledger that commands start from can leave too.
     if by_tier(false, true) {
         interrupt(&network, "shard remove shard1");
-        run(&network, "shard add").expect(6);
+        network.run("shard add").expect(6);
         assert_eq!(
-            column(&run(&network, "shard move").expect(0).json(), "keys")
+            column(&network.run("shard move").expect(0).json(), "keys")
                 .iter()
                 .sum::<usize>(),
             expected.len()
@@ -212,16 +210,13 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
         ));
     }
 
-    run(&network, "network down").expect(0);
+    network.run("network down").expect(0);
     for node in 1..=nodes {
         let linked = (2..=4).map(|shard| format!(" --linked shard{shard}/node{node} shard{shard}/genesis.toml"));
-        let verified = run(
-            &network,
-            &format!(
-                "verify shard1/node{node} --genesis genesis.toml{}",
-                String::from_iter(linked)
-            ),
-        );
+        let verified = network.run(&format!(
+            "verify shard1/node{node} --genesis genesis.toml{}",
+            String::from_iter(linked)
+        ));
         assert_ne!(verified.expect(0).json()["intents"]["committed"], "0");
     }
 }
@@ -230,49 +225,50 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
 fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     let [north, south] = [Network::up(1), Network::up(1)];
     let other = south.dir().to_str().unwrap();
-    run(&south, "tx put taken 1").expect(0);
+    south.run("tx put taken 1").expect(0);
     assert!(
-        run(&north, &format!("shard init {other}"))
+        north
+            .run(&format!("shard init {other}"))
             .expect(6)
             .err
             .contains("already has keys")
     );
-    run(&south, "tx delete taken").expect(0);
-    run(&north, "shard list").expect(6);
+    south.run("tx delete taken").expect(0);
+    north.run("shard list").expect(6);
 
-    let written = run(&north, &format!("shard init {other} --sign requests"))
+    let written = north
+        .run(&format!("shard init {other} --sign requests"))
         .expect(0)
         .json();
     let requests = written["requests"].as_array().unwrap();
     let send = |request: &Value| {
-        let is_north = request["network"] == run(&north, "network status").json()["network"];
+        let is_north = request["network"] == north.run("network status").json()["network"];
         let file = north.path(&text(&request["file"]));
-        run(
-            if is_north { &north } else { &south },
-            &format!("request send {}", file.display()),
-        )
+        let ledger = if is_north { &north } else { &south };
+        ledger.run(&format!("request send {}", file.display()))
     };
     assert!(send(&requests[1]).expect(6).err.contains("in order"));
     for request in requests {
         send(request).expect(0);
     }
-    let listed = run(&north, &format!("shard list --ledger {other}")).expect(0).json();
+    let listed = north.run(&format!("shard list --ledger {other}")).expect(0).json();
     assert_eq!(column(&listed, "buckets").iter().sum::<usize>(), 4096);
     let name = south.dir().file_name().unwrap().to_str().unwrap();
-    run(&north, &format!("link remove {name}")).expect(6);
+    north.run(&format!("link remove {name}")).expect(6);
 
     let runtime = quipu_client::transport::runtime().unwrap();
     let idle_client = runtime.block_on(connect(&north));
-    let left = run(&north, &format!("shard remove {name} --ledger {other}"))
+    let left = north
+        .run(&format!("shard remove {name} --ledger {other}"))
         .expect(0)
         .json();
     assert_eq!(column(&left, "buckets"), [4096]);
-    run(&north, &format!("link remove {name}")).expect(0);
+    north.run(&format!("link remove {name}")).expect(0);
     south.down();
     // The client looks for a newer ring once its own is a second old.
     std::thread::sleep(Duration::from_secs(1));
     runtime
         .block_on(idle_client.apply(&Vec::from_iter((0..40).map(|key| put(&key.to_string(), "")))))
         .unwrap();
-    assert_eq!(column(&run(&north, "shard list").expect(0).json(), "keys"), [40]);
+    assert_eq!(column(&north.run("shard list").expect(0).json(), "keys"), [40]);
 }

@@ -8,26 +8,23 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
+use quipu_testkit::Process;
 use serde_json::Value;
 
-use crate::run::daemon::{self, Daemon};
+use crate::run::daemon;
 use crate::run::{CommandOutput, command, said};
-
-/// The timeout for anything that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Local nodes, each in a folder named after it, and the seed nodes through which commands reach them.
 pub(crate) struct Network {
     pub(crate) dir: tempfile::TempDir,
-    pub(crate) running: BTreeMap<String, Daemon>,
+    pub(crate) running: BTreeMap<String, Process>,
     /// `KEY@HOST:PORT` of a node that the genesis may not know.
     pub(crate) contacts: Vec<String>,
 }
 
 impl Network {
-    /// Creates a network with one node per organisation. Two organisations must approve a change.
+    /// Creates a network with one node per organisation. Two organisations must approve a change, if there are two.
     pub(crate) fn found(organisations: &[&str]) -> Self {
         Self::found_with(organisations, &[])
     }
@@ -53,13 +50,14 @@ impl Network {
             network.quipu(&[&words[..], &more].concat()).expect(0);
         }
         let files: Vec<&str> = files.iter().map(String::as_str).collect();
+        let approvals = organisations.len().min(2).to_string();
         let new = [
             "genesis",
             "new",
             "--name",
             "andes",
             "--approvals",
-            "2",
+            &approvals,
             "--out",
             "genesis.toml",
         ];
@@ -96,7 +94,7 @@ impl Network {
     }
 
     pub(crate) fn start(&mut self, name: &str) {
-        let node = Daemon::start(self.dir.path(), name);
+        let node = daemon::start(self.dir.path(), name);
         self.running.insert(name.to_owned(), node);
     }
 
@@ -110,29 +108,22 @@ impl Network {
         std::fs::remove_dir_all(self.path(name)).unwrap();
     }
 
-    /// Retries a command until it succeeds.
-    pub(crate) fn until(&self, words: &[&str]) -> Value {
-        let begun = Instant::now();
-        loop {
-            let said = self.quipu(words);
-            if said.code == Some(0) {
-                return said.json();
-            }
-            assert!(begun.elapsed() < PATIENCE, "{words:?}: {}", said.err);
-            std::thread::sleep(Duration::from_millis(200));
-        }
+    /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
+    pub(crate) fn ok(&self, words: &[&str]) -> Value {
+        self.quipu(words).expect(0).json()
     }
 
     /// The same for a change that two organisations approve.
+    #[track_caller]
     pub(crate) fn change(&self, words: &[&str]) -> Value {
         let approving = ["--administrator", "acme.key", "--administrator", "bank.key"];
-        self.until(&[words, &approving].concat())
+        self.ok(&[words, &approving].concat())
     }
 
     /// Stops all nodes and verifies each store against the genesis alone.
     pub(crate) fn verify(&mut self, names: &[&str]) -> Vec<Value> {
-        let running: Vec<String> = self.running.keys().cloned().collect();
-        running.iter().for_each(|name| self.stop(name));
+        std::mem::take(&mut self.running).values().for_each(Process::stop);
         let verify = |name: &&str| {
             self.quipu(&["verify", name, "--genesis", "genesis.toml"])
                 .expect(0)
@@ -140,11 +131,9 @@ impl Network {
         };
         names.iter().map(verify).collect()
     }
-}
 
-impl Network {
     /// Asserts that no node has recorded evidence of misbehaviour.
-    fn assert_nobody_accused(&self) {
+    fn assert_no_node_is_accused(&self) {
         let nodes = std::fs::read_dir(self.dir.path())
             .unwrap()
             .map(|node| node.unwrap().path());
@@ -160,7 +149,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         self.running.clear();
         if !std::thread::panicking() {
-            self.assert_nobody_accused();
+            self.assert_no_node_is_accused();
         }
     }
 }

@@ -3,19 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use quipu_testkit::{Process, wait_for};
 use serde_json::Value;
 
 use crate::organisations::Network;
-use crate::run::daemon::{Daemon, free_address};
-use crate::run::{CommandOutput, text};
-use crate::site::{http_get, wait_until};
+use crate::run::daemon::{free_address, node_command};
+use crate::run::{CommandOutput, text, words};
+use crate::site::http_get;
 
 pub(super) const ROOMY: &str = "1GiB";
 
 pub(super) struct Consortium {
     /// The running peers. A peer is named after its organisation and its index, like `acme-0`.
-    pub(super) running: BTreeMap<String, Daemon>,
+    pub(super) running: BTreeMap<String, Process>,
     addresses: BTreeMap<String, String>,
     pub(super) network: Network,
 }
@@ -32,12 +34,12 @@ impl Consortium {
     }
 
     pub(super) fn quipu(&self, line: &str) -> CommandOutput {
-        self.network.quipu(&Vec::from_iter(line.split(' ')))
+        self.network.quipu(&words(line))
     }
 
-    /// Writes a key, and returns the transaction's id.
-    pub(super) fn put(&self, key: &str) -> String {
-        text(&self.network.until(&["tx", "put", key, "value"])["id"])
+    /// Writes a key, and returns the transaction's status.
+    pub(super) fn put(&self, key: &str) -> Value {
+        self.network.ok(&["tx", "put", key, "value"])
     }
 
     pub(super) fn address(&self, peer: &str) -> &str {
@@ -66,12 +68,14 @@ impl Consortium {
 
     pub(super) fn start_with(&mut self, peer: &str, options: &str) {
         let line = self.command_line(peer, options);
-        let daemon = Daemon::spawn(
-            self.network.dir.path(),
-            &Vec::from_iter(line.split(' ')),
-            &format!("{peer}.log"),
-        );
-        self.running.insert(peer.to_owned(), daemon);
+        self.spawn(peer, &line);
+    }
+
+    /// Starts a peer with these arguments of `quipu-node`.
+    pub(super) fn spawn(&mut self, peer: &str, line: &str) {
+        let command = node_command(self.network.dir.path(), &words(line));
+        let process = Process::spawn(command, &self.network.path(&format!("{peer}.log")));
+        self.running.insert(peer.to_owned(), process);
     }
 
     /// Starts a peer that joins through `acme-0`, or that one itself with segments of four blocks.
@@ -87,16 +91,6 @@ impl Consortium {
     pub(super) fn start_careless(&mut self, peer: &str, join: &str) {
         let options = format!("--max-size {ROOMY} --join {} --interval-ms 60000", self.address(join));
         self.start_with(peer, &options);
-    }
-
-    pub(super) fn wait_for_exit(&mut self, peer: &str) -> i32 {
-        let mut daemon = self.running.remove(peer).unwrap();
-        wait_until("the peer exits", || daemon.exit_code().is_some());
-        daemon.exit_code().unwrap()
-    }
-
-    pub(super) fn log(&self, peer: &str) -> String {
-        fs::read_to_string(self.network.path(&format!("{peer}.log"))).unwrap()
     }
 
     pub(super) fn metric(&self, peer: &str, name: &str) -> u64 {
@@ -156,15 +150,15 @@ pub(super) fn metric(address: &str, name: &str) -> u64 {
 /// Polls a status until `is_wanted` accepts it. The last one is printed if that never happens.
 #[track_caller]
 pub(super) fn wait_for_status(read: impl Fn() -> CommandOutput, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let (mut status, mut printed) = (Value::Null, String::new());
-    wait_until("the ring has the expected status", || {
+    wait_for("the ring has the expected status", || {
         let output = read();
-        if output.out.clone() + &output.err != printed {
-            printed = output.out.clone() + &output.err;
-            println!("{}", printed.split_whitespace().collect::<String>());
+        match serde_json::from_str::<Value>(&output.out) {
+            Ok(status) if status.is_object() && is_wanted(&status) => Ok(status),
+            _ => {
+                // A status checks every copy, so polling faster than the peers repair would only slow them down.
+                std::thread::sleep(Duration::from_millis(250));
+                Err(output.out + &output.err)
+            }
         }
-        status = serde_json::from_str(&output.out).unwrap_or_default();
-        status.is_object() && is_wanted(&status)
-    });
-    status
+    })
 }

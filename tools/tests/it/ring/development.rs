@@ -4,24 +4,29 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
+use quipu_testkit::wait_until;
 use serde_json::Value;
 
 use super::consortium::{column, segment_files, wait_for_status};
 use super::forgery::damage_frame;
-use crate::run::daemon::daemon;
+use crate::load;
+use crate::run::daemon::{daemon, free_address};
 use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
-use crate::site::wait_until;
+use crate::run::text;
 
-fn run(network: &Network, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' ')))
+/// Gives these peers reserved ports before `network up` draws some, so that they can be restarted.
+fn reserve_ports(network: &Network, peers: &[u8]) {
+    for dir in peers.iter().map(|peer| network.path(&format!("peer{peer}"))) {
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("address"), free_address()).unwrap();
+    }
 }
 
 /// Waits until `peers` peers hold three sound copies of all blocks up to `last`.
 #[track_caller]
 fn wait_for_copies(network: &Network, peers: usize, last: u64) -> Value {
     wait_for_status(
-        || run(network, "archive status"),
+        || network.run("archive status"),
         |status| {
             let reached = status["last"]
                 .as_str()
@@ -46,17 +51,19 @@ fn copies(network: &Network, peers: &[u8]) -> Vec<usize> {
 #[test]
 fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let network = Network::up(1);
-    assert!(run(&network, "archive status").expect(2).error().1.contains("no ring"));
-    run(&network, "bench --transactions 200 --clients 1").expect(0);
-    let last = run(&network, "tx put parcel sent").expect(0).json();
+    assert!(network.run("archive status").expect(2).error().1.contains("no ring"));
+    load::write_while(network.dir(), "client.key", 1, |count| count < 200);
+    let last = network.run("tx put parcel sent").expect(0).json();
     let last: u64 = text(&last["height"]).parse().unwrap();
 
-    let up = run(&network, "network up --archive-peers 3 --detach").expect(0).json();
+    reserve_ports(&network, &[1, 2, 3]);
+    let up = network.run("network up --archive-peers 3 --detach").expect(0).json();
     let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
     let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
     assert!(segments >= 4, "{segments}");
     assert!(
-        run(&network, "network up --archive-peers 2 --detach")
+        network
+            .run("network up --archive-peers 2 --detach")
             .expect(2)
             .error()
             .1
@@ -68,19 +75,23 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
         damage_frame(&network.path(&format!("{peer}/segments/000000000064-000000000127.qseg")));
     }
     let place = format!("ring://{}", address(3));
-    let verified = run(&network, &format!("verify {place} --genesis genesis.toml"))
+    let verified = network
+        .run(&format!("verify {place} --genesis genesis.toml"))
         .expect(0)
         .json();
-    let audited = run(&network, &format!("audit {place} --genesis genesis.toml"))
+    let audited = network
+        .run(&format!("audit {place} --genesis genesis.toml"))
         .expect(0)
         .json();
-    let listed = run(&network, &format!("archive list {place}")).expect(0).json();
+    let listed = network.run(&format!("archive list {place}")).expect(0).json();
     assert!(text(&verified["transactions"]).parse::<u64>().unwrap() > 200);
     assert_eq!(
         [&audited["transactions"], &listed["transactions"]],
         [&verified["transactions"]; 2]
     );
-    run(&network, &format!("export {place} --format ndjson --out chain.ndjson")).expect(0);
+    network
+        .run(&format!("export {place} --format ndjson --out chain.ndjson"))
+        .expect(0);
     assert!(
         fs::read_to_string(network.path("chain.ndjson"))
             .unwrap()
@@ -88,21 +99,20 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
             .count() as u64
             > last
     );
-    run(
-        &network,
-        &format!("import {place} --genesis genesis.toml --dir imported"),
-    )
-    .expect(0);
+    network
+        .run(&format!("import {place} --genesis genesis.toml --dir imported"))
+        .expect(0);
     let suspects = column(&wait_for_copies(&network, 3, last)["suspects"], "address");
     assert_eq!(suspects, [address(1), address(2)].into());
 
     // New peers take over their share, and a leaving one hands over all that it has.
-    run(&network, "network up --archive-peers 5 --detach").expect(0);
+    reserve_ports(&network, &[4, 5]);
+    network.run("network up --archive-peers 5 --detach").expect(0);
     wait_for_copies(&network, 5, last);
     wait_until("no surplus copy is left", || {
         copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]
     });
-    run(&network, "network stop peer1").expect(0);
+    network.run("network stop peer1").expect(0);
     let leave = |peer: usize| {
         let (index, own) = (peer - 1, address(peer));
         let line = format!(
@@ -113,17 +123,17 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     };
     leave(1).expect(0);
     assert!(copies(&network, &[1]).is_empty());
-    run(&network, "network stop peer2 --kill").expect(0);
+    network.run("network stop peer2 --kill").expect(0);
     wait_for_copies(&network, 3, last);
     assert_eq!(copies(&network, &[3, 4, 5]), vec![3; segments]);
 
     // With only two others, a peer keeps its segments.
-    run(&network, "network stop peer3").expect(0);
+    network.run("network stop peer3").expect(0);
     assert!(leave(3).expect(1).err.contains("could not be handed over"));
     assert_eq!(copies(&network, &[3]), vec![1; segments]);
 
     network.down();
-    run(&network, "network up --detach").expect(0);
+    network.run("network up --detach").expect(0);
     wait_for_copies(&network, 5, last);
 }
 
@@ -139,26 +149,34 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     };
     network.down();
     copy("node1", "earlier");
-    run(&network, "network up --detach").expect(0);
-    run(&network, "tx put parcel lost").expect(0);
-    run(&network, "archive create node1 --to abandoned --segment-blocks 64").expect(0);
+    network.run("network up --detach").expect(0);
+    network.run("tx put parcel lost").expect(0);
+    network
+        .run("archive create node1 --to abandoned --segment-blocks 64")
+        .expect(0);
     network.down();
     fs::remove_dir_all(network.path("node1")).unwrap();
     copy("earlier", "node1");
 
     // The node must not write to the ring itself, or the writer would notice the fork before the peer.
     let config = fs::read_to_string(network.path("node1/node.toml")).unwrap();
-    let up = run(&network, "network up --archive-peers 1 --detach").expect(0).json();
+    reserve_ports(&network, &[1]);
+    let up = network.run("network up --archive-peers 1 --detach").expect(0).json();
     network.down();
     fs::write(network.path("node1/node.toml"), config).unwrap();
     fs::remove_dir_all(network.path("peer1/segments")).unwrap();
-    run(&network, "network up --detach").expect(0);
-    run(&network, "tx put parcel sent").expect(0);
+    network.run("network up --detach").expect(0);
+    network.run("tx put parcel sent").expect(0);
 
     let place = format!("ring://{}", text(&up["archive_peers"][0]["address"]));
-    let (_, message) = run(&network, &format!("archive create abandoned --to {place}"))
+    let (_, message) = network
+        .run(&format!("archive create abandoned --to {place}"))
         .expect(1)
         .error();
     assert!(message.contains("the chain has another block"), "{message}");
     assert!(copies(&network, &[1]).is_empty());
+
+    // A peer without a reserved port gets a free one.
+    let up = network.ok("network up --archive-peers 2 --detach");
+    assert_eq!(column(&up["archive_peers"], "address").len(), 2);
 }

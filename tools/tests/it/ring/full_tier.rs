@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use quipu_testkit::wait_until;
 use serde_json::json;
 
 use super::consortium::{Consortium, ROOMY, column, metric};
 use super::forgery::damage_frame;
 use crate::run::daemon::free_address;
-use crate::site::wait_until;
+use crate::run::{number, text};
 
 const ORGANISATIONS: [&str; 4] = ["acme", "bank", "cusco", "delta"];
 
@@ -18,7 +19,9 @@ fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
         let (path, operations) = (consortium.network.path(&format!("{node}/node.toml")), free_address());
         let config = fs::read_to_string(&path).unwrap();
         let listen = config.lines().find(|line| line.starts_with("listen")).unwrap();
-        let archive = format!("archive = {{ place = '{place}', interval_seconds = 1 }}");
+        // A read must outlast the time-outs on killed peers. One that gives up earlier counts as failed, and the
+        // client's next attempt finds the block in the cache.
+        let archive = format!("archive = {{ place = '{place}', interval_seconds = 1, read_timeout_ms = 60000 }}");
         fs::write(
             path,
             format!("{listen}\noperations.listen = '{operations}'\nhistory.keep_blocks = 1\n{archive}\n"),
@@ -42,7 +45,7 @@ fn is_spread(consortium: &Consortium) -> bool {
 #[ignore = "full tier"]
 fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     let mut consortium = Consortium::found(&ORGANISATIONS);
-    let old = Vec::from_iter((0..12).map(|number| consortium.put(&format!("old{number}"))));
+    let old = Vec::from_iter((0..12).map(|index| consortium.put(&format!("old{index}"))));
 
     // Three organisations run peers, but one has no room, so three copies do not exist.
     for (peer, size) in [
@@ -55,16 +58,13 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     }
     let place = consortium.place("acme-0");
     let nodes = archive_and_prune(&mut consortium, &place);
-    let node_log = |consortium: &Consortium, node: &str| {
-        fs::read_to_string(consortium.network.path(&format!("{node}/node.log"))).unwrap()
-    };
     wait_until("every node declines to prune", || {
         consortium.put("time");
         std::thread::sleep(std::time::Duration::from_secs(1));
         let reason = "from 3 peer(s) of 2 organisation(s), and pruning needs 3 of 3";
         ORGANISATIONS
             .iter()
-            .all(|node| node_log(&consortium, node).contains(reason))
+            .all(|node| consortium.network.running[*node].log().contains(reason))
     });
     assert!(nodes.iter().all(|node| metric(node, "quipu_pruned_height") <= 1));
 
@@ -72,10 +72,11 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     for peer in ["bank-1", "cusco-0", "cusco-1", "delta-0", "delta-1"] {
         consortium.start(peer, ROOMY);
     }
+    let last_old = number(&old[old.len() - 1]["height"]).max(32);
     wait_until("every node has pruned the old blocks", || {
         consortium.put("time");
         std::thread::sleep(std::time::Duration::from_secs(1));
-        nodes.iter().all(|node| metric(node, "quipu_pruned_height") > 32)
+        nodes.iter().all(|node| metric(node, "quipu_pruned_height") > last_old)
     });
     consortium.wait_for_status("bank-0", |status| status["ok"] == true);
     wait_until("the segments are spread", || is_spread(&consortium));
@@ -92,29 +93,25 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     for file in consortium.files(&corrupt) {
         damage_frame(&consortium.segments_dir(&corrupt).join(file));
     }
-    for (number, id) in old.iter().enumerate() {
-        let file = format!("{number}.receipt");
-        consortium.network.until(&["receipt", "get", id, "--out", &file]);
+    for (index, status) in old.iter().enumerate() {
+        let (id, file) = (text(&status["id"]), format!("{index}.receipt"));
+        consortium
+            .quipu(&format!("receipt get {id} --out {file} --timeout 60s"))
+            .expect(0);
         consortium
             .quipu(&format!("receipt verify {file} --genesis genesis.toml"))
             .expect(0);
     }
-    // A read that waits too long for a killed peer fails, but fills the cache for the client's next attempt.
-    let reads = ["fetched", "cached"].map(|result| {
-        let name = format!(r#"quipu_archive_reads_total{{result="{result}"}}"#);
-        nodes.iter().map(|node| metric(node, &name)).sum::<u64>()
-    });
-    assert!(reads.iter().sum::<u64>() >= old.len() as u64, "{reads:?}");
+    let fetched = nodes
+        .iter()
+        .map(|node| metric(node, r#"quipu_archive_reads_total{result="fetched"}"#));
+    let fetched: u64 = fetched.sum();
+    assert!(fetched >= old.len() as u64, "{fetched}");
     let place = consortium.place("delta-0");
     let audited = consortium
         .quipu(&format!("audit {place} --genesis genesis.toml"))
         .expect(0);
-    assert!(
-        crate::run::text(&audited.json()["transactions"])
-            .parse::<usize>()
-            .unwrap()
-            > old.len()
-    );
+    assert!(number(&audited.json()["transactions"]) > old.len() as u64);
 
     let status = consortium.wait_for_status("delta-0", |status| status["under_replicated"] == json!([]));
     let named = column(&status["suspects"], "address");

@@ -12,11 +12,11 @@ use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::membership::Membership;
 use quipu_ring::{Ledger, RemoteLedger, Ring, RingSettings};
+use quipu_testkit::wait_until;
 
 use super::consortium::{Consortium, ROOMY, column};
 use super::forgery;
-use crate::run::daemon::{Daemon, free_address};
-use crate::site::wait_until;
+use crate::run::daemon::free_address;
 
 type Forge = fn(&Path, SegmentName) -> Vec<u8>;
 
@@ -127,24 +127,16 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
 
     // A peer that has founded a ring by mistake can still join, and one with a wrong address is warned.
     consortium.start_with("bank-0", "--max-size 0");
-    wait_until("it has founded a ring", || {
-        consortium.log("bank-0").contains("archive peer started")
-    });
+    consortium.running["bank-0"].wait_for_log("archive peer started");
     consortium.running.remove("bank-0").unwrap().stop();
     let join = format!("--max-size 0 --join {}", consortium.address("acme-0"));
     let own = format!("--address {}", consortium.address("bank-0"));
     let line = consortium
         .command_line("bank-0", &join)
         .replace(&own, &format!("--address {}", free_address()));
-    let unreachable = Daemon::spawn(
-        consortium.network.dir.path(),
-        &Vec::from_iter(line.split(' ')),
-        "bank-0.log",
-    );
-    wait_until("it is warned", || {
-        consortium.log("bank-0").contains("no peer reaches it")
-    });
-    drop(unreachable);
+    consortium.spawn("bank-0", &line);
+    consortium.running["bank-0"].wait_for_log("no peer reaches it");
+    consortium.running.remove("bank-0");
 
     // A peer with room takes what the full one cannot, but no forged signature.
     consortium.running.remove("acme-0").unwrap().stop();
@@ -283,8 +275,9 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
             .is_err_and(|error| error.to_string().contains("refuses this key"))
     });
     for peer in ["bank-0", "bank-1", "bank-2"] {
-        assert_eq!(consortium.wait_for_exit(peer), 1);
-        assert!(consortium.log(peer).contains("is not that of a current member"));
+        let peer = consortium.running.remove(peer).unwrap();
+        assert_eq!(peer.wait_for_exit().code(), Some(1));
+        assert!(peer.log().contains("is not that of a current member"));
     }
     consortium.wait_for_status("acme-0", |_| true);
 
@@ -295,9 +288,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         .for_each(|node| consortium.network.stop(node));
     consortium.start("acme-0", ROOMY);
     consortium.start("bank-0", ROOMY);
-    wait_until("the revoked peer is refused", || {
-        consortium.log("bank-0").contains("refuses this key")
-    });
+    consortium.running["bank-0"].wait_for_log("refuses this key");
     let verified = consortium
         .quipu(&format!("verify {place} --genesis genesis.toml"))
         .expect(0);

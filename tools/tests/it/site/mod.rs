@@ -3,46 +3,29 @@
 pub(crate) mod link;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
+use quipu_testkit::Process;
 use serde_json::Value;
 
-use crate::run::daemon::{daemon, free_address};
-use crate::run::{CommandOutput, command, node_program, quipu, said, text};
+use crate::run::daemon::{daemon, free_address, node_command, start_with};
+use crate::run::network::wait_for_leader;
+use crate::run::{CommandOutput, command, quipu, said, text};
 
 /// Environment variables of a process.
 pub(crate) type Variables = Vec<(&'static str, String)>;
 
 /// The folder of a network, and its running nodes, which are killed at the end.
 pub(crate) struct Site {
+    running: BTreeMap<String, Process>,
     home: tempfile::TempDir,
     names: Vec<String>,
-    running: BTreeMap<String, Child>,
     /// For nodes and commands that are started from now on.
     pub(crate) variables: Variables,
-}
-
-/// A UDP port that is free on 127.0.0.1.
-pub(crate) fn free_port() -> u16 {
-    free_address().rsplit_once(':').unwrap().1.parse().unwrap()
-}
-
-/// Polls until `done`.
-#[track_caller]
-pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !done() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(120),
-            "waited in vain until {what}"
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 impl Site {
@@ -102,22 +85,16 @@ impl Site {
 
     /// Gives a node an operations listener, and returns its address.
     pub(crate) fn with_operations(&self, name: &str) -> String {
-        let address = std::iter::repeat_with(free_address).find(|address| TcpListener::bind(address).is_ok());
-        let address = address.unwrap();
+        let address = free_address();
         self.configure(name, |config| config.replace("127.0.0.1:0", &address));
         address
     }
 
     pub(crate) fn start(&mut self, name: &str) {
-        fs::copy(self.path("genesis.toml"), self.path(name).join("genesis.toml")).unwrap();
-        let log = self.path(name).join("node.log");
-        let mut node = Command::new(node_program());
-        node.args(["run", "--dir", name])
-            .current_dir(self.dir())
-            .envs(self.variables.clone())
-            .stdin(Stdio::null())
-            .stderr(File::options().create(true).append(true).open(log).unwrap());
-        assert!(self.running.insert(name.to_owned(), node.spawn().unwrap()).is_none());
+        let mut program = node_command(self.dir(), &[]);
+        program.envs(self.variables.clone());
+        let node = start_with(program, self.dir(), name);
+        assert!(self.running.insert(name.to_owned(), node).is_none());
     }
 
     pub(crate) fn start_all(&mut self) {
@@ -125,14 +102,7 @@ impl Site {
     }
 
     pub(crate) fn kill(&mut self, name: &str) {
-        let mut node = self.running.remove(name).unwrap();
-        node.kill().unwrap();
-        node.wait().unwrap();
-    }
-
-    pub(crate) fn kill_all(&mut self) {
-        let names: Vec<String> = self.running.keys().cloned().collect();
-        names.iter().for_each(|name| self.kill(name));
+        self.running.remove(name).unwrap().kill();
     }
 
     pub(crate) fn log(&self, name: &str) -> String {
@@ -167,18 +137,7 @@ impl Site {
     }
 
     pub(crate) fn leader(&self) -> String {
-        let mut leader = None;
-        wait_until("a node leads", || {
-            leader = self.status().into_iter().find(|node| node["role"] == "leader");
-            leader.is_some()
-        });
-        text(&leader.unwrap()["name"])
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.kill_all();
+        text(&wait_for_leader(|| self.status())["name"])
     }
 }
 

@@ -1,0 +1,43 @@
+//! Writes from the test's own process. They cost far less than `quipu tx put`, or `quipu bench` with its calibration.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_client::{Client, ClientSettings, KnownNetwork, Writer};
+use quipu_crypto::key_file;
+use quipu_genesis::ceremony;
+use quipu_ledger::operation::{Namespace, Operation};
+
+/// A client and a writer of the network in `genesis`, with the key in the file `key`. It needs a tokio runtime.
+pub(crate) fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
+    let genesis = ceremony::read_complete(genesis).unwrap();
+    let key = key_file::read(key, None).unwrap();
+    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
+    let writer = client.writer(&key, genesis.network_id(), Duration::from_secs(60));
+    (client, writer)
+}
+
+pub(crate) fn put(namespace: &str, key: &str) -> Operation {
+    Operation::Put {
+        namespace: Namespace::new(namespace).unwrap(),
+        key: key.into(),
+        value: "value".into(),
+    }
+}
+
+/// Runs `clients` writers on the network whose genesis and key file are in `dir`. Each writes one new key after the
+/// other, for as long as `more` accepts the number of its writes so far. A single writer gets a block for each key.
+pub(crate) fn write_while(dir: &Path, key: &str, clients: usize, more: impl Fn(usize) -> bool) {
+    quipu_client::transport::runtime().unwrap().block_on(async {
+        let (client, writer) = connect(&dir.join("genesis.toml"), &dir.join(key));
+        let write = async |own: usize| {
+            for count in (0..).take_while(|count| more(*count)) {
+                let applied = writer.apply(&[put("default", &format!("load/{own}/{count}"))]).await;
+                assert!(!applied.unwrap().repeated);
+            }
+        };
+        join_all((0..clients).map(write)).await;
+        client.close().await;
+    });
+}
