@@ -10,18 +10,24 @@
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
 mod ports;
+mod process;
 mod relay;
 mod s3;
 mod spark;
+mod wait;
 
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-pub use ports::{reserve_address, reserve_first};
+pub use ports::{lock_devnet_ports, reserve_address, reserve_first};
+pub use process::{Process, print_logs_on_failure};
 pub use relay::Relay;
 pub use s3::S3Server;
 pub use spark::SparkCluster;
+#[cfg(feature = "tokio")]
+pub use wait::wait_for_async;
+pub use wait::{wait_for, wait_until};
 
 /// Environment variable that selects the quick tier if it is set.
 pub const QUICK: &str = "QUIPU_TEST_QUICK";
@@ -36,7 +42,7 @@ pub fn by_tier<T>(quick: T, full: T) -> T {
 }
 
 /// Thins out an exhaustive sweep. The quick tier takes every `stride`-th case, from an offset that depends on the first
-/// seed, so different commits try different cases. The full tier takes all.
+/// seed, so `cargo xtask soak` tries the other cases. The full tier takes all.
 pub fn sample<I: IntoIterator>(cases: I, stride: u8) -> impl Iterator<Item = I::Item> {
     let stride = by_tier(stride, 1).max(1);
     let offset = first_seed()
@@ -55,7 +61,7 @@ pub fn number(name: &str, default: u64) -> u64 {
         .unwrap_or_else(|_| panic!("{name} must be a whole number, but is {text:?}"))
 }
 
-/// Returns the seed with which a seeded test begins. The quick tier derives it from the commit.
+/// Returns the seed with which a seeded test begins. It is 1, except in `cargo xtask soak`.
 pub fn first_seed() -> u64 {
     number(FIRST_SEED, 1)
 }

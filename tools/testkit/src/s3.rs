@@ -1,12 +1,15 @@
 //! A real S3 server for tests: SeaweedFS, on loopback.
 
-use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{self, Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::process::{self, Command};
+use std::time::Duration;
+use std::{env, fs};
+
+use rustix::process::Signal;
+
+use crate::{Process, reserve_address};
 
 /// The options that each take a free port.
 const PORT_OPTIONS: [&str; 8] = [
@@ -33,13 +36,11 @@ const FIXED_OPTIONS: [&str; 12] = [
     "-s3.localSocket=s3.sock",
     "-s3.port.iceberg=0",
 ];
-/// Another process can take a port between our choosing it and the server's binding it.
-const START_ATTEMPTS: usize = 4;
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running server with the empty bucket [`Self::BUCKET`]. Dropping it kills the server and deletes its data.
 pub struct S3Server {
-    child: Child,
+    process: Process,
     dir: PathBuf,
     ports: [u16; PORT_OPTIONS.len()],
 }
@@ -62,21 +63,19 @@ impl S3Server {
     #[must_use]
     #[track_caller]
     pub fn start() -> Option<Self> {
-        let mut failures = Vec::new();
-        while failures.len() < START_ATTEMPTS {
-            match Self::spawn() {
-                Ok(mut server) => match server.wait_until_ready() {
-                    Ok(()) => return Some(server),
-                    Err(error) => failures.push(format!("{error}\n{}", server.log())),
-                },
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    crate::skip("SeaweedFS (`weed`) is not on the PATH; `cargo xtask setup` installs it");
-                    return None;
-                }
-                Err(error) => failures.push(error.to_string()),
+        let started = Self::spawn().and_then(|server| {
+            server.process.wait_for_log("Start Seaweed S3 API Server");
+            server.process.wait_for_log("added volume server");
+            server.create_bucket().map(|()| server)
+        });
+        match started {
+            Ok(server) => Some(server),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                crate::skip("SeaweedFS (`weed`) is not on the PATH; `cargo xtask setup` installs it");
+                None
             }
+            Err(error) => panic!("the S3 server did not start: {error}"),
         }
-        panic!("the S3 server did not start: {}", failures.join("\n"));
     }
 
     /// The server's URL.
@@ -107,35 +106,16 @@ impl S3Server {
 
     /// Freezes the server. Connections still open, but get no answer.
     pub fn pause(&self) {
-        self.signal("STOP");
-        // Each thread stops by itself, some time after the signal was sent.
-        let is_running =
-            |task: fs::DirEntry| fs::read_to_string(task.path().join("stat")).is_ok_and(|stat| !stat.contains(") T "));
-        let tasks = format!("/proc/{}/task", self.child.id());
-        let start = Instant::now();
-        while start.elapsed() < START_TIMEOUT && fs::read_dir(&tasks).is_ok_and(|all| all.flatten().any(is_running)) {
-            thread::sleep(Duration::from_millis(1));
-        }
+        self.process.pause();
     }
 
     /// Ends a [`Self::pause`].
     pub fn resume(&self) {
-        self.signal("CONT");
-    }
-
-    fn signal(&self, name: &str) {
-        let script = format!("kill -{name} {}", self.child.id());
-        let status = Command::new("sh").args(["-c", &script]).status();
-        assert!(status.is_ok_and(|status| status.success()), "`{script}` failed");
+        self.process.resume();
     }
 
     fn spawn() -> io::Result<Self> {
-        let (mut ports, mut listeners) = ([0; PORT_OPTIONS.len()], Vec::new());
-        for port in &mut ports {
-            let listener = TcpListener::bind("127.0.0.1:0")?;
-            *port = listener.local_addr()?.port();
-            listeners.push(listener);
-        }
+        let ports = PORT_OPTIONS.map(|_| reserve_address().port());
         let dir = env::temp_dir().join(format!("quipu-s3-{}-{}", process::id(), ports[0]));
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("identities.json"), Self::identities())?;
@@ -146,11 +126,8 @@ impl S3Server {
         // The server would take settings from variables, and from files in the home directory.
         command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("HOME", &dir).env("TMPDIR", &dir).current_dir(&dir);
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(File::create(dir.join("log"))?);
-        drop(listeners);
-        let child = command.spawn().inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
-        Ok(Self { child, dir, ports })
+        let process = Process::try_spawn(command, &dir.join("log")).inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
+        Ok(Self { process, dir, ports })
     }
 
     fn identities() -> String {
@@ -164,30 +141,10 @@ impl S3Server {
         format!(r#"{{"identities": [{writer}, {reader}]}}"#)
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.join("log")).unwrap_or_default()
-    }
-
-    /// Sends no request before the log shows that the ports are the server's own.
-    fn wait_until_ready(&mut self) -> io::Result<()> {
-        let start = Instant::now();
-        while start.elapsed() < START_TIMEOUT {
-            if let Some(status) = self.child.try_wait()? {
-                return Err(io::Error::other(format!("it ended with {status}")));
-            }
-            let log = self.log();
-            if log.contains("Start Seaweed S3 API Server") && log.contains("added volume server") {
-                return self.create_bucket();
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
-        Err(io::ErrorKind::TimedOut.into())
-    }
-
     /// A bucket is a directory of the filer, whose API needs no signature.
     fn create_bucket(&self) -> io::Result<()> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.ports[1]))?;
-        stream.set_read_timeout(Some(START_TIMEOUT))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         let request = format!("POST /buckets/{}/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n", Self::BUCKET);
         stream.write_all(request.as_bytes())?;
         let mut answer = String::new();
@@ -202,7 +159,8 @@ impl S3Server {
 
 impl Drop for S3Server {
     fn drop(&mut self) {
-        let _best_effort = (self.child.kill(), self.child.wait(), fs::remove_dir_all(&self.dir));
+        self.process.signal(Signal::KILL);
+        let _best_effort = (self.process.wait_for_exit(), fs::remove_dir_all(&self.dir));
         // Some versions create these sockets, and no option moves them.
         for (option, port) in PORT_OPTIONS.iter().zip(self.ports) {
             if let Some(service) = option.strip_suffix(".port.grpc") {
