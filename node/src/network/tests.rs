@@ -195,8 +195,9 @@ impl Node {
     }
 }
 
+/// A port that stays reserved after its node is killed, so that no other test answers there.
 pub(crate) fn loopback() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 0))
+    quipu_testkit::reserve_address()
 }
 
 /// Two nodes that are up with each other.
@@ -298,6 +299,11 @@ impl Default for Held {
 impl Held {
     pub(crate) fn release(&self) {
         self.open.send_replace(true);
+    }
+
+    /// Waits until a call is being held.
+    pub(crate) async fn wait_for_call(&self) {
+        quipu_testkit::wait_for_async("a call arrives", async || self.waiting().checked_sub(1).ok_or("none")).await;
     }
 
     pub(crate) fn waiting(&self) -> usize {

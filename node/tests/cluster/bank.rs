@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_client::{Assets, ClientSettings, ReadOptions};
@@ -107,16 +107,10 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
 
 /// Kills a node, and restarts it so far behind that it downloads a snapshot while payments continue.
 fn join_from_a_snapshot(lab: &mut Lab, shared: &Shared) {
-    let wait_until = |lab: &Lab, what: &str, condition: &dyn Fn() -> bool| {
-        let begin = Instant::now();
-        while !condition() {
-            assert!(begin.elapsed() < WAIT, "{what}:\n{}", lab.processes.tail(LATE_NODE));
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    };
     lab.kill(LATE_NODE);
-    let far = shared.height.load(Ordering::Relaxed).max(50) + 4 * SNAPSHOT_BLOCKS;
-    wait_until(lab, "no progress", &|| shared.height.load(Ordering::Relaxed) > far);
+    let far = shared.height.load(Ordering::Relaxed).max(50) + 2 * SNAPSHOT_BLOCKS;
+    lab.processes
+        .wait_until("the node is far behind", || shared.height.load(Ordering::Relaxed) > far);
     let path = lab.processes.dir(LATE_NODE).join(config::CONFIG_FILE);
     let usual = std::fs::read_to_string(&path).unwrap();
     let mut eager: config::ConfigFile = toml::from_str(&usual).unwrap();
@@ -125,8 +119,7 @@ fn join_from_a_snapshot(lab: &mut Lab, shared: &Shared) {
     // The lag monitor requests state sync in the same way, but replication would catch the node up before its first check.
     std::fs::create_dir(lab.processes.dir(LATE_NODE).join("arrival")).unwrap();
     lab.launch(LATE_NODE);
-    let has_joined = || lab.processes.logged(LATE_NODE).contains("state sync complete");
-    wait_until(lab, "no state sync", &has_joined);
+    lab.processes.wait_for_log(LATE_NODE, "state sync complete");
     lab.kill(LATE_NODE);
     std::fs::write(&path, usual).unwrap();
     lab.launch(LATE_NODE);

@@ -1,7 +1,6 @@
 //! Fixture: upgrades a running network, gives namespaces their policies, and builds asset instructions.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
@@ -20,6 +19,7 @@ use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::clock;
+use quipu_testkit::wait_for_async;
 
 use crate::change_request;
 use crate::processes::{Processes, body};
@@ -110,20 +110,18 @@ impl Governor {
     pub(crate) async fn change_membership(&self, change: impl FnOnce(&mut Membership)) {
         let mut wanted = self.membership_block().await.membership().unwrap().clone();
         change(&mut wanted);
-        let begin = Instant::now();
-        loop {
+        wait_for_async("the membership changes", async || {
             let block = self.membership_block().await;
-            if *block.membership().unwrap() == wanted && !is_joint(&block) {
-                return;
+            if is_joint(&block) {
+                return Err(None);
             }
-            let mut response = None;
-            if !is_joint(&block) {
-                let request = codec::encode(&change_request::request(&block, wanted.clone(), clock::wall()));
-                response = Some(self.client.call(RequestBody::Change { request }, WAIT).await);
+            if *block.membership().unwrap() == wanted {
+                return Ok(());
             }
-            assert!(begin.elapsed() < WAIT, "the membership does not change: {response:?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            let request = codec::encode(&change_request::request(&block, wanted.clone(), clock::wall()));
+            Err(Some(self.client.call(RequestBody::Change { request }, WAIT).await))
+        })
+        .await;
     }
 
     async fn membership_block(&self) -> Block {

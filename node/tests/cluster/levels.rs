@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::protocol::{
     ChangeRejection, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable,
@@ -19,11 +19,12 @@ use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_node::config::{ConfigFile, KEY_FILE};
 use quipu_node::protocol::peer::PEER_ALPN;
+use quipu_testkit::wait_for_async;
 
 use crate::governed::{Governor, WAIT, account, instruct, name, namespace, payment};
 use crate::operations::{wait_for, watched};
 use crate::processes::{Processes, put};
-use crate::snapshot::{add, client_of, until};
+use crate::snapshot::{add, client_of, endpoint};
 
 fn node_key(network: &Processes, node: usize) -> SecretKey {
     key_file::read(&network.dir(node).join(KEY_FILE), None).unwrap()
@@ -31,18 +32,12 @@ fn node_key(network: &Processes, node: usize) -> SecretKey {
 
 /// Waits until the node in `slot` is connected to exactly these peers.
 async fn wait_for_peers(client: &Client, slot: Slot, peers: &[Slot]) {
-    let (begin, expected) = (
-        Instant::now(),
-        Vec::from_iter(peers.iter().map(|peer| (*peer, Level::HIGHEST))),
-    );
-    loop {
+    let expected = Vec::from_iter(peers.iter().map(|peer| (*peer, Level::HIGHEST)));
+    wait_for_async("the node is connected to its peers", async || {
         let levels = client.node_levels(slot, WAIT).await.unwrap().unwrap();
-        if levels.peers == expected {
-            return;
-        }
-        assert!(begin.elapsed() < WAIT, "{levels:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        (levels.peers == expected).then_some(()).ok_or(levels)
+    })
+    .await;
 }
 
 /// Submits an upgrade to one node, which must refuse it because the node `absent` is not connected.
@@ -185,7 +180,8 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
     let eager = |config: &mut ConfigFile| config.history.snapshot_blocks = 5;
     let mut network = Processes::start(1);
     let governor = Governor::new(&network, network.client());
-    let absent = add(&governor.client, &network.join(eager)).await;
+    let file = network.join(eager);
+    let absent = add(&network, &governor.client, &file).await;
     assert_blocked(&governor, Slot(1), "node2").await;
     governor
         .change_membership(|membership| membership.nodes.retain(|node| node.slot != absent))
@@ -195,24 +191,18 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
     let refused = governor.send(overdraft).await;
 
     let file = network.join(eager);
-    let slot = add(&governor.client, &file).await;
+    let slot = add(&network, &governor.client, &file).await;
     network.launch(2);
     let newcomer = client_of(&network, slot, &file);
-    until(&network, &newcomer, slot, "a learner", |status| {
-        status.role == "learner"
-    })
-    .await;
-    assert!(network.logged(2).contains("state sync complete"), "{}", network.tail(2));
+    network
+        .status_of(&newcomer, 2, "a learner", |status| status.role == "learner")
+        .await;
+    assert!(network.logged(2).contains("state sync complete"));
     assert_eq!(
         newcomer.node_levels(slot, WAIT).await.unwrap().unwrap().chain,
         Level::POLICIES
     );
-    let endpoint = Endpoint {
-        slot,
-        name: file.name,
-        address: file.address,
-        key: file.key,
-    };
+    let endpoint = endpoint(slot, &file);
     assert_fences(&endpoint, &node_key(&network, 0)).await;
 
     // The newcomer has not executed these blocks, so a client that knows both nodes reads from the founder.

@@ -79,7 +79,7 @@ fn another(block: &Block, key: &SecretKey) -> PeerFrame {
     }
 }
 
-/// Takes the place of a node that does not run, and says `frame` to whoever lets it in, until `done`.
+/// Takes the place of a node that does not run, and sends `frame` to every peer that connects, until `done`.
 async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: impl Future<Output = ()>) {
     let membership = network.genesis.membership();
     let own = &membership.nodes[node];

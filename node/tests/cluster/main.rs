@@ -17,7 +17,6 @@ mod chaos;
 mod governed;
 mod history;
 mod processes;
-mod waiting;
 
 // Tests.
 mod archive;

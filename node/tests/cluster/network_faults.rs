@@ -15,14 +15,13 @@ use quipu_consensus::engine::EngineKind;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;
-use quipu_testkit::{by_tier, number};
+use quipu_testkit::{by_tier, number, wait_until};
 
 use crate::chaos::load::{Habits, Load};
 use crate::chaos::nemesis::Nemesis;
 use crate::chaos::{Lab, seed};
 use crate::history;
 use crate::processes::copies;
-use crate::waiting::eventually;
 
 /// What the clients do where nothing else is wanted.
 const LOAD: Habits = Habits {
@@ -36,12 +35,11 @@ const MIN_WRITES: u64 = 300;
 /// What a thread ended with.
 type Panic = Box<dyn std::any::Any + Send>;
 
-/// The quick tier has only this run, so its seed chooses the engines.
+/// The quick tier has only this run, so it mixes both engines there.
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
-    let (time, seed) = (duration(by_tier(15, 90)), seed());
-    let drawn = by_tier(["raft", "paxos", "mixed"][(seed % 3) as usize], "raft");
-    let choice = std::env::var("QUIPU_CHAOS_ENGINE").unwrap_or_else(|_| drawn.to_owned());
+    let (time, seed) = (duration(by_tier(3, 90)), seed());
+    let choice = std::env::var("QUIPU_CHAOS_ENGINE").unwrap_or_else(|_| by_tier("mixed", "raft").to_owned());
     println!("QUIPU_CHAOS_ENGINE={choice}");
     let engines: &[EngineKind] = match choice.as_str() {
         "raft" => &[EngineKind::Raft],
@@ -49,7 +47,10 @@ fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
         "mixed" => &[EngineKind::Paxos, EngineKind::Raft],
         _ => panic!("QUIPU_CHAOS_ENGINE must be raft, paxos or mixed, but is {choice:?}"),
     };
-    run_chaos(engines, seed, time, |nemesis| nemesis.rage(time));
+    run_chaos(engines, seed, time, |nemesis| {
+        nemesis.kill_partition_and_reconfigure();
+        nemesis.rage(time);
+    });
 }
 
 mod full_tier {
@@ -106,7 +107,7 @@ fn end(lab: &mut Lab, load: Load, looker: &Client, before: Result<(), Panic>) {
     let (history, stopped) = match before {
         Ok(()) => {
             // A slow machine needs longer for a history that is worth checking.
-            eventually("the load has made progress", || {
+            wait_until("the load has made progress", || {
                 load.shared.acknowledged.load(Ordering::Relaxed) >= MIN_WRITES
             });
             let history = load.finish(lab);
@@ -157,14 +158,14 @@ fn writes_resume_soon_after_the_leader_was_killed() {
     let load = Load::start(&lab, &mut random, &habits);
     let mut kills = Vec::new();
     for _ in 0..rounds {
-        std::thread::sleep(Duration::from_millis(random.between(1_500, 2_500)));
+        load.wait_for_writes(&lab, random.between(50, 150));
         let leader = lab.wait_for_leader(&looker);
         kills.push(load.shared.now());
         lab.kill(leader);
-        std::thread::sleep(Duration::from_millis(random.between(2_000, 3_000)));
+        load.wait_for_writes(&lab, 100);
         lab.launch(leader);
+        lab.wait_for_status(&looker, leader, "following", |status| status.role == "follower");
     }
-    std::thread::sleep(Duration::from_secs(2));
     let history = load.finish(&lab);
     lab.finish(&looker);
     judge(&lab, &history);
@@ -238,7 +239,7 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
     let habits = Habits {
-        pause_ms: by_tier(4 * LOAD.pause_ms, LOAD.pause_ms),
+        pause_ms: by_tier(12 * LOAD.pause_ms, LOAD.pause_ms),
         ..LOAD
     };
     let load = Load::start(&lab, &mut random, &habits);
@@ -251,7 +252,7 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
         });
         let mut leader = lab.wait_for_leader(&looker);
         if leader == wrong {
-            // Elected in the moment before it was told; that one may lead, whom nobody elects any more.
+            // Elected in the moment before it was told; the others just must not elect it again.
             lab.kill(wrong);
             lab.launch(wrong);
             leader = lab.wait_for_leader(&looker);
@@ -259,16 +260,11 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
         let before = load.shared.acknowledged.load(Ordering::Relaxed);
         lab.kill(leader);
         let begin = Instant::now();
-        while load.shared.acknowledged.load(Ordering::Relaxed) < before + 50 || begin.elapsed().as_secs() < 2 {
-            assert_ne!(
-                lab.leader(&looker),
-                Some(wrong),
-                "its clock is {ahead_ms} ms ahead:\n{}",
-                lab.processes.tail(wrong)
-            );
-            assert!(begin.elapsed() < Duration::from_secs(30), "the others do not go on");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        lab.processes
+            .wait_until("the others go on, and for several election timeouts", || {
+                assert_ne!(lab.leader(&looker), Some(wrong), "its clock is {ahead_ms} ms ahead");
+                load.shared.acknowledged.load(Ordering::Relaxed) >= before + 50 && begin.elapsed().as_secs() >= 2
+            });
         lab.heal();
         lab.wait_for_status(&looker, wrong, "told that its clock is right again", |status| {
             !status.clock.wrong
@@ -277,25 +273,14 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
     // A leader whose clock jumps ahead: its blocks are refused, and another leads.
     let leader = lab.wait_for_leader(&looker);
     lab.clocks.as_ref().unwrap().set(leader, 9_000);
-    let begin = Instant::now();
-    while lab.leader(&looker).is_none_or(|now| now == leader) {
-        assert!(
-            begin.elapsed() < Duration::from_secs(30),
-            "the leader keeps leading with a wrong clock"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let before = load.shared.acknowledged.load(Ordering::Relaxed);
-    while load.shared.acknowledged.load(Ordering::Relaxed) < before + 50 {
-        assert!(begin.elapsed() < Duration::from_secs(30), "the others do not go on");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    println!(
-        "a leader 9 s ahead was left, and writes went on, within {:?}",
-        begin.elapsed()
-    );
+    lab.processes.wait_until("another node leads", || {
+        lab.leader(&looker).is_some_and(|now| now != leader)
+    });
+    load.wait_for_writes(&lab, 50);
     lab.heal();
-    std::thread::sleep(Duration::from_secs(3));
+    lab.wait_for_status(&looker, leader, "told that its clock is right again", |status| {
+        !status.clock.wrong
+    });
     end(&mut lab, load, &looker, Ok(()));
 }
 

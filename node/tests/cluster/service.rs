@@ -2,7 +2,7 @@
 //! refusal of a second process, and graceful shutdown.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{Rejection, RequestBody, ResponseBody};
@@ -14,24 +14,11 @@ use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
+use quipu_testkit::{by_tier, wait_for_async};
 
 use crate::processes::{Processes, body, put};
 
-const DEADLINE: Duration = Duration::from_secs(10);
-
-fn with_network(test: impl AsyncFnOnce(&Processes, &Client)) {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
-    let network = Processes::start(1);
-    runtime.block_on(async {
-        let client = network.client();
-        test(&network, &client).await;
-        client.close().await;
-    });
-}
+const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn submit_bytes(client: &Client, transaction: Vec<u8>) -> ResponseBody {
     client
@@ -47,131 +34,124 @@ async fn rejection(client: &Client, transaction: &SignedTransaction) -> Rejectio
     }
 }
 
-#[test]
-fn every_refusal_at_the_door_has_its_type() {
-    with_network(async |network, client| {
-        let (key, id) = (&network.client_key, network.genesis.network_id());
-        let now = clock::wall().get();
-
-        let stranger = SecretKey::from_seed([99; 32]);
-        let unknown = put(&stranger, id, "key", "value");
-        assert_eq!(rejection(client, &unknown).await, Rejection::UnknownMember);
-
-        let elsewhere = NetworkId(Hash::from_bytes([7; 32]));
-        let given = rejection(client, &put(key, elsewhere, "key", "value")).await;
-        assert_eq!(
-            given,
-            Rejection::WrongNetwork {
-                given: elsewhere,
-                here: id
-            }
-        );
-
-        let mut late = body(key, id, "key", "value");
-        late.expires_at = TimeMs(now - 1);
-        let given = rejection(client, &SignedTransaction::sign(late, key).unwrap()).await;
-        assert!(matches!(given, Rejection::Expired { .. }), "{given:?}");
-
-        let mut far = body(key, id, "key", "value");
-        far.expires_at = TimeMs(now + 400 * 24 * 3_600_000);
-        let given = rejection(client, &SignedTransaction::sign(far, key).unwrap()).await;
-        assert!(matches!(given, Rejection::ExpiryTooFar { .. }), "{given:?}");
-
-        let mut forbidden = body(key, id, "key", "value");
-        let namespace = Namespace::new("elsewhere").unwrap();
-        forbidden.operations = vec![Operation::Put {
-            namespace: namespace.clone(),
-            key: b"key".to_vec(),
-            value: Vec::new(),
-        }];
-        let given = rejection(client, &SignedTransaction::sign(forbidden, key).unwrap()).await;
-        assert_eq!(
-            given,
-            Rejection::NotPermitted {
-                operation: 0,
-                namespace
-            }
-        );
-
-        let mut forged = put(key, id, "key", "value").bytes().to_vec();
-        let length = forged.len();
-        forged[length - 64..].copy_from_slice(Signature::from_bytes([1; 64]).as_bytes());
-        assert_eq!(
-            submit_bytes(client, forged).await,
-            ResponseBody::Rejected(Rejection::BadSignature)
-        );
-
-        let answer = submit_bytes(client, vec![0; MAX_TRANSACTION_BYTES + 1]).await;
-        assert!(
-            matches!(answer, ResponseBody::Rejected(Rejection::TooLarge { .. })),
-            "{answer:?}"
-        );
-
-        let answer = submit_bytes(client, vec![0; 100]).await;
-        assert!(
-            matches!(answer, ResponseBody::Rejected(Rejection::Malformed(_))),
-            "{answer:?}"
-        );
-    });
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_answers_invalid_repeated_and_lost_transactions() {
+    let network = &Processes::start(1);
+    let client = &network.client();
+    every_rejection_has_its_type(network, client).await;
+    a_replay_is_answered_with_the_first_result_and_changes_nothing(network, client).await;
+    a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_idle_network(network, client).await;
+    client.close().await;
 }
 
-#[test]
-fn a_replay_is_answered_with_the_first_result_and_changes_nothing() {
-    with_network(async |network, client| {
-        let transaction = put(&network.client_key, network.genesis.network_id(), "key", "value");
-        let first = client.submit(&transaction, DEADLINE).await.unwrap();
-        assert!(matches!(first, ResponseBody::Executed(_)), "{first:?}");
-        let height = |answer| match answer {
-            ResponseBody::Status(status) => status.tip.height,
-            other => panic!("{other:?}"),
-        };
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        let before = height(client.call(RequestBody::Status, DEADLINE).await.unwrap());
-        let again = client.submit(&transaction, DEADLINE).await.unwrap();
-        assert_eq!(first, again);
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        assert_eq!(
-            height(client.call(RequestBody::Status, DEADLINE).await.unwrap()),
-            before,
-            "no block for a replay"
-        );
-    });
-}
+async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
+    let (key, id) = (&network.client_key, network.genesis.network_id());
+    let now = clock::wall().get();
 
-#[test]
-fn a_transaction_that_was_never_sent_is_known_to_be_impossible_after_its_expiry_on_an_idle_network() {
-    with_network(async |network, client| {
-        client
-            .submit(
-                &put(&network.client_key, network.genesis.network_id(), "a", "b"),
-                DEADLINE,
-            )
-            .await
-            .unwrap();
-        let mut soon = body(&network.client_key, network.genesis.network_id(), "key", "value");
-        soon.expires_at = TimeMs(clock::wall().get() + 1_500);
-        let transaction = SignedTransaction::sign(soon, &network.client_key).unwrap();
-        let lookup = || RequestBody::Lookup {
-            id: transaction.id(),
-            expires_at: Some(transaction.body().expires_at),
-        };
-        let answer = client.call(lookup(), DEADLINE).await.unwrap();
-        assert!(matches!(answer, ResponseBody::Possible { .. }), "{answer:?}");
-        let begin = Instant::now();
-        loop {
-            match client.call(lookup(), DEADLINE).await.unwrap() {
-                ResponseBody::Never { .. } => break,
-                ResponseBody::Possible { .. } => assert!(begin.elapsed() < Duration::from_secs(20), "never answered"),
-                other => panic!("{other:?}"),
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+    let stranger = SecretKey::from_seed([99; 32]);
+    let unknown = put(&stranger, id, "key", "value");
+    assert_eq!(rejection(client, &unknown).await, Rejection::UnknownMember);
+
+    let elsewhere = NetworkId(Hash::from_bytes([7; 32]));
+    let given = rejection(client, &put(key, elsewhere, "key", "value")).await;
+    assert_eq!(
+        given,
+        Rejection::WrongNetwork {
+            given: elsewhere,
+            here: id
         }
-        let answer = submit_bytes(client, transaction.bytes().to_vec()).await;
-        assert!(
-            matches!(answer, ResponseBody::Rejected(Rejection::Expired { .. })),
-            "{answer:?}"
-        );
-    });
+    );
+
+    let mut late = body(key, id, "key", "value");
+    late.expires_at = TimeMs(now - 1);
+    let given = rejection(client, &SignedTransaction::sign(late, key).unwrap()).await;
+    assert!(matches!(given, Rejection::Expired { .. }), "{given:?}");
+
+    let mut far = body(key, id, "key", "value");
+    far.expires_at = TimeMs(now + 400 * 24 * 3_600_000);
+    let given = rejection(client, &SignedTransaction::sign(far, key).unwrap()).await;
+    assert!(matches!(given, Rejection::ExpiryTooFar { .. }), "{given:?}");
+
+    let mut forbidden = body(key, id, "key", "value");
+    let namespace = Namespace::new("elsewhere").unwrap();
+    forbidden.operations = vec![Operation::Put {
+        namespace: namespace.clone(),
+        key: b"key".to_vec(),
+        value: Vec::new(),
+    }];
+    let given = rejection(client, &SignedTransaction::sign(forbidden, key).unwrap()).await;
+    assert_eq!(
+        given,
+        Rejection::NotPermitted {
+            operation: 0,
+            namespace
+        }
+    );
+
+    let mut forged = put(key, id, "key", "value").bytes().to_vec();
+    let length = forged.len();
+    forged[length - 64..].copy_from_slice(Signature::from_bytes([1; 64]).as_bytes());
+    assert_eq!(
+        submit_bytes(client, forged).await,
+        ResponseBody::Rejected(Rejection::BadSignature)
+    );
+
+    let answer = submit_bytes(client, vec![0; MAX_TRANSACTION_BYTES + 1]).await;
+    assert!(
+        matches!(answer, ResponseBody::Rejected(Rejection::TooLarge { .. })),
+        "{answer:?}"
+    );
+
+    let answer = submit_bytes(client, vec![0; 100]).await;
+    assert!(
+        matches!(answer, ResponseBody::Rejected(Rejection::Malformed(_))),
+        "{answer:?}"
+    );
+}
+
+async fn a_replay_is_answered_with_the_first_result_and_changes_nothing(network: &Processes, client: &Client) {
+    let new = || put(&network.client_key, network.genesis.network_id(), "key", "value");
+    let transaction = new();
+    let first = client.submit(&transaction, DEADLINE).await.unwrap();
+    assert!(matches!(first, ResponseBody::Executed(_)), "{first:?}");
+    let tip = network.converged(client).await[0].tip.height;
+    assert_eq!(client.submit(&transaction, DEADLINE).await.unwrap(), first);
+    let Ok(ResponseBody::Executed(next)) = client.submit(&new(), DEADLINE).await else {
+        panic!("the next transaction is not executed")
+    };
+    assert_eq!(
+        (next.version.height, next.version.position),
+        (tip.next(), 0),
+        "the replay is in no block"
+    );
+}
+
+async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_idle_network(
+    network: &Processes,
+    client: &Client,
+) {
+    let mut soon = body(&network.client_key, network.genesis.network_id(), "key", "value");
+    soon.expires_at = TimeMs(clock::wall().get() + 1_500);
+    let transaction = SignedTransaction::sign(soon, &network.client_key).unwrap();
+    let lookup = || RequestBody::Lookup {
+        id: transaction.id(),
+        expires_at: Some(transaction.body().expires_at),
+    };
+    let answer = client.call(lookup(), DEADLINE).await.unwrap();
+    assert!(matches!(answer, ResponseBody::Possible { .. }), "{answer:?}");
+    wait_for_async("the transaction is impossible", async || {
+        match client.call(lookup(), DEADLINE).await.unwrap() {
+            ResponseBody::Never { .. } => Ok(()),
+            possible @ ResponseBody::Possible { .. } => Err(possible),
+            other => panic!("{other:?}"),
+        }
+    })
+    .await;
+    let answer = submit_bytes(client, transaction.bytes().to_vec()).await;
+    assert!(
+        matches!(answer, ResponseBody::Rejected(Rejection::Expired { .. })),
+        "{answer:?}"
+    );
 }
 
 #[test]
@@ -188,7 +168,7 @@ fn what_was_executed_is_never_called_possible_by_a_node_that_has_yet_to_execute_
         let client = network.client();
         // A chain that takes a while to execute again, the transaction at its end.
         let mut load = tokio::task::JoinSet::new();
-        for number in 0..10_000 {
+        for number in 0..by_tier(2_000, 10_000) {
             let (client, filler) = (client.clone(), put(&key, id, &number.to_string(), "filler"));
             load.spawn(async move { client.submit(&filler, DEADLINE).await.unwrap() });
         }
@@ -243,12 +223,7 @@ fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
 fn an_emptied_data_directory_is_not_taken_for_the_old_one() {
     let mut network = Processes::start(1);
     let data = network.dir(0).join("data");
-    let begin = Instant::now();
-    while !data.join("CURRENT").exists() {
-        assert!(begin.elapsed() < DEADLINE, "the store is made at the first start");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    std::thread::sleep(Duration::from_millis(500));
+    network.wait_for_log(0, "node started");
     network.kill(0);
     for entry in std::fs::read_dir(&data).unwrap() {
         let path = entry.unwrap().path();
@@ -256,16 +231,10 @@ fn an_emptied_data_directory_is_not_taken_for_the_old_one() {
             std::fs::remove_file(path).unwrap();
         }
     }
-    let run = || {
-        Command::new(env!("CARGO_BIN_EXE_quipu-node"))
-            .args(["run", "--dir"])
-            .arg(network.dir(0))
-            .output()
-    };
-    let text = String::from_utf8_lossy(&run().unwrap().stderr).into_owned();
+    let text = network.refused(0);
     assert!(text.contains("has lost its chain"), "{text}");
     std::fs::remove_file(data.join("incarnation.toml")).unwrap();
-    let text = String::from_utf8_lossy(&run().unwrap().stderr).into_owned();
+    let text = network.refused(0);
     assert!(text.contains("was emptied"), "{text}");
 }
 

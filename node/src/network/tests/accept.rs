@@ -312,9 +312,7 @@ async fn waiting_calls_are_answered_while_the_node_stops() {
         .await
         .unwrap();
     let mut answers = FrameReader::new(receiving, 1000);
-    while held.waiting() == 0 {
-        sleep(Duration::from_millis(5)).await;
-    }
+    held.wait_for_call().await;
     let stopping = tokio::spawn(node.stop(CloseCode::Stopping));
     sleep(Duration::from_millis(100)).await;
     held.release();

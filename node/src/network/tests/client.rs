@@ -22,7 +22,7 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
 use crate::network::tests::{Echo, Held, Node, key, loopback, network_id};
-use crate::network::{ConnectionDirectory, RequestHandler};
+use crate::network::{ConnectionDirectory, NetworkSettings, RequestHandler};
 use crate::protocol::responder::Responder;
 use crate::sync::peer_set::tests::status;
 
@@ -39,6 +39,13 @@ fn members() -> ConnectionDirectory {
 
 fn node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
     Node::start_at(loopback(), slot, members(), calls)
+}
+
+/// A node whose connections outlast [`LONG`] in silence, so that a client must notice its death by other means.
+fn patient_node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
+    let mut settings = NetworkSettings::new(loopback(), Slot(slot), network_id());
+    settings.idle_timeout = Duration::from_secs(60);
+    Node::start_with(settings, members(), calls)
 }
 
 fn endpoint(node: &Node) -> Endpoint {
@@ -120,17 +127,16 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
     }
     println!("100 calls were answered elsewhere after {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(3));
-    let begun = Instant::now();
-    client.call(RequestBody::Status, LONG).await.unwrap();
-    assert!(
-        begun.elapsed() < Duration::from_millis(200),
+    assert_eq!(
+        client.preferred_index(),
+        1,
         "the next call goes to the good node at once"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_long() {
-    let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
+    let (one, two) = (patient_node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let settings = ClientSettings {
         request_timeout: Duration::from_secs(60),
         idle_timeout: Duration::from_secs(60),
@@ -139,17 +145,13 @@ async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_l
     let client = Client::new(vec![endpoint(&one), endpoint(&two)], &key(MEMBER), settings).unwrap();
     client.call(RequestBody::Status, LONG).await.unwrap();
     one.kill().await;
-    let begun = Instant::now();
     client.call(RequestBody::Status, LONG).await.unwrap();
-    println!("answered elsewhere after {:?}", begun.elapsed());
-    // The end of the connection, which the node's own settings bring, comes after three seconds.
-    assert!(begun.elapsed() < Duration::from_millis(2_500));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_dies_with_a_call_that_it_acknowledged_is_left() {
-    let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
-    let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
+    let held = Arc::new(Held::default());
+    let (one, two) = (patient_node(1, Arc::<Held>::clone(&held)), node(2, Arc::new(Echo)));
     // Nothing else than the link itself asks whether the node is still there.
     let settings = ClientSettings {
         request_timeout: Duration::from_secs(60),
@@ -160,14 +162,12 @@ async fn a_node_that_dies_with_a_call_that_it_acknowledged_is_left() {
     let client = Client::new(vec![endpoint(&one), endpoint(&two)], &key(MEMBER), settings).unwrap();
     let calling = client.clone();
     let call = tokio::spawn(async move { calling.call(numbered(7), LONG).await.unwrap() });
+    held.wait_for_call().await;
+    // QUIC may delay the acknowledgement, which the test cannot see.
     tokio::time::sleep(Duration::from_millis(400)).await;
     assert!(!call.is_finished());
     one.kill().await;
-    let begun = Instant::now();
     call.await.unwrap();
-    println!("answered elsewhere {:?} after the death", begun.elapsed());
-    // Its own settings end the connection after three seconds without a word.
-    assert!(begun.elapsed() < Duration::from_millis(2_000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -329,11 +329,12 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
     let other = scripted(2, vec![executed(), led_by(Slot(1)), executed()]);
     let client = client(&[&leader, &other]);
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
-    let begun = Instant::now();
-    while client.preferred_index() != 0 {
-        assert!(begun.elapsed() < LONG, "it stays with who only passes on");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let prefers_leader = async || {
+        (client.preferred_index() == 0)
+            .then_some(())
+            .ok_or("it prefers the follower")
+    };
+    quipu_testkit::wait_for_async("the client returns to the leader", prefers_leader).await;
 }
 
 /// Takes its time to execute what it gets, and says that the first node leads.
@@ -444,9 +445,7 @@ async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
     let two = scripted(2, vec![ResponseBody::Rejected(expired.clone())]);
     let client = client(&[&one, &two]);
     let submission = tokio::spawn(async move { client.submit(&transaction(), LONG).await });
-    while held.waiting() == 0 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    held.wait_for_call().await;
     one.kill().await;
     match submission.await.unwrap().unwrap_err() {
         ClientError::Unresolved { id, rejection, tried } => {

@@ -218,6 +218,22 @@ fn a_peer_that_sends_tiny_pieces_as_slowly_as_allowed_delays_the_sync_only_brief
     assert_eq!(joined.left_out, [], "it may be its line");
 }
 
+#[test]
+fn a_snapshot_of_an_unreachable_height_is_given_up_when_its_download_stalls() {
+    let liar: Manner<'_> = Box::new(|_, answer| match answer {
+        ResponseBody::Supply(SyncResponse::Image(signed)) => {
+            let mut manifest = signed.manifest;
+            manifest.height = Height::MAX;
+            let image = SyncResponse::Image(Box::new(manifest.sign(&key(2))));
+            (Some(ResponseBody::Supply(image)), SECOND)
+        }
+        answer => (Some(answer), SECOND),
+    });
+    let joined = join(vec![liar, honest()]);
+    assert!(joined.whole && joined.took >= STALLED_SNAPSHOT_TIMEOUT);
+    assert_eq!(joined.left_out, [Slot(2)]);
+}
+
 /// Offers an image of `count` chunks that are as long as they may be and hold no state.
 fn junk<'w>(count: u8) -> Manner<'w> {
     let chunks: Vec<Vec<u8>> = (0..count).map(|number| vec![number; FULL_CHUNK_BYTES]).collect();

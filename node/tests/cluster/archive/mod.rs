@@ -15,12 +15,11 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
 use quipu_ledger::recorded::RecordedBlock;
-use quipu_testkit::S3Server;
+use quipu_testkit::{S3Server, reserve_address, wait_until};
 
 use self::network::Network;
 use crate::http::web::{self, Line};
 use crate::processes::{self, Processes};
-use crate::waiting::eventually;
 
 const FIRST_SEGMENT: &str = "000000000000-000000000007.qseg";
 const WRITE_ERRORS: &str = r#"quipu_archive_errors_total{task="write"}"#;
@@ -79,7 +78,7 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
     assert!(network.pruned(node) > second.version.height);
     let (genesis, policy) = (network.processes.genesis.block(), VerifyPolicy::default());
     let ResponseBody::Proof { receipt } = network.call(node, &receipt_request(first)) else {
-        panic!("no receipt:\n{}", network.processes.tail(node))
+        panic!("no receipt")
     };
     let verified = Receipt::decode(&receipt).unwrap().verify(&genesis, &policy).unwrap();
     assert_eq!(verified.version, first.version);
@@ -147,7 +146,12 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     let mut network = Network::start(3, &sections);
     let written = write_old_key(&network);
     let beyond = written[1].version.height.plus(8);
-    network.write_until("all have pruned", || (0..3).all(|node| network.pruned(node) > beyond));
+    network.write_beyond(beyond.plus(4));
+    network.processes.stop_and_skip_replay_window();
+    (0..3).for_each(|node| network.restart(node, &sections));
+    network.write_and_wait("all have pruned", || (0..3).all(|node| network.pruned(node) > beyond));
+    // These blocks become prunable only when the archive is gone.
+    network.write_beyond(beyond.plus(24));
     (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
 
     // A leader may still have the first blocks in memory.
@@ -172,12 +176,12 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     fs::write(place.join(FIRST_SEGMENT), sound).unwrap();
 
     // All are stopped, so that no upload is under way when the place vanishes.
-    network.processes.stop_all();
+    network.processes.stop_and_skip_replay_window();
     fs::rename(&place, &away).unwrap();
     (0..3).for_each(|node| network.restart(node, &sections));
     let pruned = network.pruned(0);
     assert_old_reads_fail(&network, 0, &written[0], "there is no archive");
-    network.write_until("archiving has failed repeatedly", || {
+    network.write_and_wait("archiving has failed repeatedly", || {
         network.metric(0, WRITE_ERRORS) >= 3
     });
     assert_eq!((network.pruned(0), place.exists()), (pruned, false));
@@ -186,7 +190,7 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     assert!(network.processes.logged(0).contains("mount or restore the archive"));
 
     fs::rename(&away, &place).unwrap();
-    network.write_until("pruning has resumed", || network.pruned(0) > pruned);
+    network.write_and_wait("pruning has resumed", || network.pruned(0) > pruned);
     assert_serves_old_reads(&network, 0, &written);
 }
 
@@ -195,50 +199,50 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     let mut network = Network::start(1, &archive_in("old"));
     let place = network.processes.dir(0).join("old");
     let written = write_old_key(&network);
-    network.write_until("two segments are full", || {
-        network.metric(0, "quipu_archive_height") >= 16
-    });
+    // This fills two segments.
+    network.write_beyond(Height(16));
     let last = network.put("last", "value").version.height;
+    network.write_beyond(last.plus(4));
     let is_archived = || {
         let height = Height(network.metric(0, "quipu_archive_height"));
         height >= last && network.metric(0, "quipu_archive_lag_blocks") == 0
     };
-    eventually("the quiet chain is archived", is_archived);
+    wait_until("the quiet chain is archived", is_archived);
     assert_eq!(network.metric(0, "quipu_archive_lag_seconds"), 0);
     assert!(network.metric(0, "quipu_archive_written_bytes_total") > 0);
 
     fs::rename(&place, place.with_file_name("lost")).unwrap();
-    eventually("the archive is written again", || {
+    wait_until("the archive is written again", || {
         place.join(FIRST_SEGMENT).exists() && is_archived()
     });
 
-    network.processes.stop(0);
+    network.processes.stop_and_skip_replay_window();
     forge_signature(&place, written[0].version.height);
     network.restart(0, &(archive_in("old") + PRUNING));
     let failed_checks = || {
         assert_eq!(network.pruned(0), Height::ZERO);
         network.metric(0, r#"quipu_archive_errors_total{task="check"}"#)
     };
-    network.write_until("the forgery is found", || failed_checks() > 0);
+    network.write_and_wait("the forgery is found", || failed_checks() > 0);
     assert!(network.processes.logged(0).contains("differs from this node's"));
     damage(&place.join(FIRST_SEGMENT));
     let before = failed_checks();
-    network.write_until("the damage is found", || failed_checks() > before + 1);
+    network.write_and_wait("the damage is found", || failed_checks() > before + 1);
     let logged = network.processes.logged(0).matches("pruning is delayed").count() as u64;
     assert!((1..failed_checks()).contains(&logged), "not every failure is logged");
     fs::remove_file(place.join(FIRST_SEGMENT)).unwrap();
-    network.write_until("it has pruned", || network.pruned(0) > last);
+    network.write_and_wait("it has pruned", || network.pruned(0) > last);
 
     // The founder no longer supplies the old blocks.
     network.restart(0, "");
     let new = network.join(&(archive_in(&place) + PRUNING));
     network.wait_for_backfill(new);
-    network.write_until("the new node has pruned", || network.pruned(new) > last);
+    network.write_and_wait("the new node has pruned", || network.pruned(new) > last);
     assert_serves_old_reads(&network, new, &written);
 
     // The node has the archive open when it vanishes.
     network.restart(new, &archive_in(&place));
-    eventually("no upload is under way", || {
+    wait_until("no upload is under way", || {
         network.metric(new, "quipu_archive_lag_blocks") == 0
     });
     web::get(network.http(new), "/v1/blocks/9").expect(200);
@@ -268,10 +272,18 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     );
     let mut network = Network::start(1, &sections);
     let written = write_old_key(&network);
-    network.write_until("it has pruned", || network.pruned(0) > written[1].version.height);
+    network.write_beyond(Height(16));
+    network.processes.stop_and_skip_replay_window();
+    network.restart(0, &sections);
+    network.write_and_wait("it has pruned", || {
+        network.pruned(0) > written[1].version.height.max(Height(8))
+    });
+    // These blocks become prunable only when the server is frozen.
+    network.write_beyond(Height(48));
 
     server.pause();
     network.put("unarchived", "value");
+    network.processes.stop_and_skip_replay_window();
     network.restart(0, &sections);
     let pruned = network.pruned(0);
     assert_old_reads_fail(&network, 0, &written[0], "did not answer within");
@@ -287,8 +299,8 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     assert_eq!(network.pruned(0), pruned);
 
     server.resume();
-    network.write_until("pruning has resumed", || network.pruned(0) > pruned);
-    eventually("reads have resumed", || {
+    network.write_and_wait("pruning has resumed", || network.pruned(0) > pruned);
+    wait_until("reads have resumed", || {
         web::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
             .as_array()
             .is_some_and(|all| all.len() == 8)
@@ -296,7 +308,7 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     assert_serves_old_reads(&network, 0, &written);
     assert!(!network.processes.logged(0).contains(secret));
 
-    network.write_until("many versions are pruned", || network.pruned(0) > Height(40));
+    network.write_and_wait("many versions are pruned", || network.pruned(0) > Height(40));
     let slow = sections.replace(&server.endpoint(), &slow_link::start(server.port()));
     network.restart(0, &slow.replace(PRUNING, "read_timeout_ms = 60000"));
     for (path, list) in [
@@ -312,10 +324,10 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
 #[test]
 fn config_check_reads_the_credentials_without_contacting_the_archive() {
     let network = Processes::make(1, |_| {}, |_| {});
-    let (dir, nobody) = (network.dir(0), processes::free_address());
+    let (dir, unused) = (network.dir(0), reserve_address());
     let section =
-        format!("[archive]\nplace = 's3://old'\ns3_endpoint = 'http://{nobody}'\ns3_credentials_file = 's3.key'");
-    fs::write(dir.join("node.toml"), format!("listen = '{nobody}'\n{section}")).unwrap();
+        format!("[archive]\nplace = 's3://old'\ns3_endpoint = 'http://{unused}'\ns3_credentials_file = 's3.key'");
+    fs::write(dir.join("node.toml"), format!("listen = '{unused}'\n{section}")).unwrap();
     let check = |keys: &str| {
         fs::write(dir.join("s3.key"), keys).unwrap();
         let mut command = Command::new(processes::program());

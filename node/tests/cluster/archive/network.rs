@@ -1,26 +1,24 @@
 //! Fixture: real nodes whose transactions expire quickly, so that their blocks can soon be pruned.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use quipu_crypto::id::{Height, Slot};
 use quipu_genesis::NodeFile;
+use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::clock;
 use quipu_node::config::{CONFIG_FILE, PUBLIC_FILE};
+use quipu_testkit::{reserve_address, wait_for};
 use tokio::runtime::Runtime;
 
 use crate::http::web;
-use crate::operations::wait_for;
-use crate::processes::{Processes, body, free_address};
+use crate::operations;
+use crate::processes::{Processes, SHORT_LIFETIME_MS, body};
 use crate::snapshot;
-use crate::waiting::eventually;
 
-/// The shortest that a network allows. A block can be pruned after two to three times as long.
-const LIFETIME_MS: u64 = 10_000;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) struct Network {
@@ -35,10 +33,10 @@ impl Network {
     /// Starts `count` nodes, each with `sections` in its `node.toml`.
     pub(super) fn start(count: usize, sections: &str) -> Self {
         let runtime = Runtime::new().unwrap();
-        let processes = Processes::make_forgetful(count, LIFETIME_MS, |_| {});
+        let processes = Processes::make_forgetful(count, |_| {});
         let public = |node| NodeFile::read(&processes.dir(node).join(PUBLIC_FILE)).unwrap();
         let mut network = Self {
-            nodes: (0..count).map(|node| (public(node), free_address())).collect(),
+            nodes: (0..count).map(|node| (public(node), reserve_address())).collect(),
             client: runtime.block_on(async { processes.client() }),
             processes,
             runtime,
@@ -55,30 +53,23 @@ impl Network {
         let path = self.processes.dir(node).join(CONFIG_FILE);
         fs::write(path, format!("{listeners}\n{sections}")).unwrap();
         self.processes.launch(node);
-        eventually("the node listens", || {
-            assert!(
-                !self.processes.has_ended(node),
-                "node {node} did not start:\n{}",
-                self.processes.tail(node)
-            );
-            TcpStream::connect(operations).is_ok()
+        self.processes.wait_until("the node serves its metrics", || {
+            operations::metrics(operations).is_some_and(|metrics| metrics.contains("quipu_pruned_height"))
         });
-        wait_for(operations, "/metrics", 200, "quipu_pruned_height");
     }
 
     /// Adds a learner and starts it. Returns its number.
     pub(super) fn join(&mut self, sections: &str) -> usize {
         let (node, file) = (self.nodes.len(), self.processes.join(|_| {}));
-        self.runtime.block_on(snapshot::add(&self.client, &file));
-        self.nodes.push((file, free_address()));
+        self.runtime
+            .block_on(snapshot::add(&self.processes, &self.client, &file));
+        self.nodes.push((file, reserve_address()));
         self.restart(node, sections);
         node
     }
 
     pub(super) fn wait_for_backfill(&self, node: usize) {
-        self.write_until("the new node has backfilled", || {
-            self.processes.logged(node).contains("backfill complete")
-        });
+        self.processes.wait_for_log(node, "backfill complete");
     }
 
     /// The HTTP API uses the number of the UDP port.
@@ -100,49 +91,41 @@ impl Network {
 
     /// Sends a request to one node over QUIC, and repeats it while there is no leader.
     pub(super) fn call(&self, node: usize, request: &RequestBody) -> ResponseBody {
-        let mut response = None;
-        eventually("the node responds", || {
-            response = self.runtime.block_on(async {
+        wait_for("the node responds", || {
+            self.runtime.block_on(async {
                 let client = snapshot::client_of(&self.processes, Slot(1), &self.nodes[node].0);
                 let response = client.call_node(Slot(1), request.clone(), PATIENCE).await;
                 client.close().await;
-                response.ok()
-            });
-            !matches!(response, None | Some(ResponseBody::Unavailable(Unavailable::NoLeader)))
-        });
-        response.unwrap()
+                match response {
+                    Ok(response) if response != ResponseBody::Unavailable(Unavailable::NoLeader) => Ok(response),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+        })
     }
 
     /// Sets a key. The transaction is signed again only if it has expired without being executed.
     pub(super) fn put(&self, key: &str, value: &str) -> TransactionStatus {
         let (sender, network) = (&self.processes.client_key, self.processes.genesis.network_id());
-        let started = Instant::now();
-        loop {
+        wait_for(&format!("{key} is written"), || {
             let mut body = body(sender, network, key, value);
-            body.expires_at = clock::wall().plus(LIFETIME_MS);
+            body.expires_at = self.processes.now().plus(SHORT_LIFETIME_MS - 1_000);
             let transaction = SignedTransaction::sign(body, sender).unwrap();
             match self.runtime.block_on(self.client.submit(&transaction, PATIENCE)) {
-                Ok(ResponseBody::Executed(status)) if status.outcome == quipu_ledger::result::Outcome::Applied => {
-                    return status;
-                }
-                other => assert!(started.elapsed() < PATIENCE, "{key} is not written: {other:?}"),
+                Ok(ResponseBody::Executed(status)) if status.outcome == Outcome::Applied => Ok(status),
+                other => Err(format!("{other:?}")),
             }
-        }
+        })
     }
 
-    /// Keeps committing until `condition` holds. Blocks become prunable only as the chain's time advances.
-    pub(super) fn write_until(&self, what: &str, condition: impl Fn() -> bool) {
-        let started = Instant::now();
-        while !condition() {
-            let logs = || {
-                (0..self.nodes.len())
-                    .map(|node| self.processes.tail(node))
-                    .collect::<Vec<_>>()
-                    .join("\n\n")
-            };
-            assert!(started.elapsed() < PATIENCE, "timed out until {what}:\n{}", logs());
-            self.put("filler", "value");
-            std::thread::sleep(Duration::from_millis(150));
-        }
+    /// Commits until the chain is higher than `height`.
+    pub(super) fn write_beyond(&self, height: Height) {
+        while self.put("filler", "value").version.height <= height {}
+    }
+
+    /// Commits one block, which advances the chain's time, and waits until `condition` holds.
+    pub(super) fn write_and_wait(&self, what: &str, condition: impl Fn() -> bool) {
+        self.put("filler", "value");
+        self.processes.wait_until(what, condition);
     }
 }

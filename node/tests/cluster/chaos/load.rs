@@ -27,8 +27,6 @@ use crate::history::{Act, Fate, Recorded, Wanted};
 const CLIENTS_A_SITE: usize = 2;
 /// Workers per connection.
 const WORKERS_A_CLIENT: usize = 4;
-/// A transaction expires after this time, and its outcome is then certain.
-const LIFETIME_MS: u64 = 20_000;
 /// The timeout of a request.
 const PATIENCE: Duration = Duration::from_secs(6);
 const KEYS: u64 = 6;
@@ -115,6 +113,14 @@ impl Load {
             }
         }
         Self { shared, workers }
+    }
+
+    /// Waits until `count` more transactions have been acknowledged.
+    pub(crate) fn wait_for_writes(&self, lab: &Lab, count: u64) {
+        let acknowledged = || self.shared.acknowledged.load(Ordering::Relaxed);
+        let wanted = acknowledged() + count;
+        lab.processes
+            .wait_until("writes make progress", || acknowledged() >= wanted);
     }
 
     /// Stops the workload without resolving open transactions, and returns the history.
@@ -259,7 +265,8 @@ impl Worker {
     }
 
     async fn submit(&mut self, operations: Vec<Operation>) {
-        let expires_at = TimeMs(clock::wall().get() + LIFETIME_MS);
+        // The outcome of a lost transaction is certain only after its expiry, which the end of a run waits for.
+        let expires_at = clock::wall().plus(quipu_testkit::by_tier(8_000, 20_000));
         let key = &self.shared.key;
         let body = TransactionBody {
             version: 1,

@@ -24,7 +24,7 @@ impl Loopback {
     pub(crate) fn new(nodes: usize) -> Self {
         let free = |street: u8| -> Vec<SocketAddr> {
             let house = |node| Ipv4Addr::new(127, 18, street, 10 + u8::try_from(node).unwrap());
-            (0..nodes).map(|node| free_address(house(node))).collect()
+            (0..nodes).map(|node| reserve_on(house(node))).collect()
         };
         Self {
             own: free(0),
@@ -51,6 +51,6 @@ impl Loopback {
     }
 }
 
-fn free_address(at: Ipv4Addr) -> SocketAddr {
+fn reserve_on(at: Ipv4Addr) -> SocketAddr {
     SocketAddr::from((at, quipu_testkit::reserve_address().port()))
 }

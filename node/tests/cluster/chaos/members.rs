@@ -1,6 +1,6 @@
 //! Membership changes during faults: a voter is demoted to learner, and later promoted again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody};
@@ -8,6 +8,7 @@ use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::membership::NodeRole;
 use quipu_node::clock;
+use quipu_testkit::wait_for;
 
 use super::Lab;
 use crate::change_request;
@@ -45,7 +46,6 @@ impl Lab {
 
     /// Asks until every node votes and no change is under way.
     pub(crate) fn let_all_vote(&self, looker: &Client) {
-        let begin = Instant::now();
         let all_vote = || {
             let client = looker.clone();
             let voters = self.aside(async move {
@@ -55,15 +55,13 @@ impl Lab {
             });
             voters == Some(self.nodes())
         };
-        while !all_vote() {
+        wait_for("every node votes again", || {
+            if all_vote() {
+                return Ok(());
+            }
             self.ask_who_votes(looker, None);
-            assert!(
-                begin.elapsed() < Duration::from_secs(60),
-                "not every node votes again: {:#?}",
-                self.statuses(looker)
-            );
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            Err(self.statuses(looker))
+        });
     }
 }
 

@@ -4,7 +4,6 @@
 //! `QUIPU_LAB_LOOPBACK` is set), the nodes share the loopback interface, with the same faults. Without libfaketime,
 //! clock faults are omitted and the test counts as skipped. `nemesis` schedules the faults, and `load` runs the
 //! clients.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
 pub(crate) mod load;
 pub(crate) mod loopback;
@@ -20,7 +19,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use loopback::Loopback;
 use netns::Spaces;
@@ -28,21 +27,18 @@ use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings};
 use quipu_consensus::engine::EngineKind;
 use quipu_node::config::ConfigFile;
-use quipu_testkit::{by_tier, first_seed, number};
-use rustix::process::Signal;
+use quipu_testkit::{first_seed, number, reserve_address, wait_for};
 use switch::{Ground, Switch};
 use tokio::runtime::Runtime;
 
-use crate::processes::{Processes, free_address, program};
-use crate::waiting::eventually;
+use crate::processes::{Processes, converged, faketime, program};
 
 /// The number of client sites that can be partitioned.
 pub(crate) const CLIENT_SITES: usize = 2;
 
 /// The seed of the fault schedule and of the load.
 pub(crate) fn seed() -> u64 {
-    let drawn = u64::from_le_bytes(quipu_crypto::random::bytes().unwrap());
-    let seed = number("QUIPU_CHAOS_SEED", by_tier(first_seed(), drawn));
+    let seed = number("QUIPU_CHAOS_SEED", first_seed());
     println!("QUIPU_CHAOS_SEED={seed}");
     seed
 }
@@ -58,8 +54,6 @@ pub(crate) struct Lab {
     ground: Ground,
     /// Where each node serves its metrics, at its own site.
     admin_addresses: Vec<SocketAddr>,
-    /// Every process that was ever started.
-    launched: Vec<u32>,
 }
 
 /// Files that tell libfaketime in each node what to add to the wall clock.
@@ -69,12 +63,9 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    /// None where libfaketime is not installed.
-    fn find(nodes: usize) -> Option<(Self, PathBuf)> {
-        let library = ["x86_64-linux-gnu", "aarch64-linux-gnu"]
-            .map(|machine| Path::new("/usr/lib").join(machine).join("faketime/libfaketimeMT.so.1"))
-            .into_iter()
-            .find(|path| path.exists())?;
+    /// `None` if libfaketime is not installed.
+    fn find(nodes: usize) -> Option<Self> {
+        faketime::environment()?;
         let folder = tempfile::tempdir().unwrap();
         let clocks = Self {
             files: (1..=nodes)
@@ -83,7 +74,7 @@ impl Clocks {
             _folder: folder,
         };
         (0..nodes).for_each(|node| clocks.set(node, 0));
-        Some((clocks, library))
+        Some(clocks)
     }
 
     /// From within a second on, the node's wall clock is so far ahead of ours.
@@ -120,7 +111,7 @@ impl Lab {
     fn make(nodes: usize, seed: u64, has_clocks: bool) -> Self {
         let sites = nodes + CLIENT_SITES + 1;
         let ground = ground(nodes, sites);
-        let (clocks, library) = has_clocks.then(|| Clocks::find(nodes)).flatten().unzip();
+        let clocks = has_clocks.then(|| Clocks::find(nodes)).flatten();
         if has_clocks && clocks.is_none() {
             quipu_testkit::skip("libfaketime is not installed, so no clock is set wrong");
         }
@@ -137,9 +128,9 @@ impl Lab {
                 Ground::Spaces(spaces) => ["ip", "netns", "exec", spaces.name(node)].map(str::to_owned).into(),
                 Ground::Loopback(_) => Vec::new(),
             };
-            if let (Some(library), Some(files)) = (&library, &files) {
+            if let Some(files) = &files {
                 let own_mounts = matches!(below, Ground::Spaces(_));
-                words.extend(wrong_clock(library, &files[node], own_mounts));
+                words.extend(wrong_clock(&files[node], own_mounts));
             }
             words.push(program());
             let mut command = Command::new(&words[0]);
@@ -148,7 +139,7 @@ impl Lab {
         };
         let admin_addresses = RefCell::new(Vec::new());
         let serve_metrics = |config: &mut ConfigFile| {
-            config.operations.listen = Some(free_address());
+            config.operations.listen = Some(reserve_address());
             admin_addresses.borrow_mut().extend(config.operations.listen);
         };
         let processes = Processes::make_at(homes, Box::new(command), serve_metrics);
@@ -161,7 +152,6 @@ impl Lab {
             clocks,
             ground,
             admin_addresses: admin_addresses.into_inner(),
-            launched: Vec::new(),
         }
     }
 
@@ -236,19 +226,9 @@ impl Lab {
         what: &str,
         wanted: impl Fn(&NodeStatus) -> bool,
     ) {
-        let begin = Instant::now();
-        loop {
-            let status = self.statuses(looker).swap_remove(node);
-            if status.as_ref().is_some_and(&wanted) {
-                return;
-            }
-            assert!(
-                begin.elapsed() < Duration::from_secs(60),
-                "node {node} is not {what}: {status:?}\n{}",
-                self.processes.tail(node)
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        self.processes.wait_until(&format!("node {node} is {what}"), || {
+            self.statuses(looker)[node].as_ref().is_some_and(&wanted)
+        });
     }
 
     /// The node that leads in the highest term, if one says so.
@@ -261,30 +241,24 @@ impl Lab {
 
     /// Waits for a node that leads.
     pub(crate) fn wait_for_leader(&self, looker: &Client) -> usize {
-        let begin = Instant::now();
-        loop {
-            if let Some(leader) = self.leader(looker) {
-                return leader;
-            }
-            assert!(begin.elapsed() < Duration::from_secs(30), "nobody leads for 30 s");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_for("a node leads", || self.leader(looker).ok_or("none does"))
     }
 
     /// Waits until all nodes are connected to each other and follow one leader, and returns that leader.
     pub(crate) fn wait_until_settled(&self, looker: &Client) -> usize {
         let mut leader = None;
-        eventually("all nodes are connected and follow one leader", || {
-            let statuses: Vec<NodeStatus> = self.statuses(looker).into_iter().flatten().collect();
-            leader = statuses.iter().position(|status| status.role == "leader");
-            let is_settled = |status: &NodeStatus| {
-                matches!(status.role.as_str(), "leader" | "follower") && status.leader == statuses[0].leader
-            };
-            leader.is_some()
-                && statuses.len() == self.nodes()
-                && statuses.iter().all(is_settled)
-                && (0..self.nodes()).all(|node| self.sessions(node) >= self.nodes() - 1)
-        });
+        self.processes
+            .wait_until("all nodes are connected and follow one leader", || {
+                let statuses: Vec<NodeStatus> = self.statuses(looker).into_iter().flatten().collect();
+                leader = statuses.iter().position(|status| status.role == "leader");
+                let is_settled = |status: &NodeStatus| {
+                    matches!(status.role.as_str(), "leader" | "follower") && status.leader == statuses[0].leader
+                };
+                leader.is_some()
+                    && statuses.len() == self.nodes()
+                    && statuses.iter().all(is_settled)
+                    && (0..self.nodes()).all(|node| self.sessions(node) >= self.nodes() - 1)
+            });
         leader.unwrap()
     }
 
@@ -296,14 +270,14 @@ impl Lab {
 
     pub(crate) fn pause(&mut self, node: usize) {
         if self.processes.runs(node) && !self.paused[node] {
-            self.processes.signal(node, Signal::STOP);
+            self.processes.process(node).pause();
             self.paused[node] = true;
         }
     }
 
     pub(crate) fn resume(&mut self, node: usize) {
         if self.paused[node] {
-            self.processes.signal(node, Signal::CONT);
+            self.processes.process(node).resume();
             self.paused[node] = false;
         }
     }
@@ -323,7 +297,6 @@ impl Lab {
     pub(crate) fn launch(&mut self, node: usize) {
         if !self.processes.runs(node) {
             self.processes.launch(node);
-            self.launched.extend(self.processes.pid(node));
         }
     }
 
@@ -337,7 +310,7 @@ impl Lab {
 
     /// Waits until a node has logged that its latest start was with `engine`.
     fn wait_for_engine(&self, node: usize, engine: EngineKind) {
-        eventually(&format!("node {node} runs {engine}"), || {
+        self.processes.wait_until(&format!("node {node} runs {engine}"), || {
             let log = self.processes.logged(node);
             let start = log.lines().rfind(|line| line.contains("node started"));
             start.is_some_and(|line| line.contains(&format!("engine={engine}")))
@@ -358,33 +331,9 @@ impl Lab {
 
     /// Stops the clients and the nodes, so that the stores can be read.
     pub(crate) fn finish(&mut self, looker: &Client) {
-        let client = looker.clone();
-        let membership: Vec<_> = self
-            .processes
-            .genesis
-            .membership()
-            .nodes
-            .iter()
-            .map(|node| node.slot)
-            .collect();
-        self.aside(async move {
-            crate::processes::converged(&membership, &client).await;
-            // The leader has yet to name what was executed last; then it makes no more blocks.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            crate::processes::converged(&membership, &client).await;
-        });
+        let (client, slots) = (looker.clone(), self.processes.founders());
+        self.aside(async move { converged(&slots, &client).await });
         self.processes.stop_all_alike();
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        // What libfaketime leaves behind where a process shares our mounts.
-        for pid in &self.launched {
-            for name in ["faketime_shm_", "sem.faketime_sem_"] {
-                let _none = std::fs::remove_file(Path::new("/dev/shm").join(format!("{name}{pid}")));
-            }
-        }
     }
 }
 
@@ -405,7 +354,7 @@ fn ground(nodes: usize, sites: usize) -> Ground {
 ///
 /// libfaketime leaks shared memory when its process is killed. With `own_mounts`, that memory is freed with the
 /// process's mounts.
-fn wrong_clock(library: &Path, file: &Path, own_mounts: bool) -> Vec<String> {
+fn wrong_clock(file: &Path, own_mounts: bool) -> Vec<String> {
     let mounts = "mount -t tmpfs tmpfs /dev/shm && exec env \"$@\"";
     let begin: &[&str] = if own_mounts {
         &["sh", "-c", mounts, "sh"]
@@ -414,13 +363,9 @@ fn wrong_clock(library: &Path, file: &Path, own_mounts: bool) -> Vec<String> {
     };
     let set = |name: &str, value: &str| format!("{name}={value}");
     let mut words: Vec<String> = begin.iter().map(|word| (*word).to_owned()).collect();
-    words.extend([
-        set("LD_PRELOAD", library.to_str().unwrap()),
-        set("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
-        set("FAKETIME_CACHE_DURATION", "1"),
-        set("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-        set("NO_FAKE_STAT", "1"),
-    ]);
+    words.extend(faketime::environment().unwrap().map(|(name, value)| set(name, &value)));
+    words.push(set("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()));
+    words.push(set("FAKETIME_CACHE_DURATION", "1"));
     words
 }
 

@@ -12,6 +12,7 @@ use quipu_consensus::engine::EngineKind;
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_node::limits::ENGINE_SETTINGS;
+use quipu_testkit::wait_until;
 
 use super::switch::Link;
 use super::topology::Topology;
@@ -132,12 +133,11 @@ impl<'a> Nemesis<'a> {
             self.lab.heal();
             self.demand_progress("after a fault was healed");
         }
-        let (begin, before) = (Instant::now(), self.changed);
-        while self.changed == before {
-            assert!(begin.elapsed() < PROGRESS_WITHIN, "the members do not change");
+        let before = self.changed;
+        wait_until("the membership changes", || {
             self.act(Fault::Members);
-            self.hold(50, 100);
-        }
+            self.changed > before
+        });
         self.demand_progress("after a membership change");
     }
 
@@ -343,19 +343,16 @@ impl<'a> Nemesis<'a> {
     fn demand_progress(&mut self, when: &str) {
         let acknowledged = || self.acknowledged.load(Ordering::Relaxed);
         let (begin, before) = (Instant::now(), acknowledged());
-        while acknowledged() < before + PROGRESS {
-            if begin.elapsed() > PROGRESS_WITHIN {
-                let tails: Vec<String> = (0..self.lab.nodes())
-                    .map(|node| self.lab.processes.tail(node))
-                    .collect();
-                panic!(
-                    "{when}: no progress within {PROGRESS_WITHIN:?}: {:#?}\n{}",
-                    self.lab.statuses(&self.looker),
-                    tails.join("\n--\n")
+        self.lab
+            .processes
+            .wait_until(&format!("writes make progress {when}"), || {
+                assert!(
+                    begin.elapsed() < PROGRESS_WITHIN,
+                    "{when}: no progress: {:#?}",
+                    self.lab.statuses(&self.looker)
                 );
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+                acknowledged() >= before + PROGRESS
+            });
         self.healed.push(begin.elapsed());
     }
 

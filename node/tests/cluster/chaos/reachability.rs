@@ -1,10 +1,11 @@
 //! Which peers the nodes of a [`Lab`] report as reachable in their metrics.
 
+use quipu_testkit::wait_until;
+
 use super::Lab;
 use super::switch::Ground;
 use super::topology::Topology;
 use crate::operations;
-use crate::waiting::eventually;
 
 impl Lab {
     /// Waits until each node reports exactly its neighbours in `topology` as reachable.
@@ -29,11 +30,11 @@ impl Lab {
             if let Ground::Spaces(spaces) = ground {
                 spaces.enter(node);
             }
-            eventually(&format!("node {node} reports {samples:?}"), || {
+            wait_until(&format!("node {node} reports {samples:?}"), || {
                 let metrics = operations::metrics(address).unwrap_or_default();
                 samples.iter().all(|sample| metrics.lines().any(|line| line == sample))
             });
         });
-        assert!(scraper.join().is_ok(), "{}", self.processes.tail(node));
+        scraper.join().unwrap();
     }
 }

@@ -1,15 +1,17 @@
 //! Corruption of a stored block: the scrubber or a reader detects it, and it is repaired from a peer. The executor
 //! waits for the repair, and a corrupt tail is truncated and fetched again.
 
+use std::cell::Cell;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::{Family, decode_height_key, height_key};
+use quipu_testkit::wait_for_async;
 use rocksdb::{DB, IteratorMode};
 
 use super::{runtime, write};
@@ -65,30 +67,23 @@ async fn block(network: &Processes, client: &Client, node: usize, height: Height
 
 /// Every block of the third node, asked for until it answers, is that of the first.
 async fn compare(network: &Processes, client: &Client, last: Height) -> u64 {
-    let mut refused = 0;
+    let refused = Cell::new(0);
     for height in 0..=last.get() {
         let ResponseBody::Block { block: wanted, .. } = block(network, client, 0, Height(height)).await else {
             panic!("the first node is not damaged")
         };
-        let begin = Instant::now();
-        loop {
-            match block(network, client, 2, Height(height)).await {
-                ResponseBody::Block { block, .. } => {
-                    assert_eq!(block, wanted, "{height}");
-                    break;
-                }
-                ResponseBody::Unavailable(_) => refused += 1,
-                other => panic!("{other:?}"),
+        let what = format!("block {height} is repaired");
+        let repaired = wait_for_async(&what, async || match block(network, client, 2, Height(height)).await {
+            ResponseBody::Block { block, .. } => Ok(block),
+            ResponseBody::Unavailable(reason) => {
+                refused.set(refused.get() + 1);
+                Err(reason)
             }
-            assert!(
-                begin.elapsed() < Duration::from_secs(30),
-                "{height} is not repaired:\n{}",
-                network.tail(2)
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(repaired.await, wanted, "{height}");
     }
-    refused
+    refused.get()
 }
 
 /// A network whose third node was stopped in good order.
@@ -169,12 +164,12 @@ fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() {
     let learners = [network.join(|_| {}), network.join(|_| {})];
     let client = runtime.block_on(async { network.client() });
     let old = runtime.block_on(async {
-        crate::snapshot::add(&client, &learners[0]).await;
+        crate::snapshot::add(&network, &client, &learners[0]).await;
         let response = client.call(RequestBody::Membership, Duration::from_secs(60)).await;
         let Ok(ResponseBody::Block { block: Some(bytes), .. }) = response else {
             panic!("{response:?}")
         };
-        crate::snapshot::add(&client, &learners[1]).await;
+        crate::snapshot::add(&network, &client, &learners[1]).await;
         write(&network, &client, "key", 80).await;
         network.converged(&client).await;
         quipu_ledger::block::Block::decode(&bytes).unwrap().header().height
@@ -215,10 +210,10 @@ fn the_executor_waits_for_a_damaged_block_until_it_is_repaired() {
 
 #[test]
 fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
+    let runtime = runtime();
+    let mut network = Processes::start(3);
+    let client = runtime.block_on(async { network.client() });
     for family in [Family::Headers, Family::Bodies] {
-        let runtime = runtime();
-        let mut network = Processes::start(3);
-        let client = runtime.block_on(async { network.client() });
         let tip = runtime.block_on(async {
             write(&network, &client, "key", 5).await;
             network.converged(&client).await[0].tip.height
@@ -233,7 +228,7 @@ fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
             write(&network, &client, "more", 2).await;
             network.converged(&client).await;
             compare(&network, &client, tip).await;
-            client.close().await;
         });
     }
+    runtime.block_on(client.close());
 }

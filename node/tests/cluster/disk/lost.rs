@@ -2,7 +2,6 @@
 //! no peer can restore them. Peers reject a data directory other than the one in the membership.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,19 +15,11 @@ use quipu_node::config::node_dir;
 use quipu_node::config::node_dir::InitOptions;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
+use quipu_testkit::by_tier;
 
 use super::damage::{change, change_last};
 use super::{copy_directory, runtime, write};
 use crate::processes::{Processes, put};
-
-/// Starts a node that is to refuse; one that does not is ended, so that the test fails and does not wait.
-fn run(dir: &Path) -> Output {
-    Command::new("timeout")
-        .args(["30", env!("CARGO_BIN_EXE_quipu-node"), "run", "--dir"])
-        .arg(dir)
-        .output()
-        .unwrap()
-}
 
 /// Runs three nodes, puts the third back to what it was at some time, and sees that the others cannot decide anything
 /// with it before it has caught up; `old` keeps a copy of it and says when.
@@ -67,7 +58,7 @@ fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(&Path,
             .status_of(&client, 0, "without followers", |status| status.role != "leader")
             .await;
         let late = put(&network.client_key, network.genesis.network_id(), "late", "value");
-        let answer = client.submit(&late, Duration::from_secs(4)).await;
+        let answer = client.submit(&late, Duration::from_secs(by_tier(2, 4))).await;
         assert!(!matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         let first = network.status_of(&client, 0, "there", |_| true).await;
         let third = network.status_of(&client, 2, "there", |_| true).await;
@@ -116,24 +107,22 @@ fn a_directory_that_was_wiped_and_made_anew_from_its_first_copy_does_not_vote_un
 
 #[test]
 fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
-    let mut network = Processes::start(1);
-    network.kill(0);
-    let fresh = tempfile::tempdir().unwrap();
-    let dir = fresh.path().join("node");
-    let wish = InitOptions {
+    let mut network = Processes::make(1, |_| {}, |_| {});
+    let (dir, old) = (network.dir(0), network.dir(0).with_file_name("old"));
+    std::fs::rename(&dir, &old).unwrap();
+    let listen = quipu_testkit::reserve_address();
+    let options = InitOptions {
         dir: dir.clone(),
         name: "node1".to_owned(),
-        address: "127.0.0.1:1".to_owned(),
-        listen: "127.0.0.1:1".parse().unwrap(),
+        address: listen.to_string(),
+        listen,
         passphrase: None,
     };
-    node_dir::init(&wish).unwrap();
+    node_dir::init(&options).unwrap();
     for file in [config::KEY_FILE, config::GENESIS_FILE] {
-        std::fs::copy(network.dir(0).join(file), dir.join(file)).unwrap();
+        std::fs::copy(old.join(file), dir.join(file)).unwrap();
     }
-    let refused = run(&dir);
-    let text = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(1));
+    let text = network.refused(0);
     assert!(text.contains("use the directory whose public file"), "{text}");
 }
 
@@ -204,7 +193,7 @@ fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers(
         network.converged(&client).await;
         client.close().await;
     });
-    let log = network.tail(2);
+    let log = network.logged_since_launch(2);
     assert!(log.contains("the store has lost acknowledged writes"), "{log}");
 }
 
@@ -249,9 +238,7 @@ fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     let whole = tempfile::tempdir().unwrap();
     copy_directory(&dir, whole.path());
     cut_the_log(&dir, 2_000);
-    let refused = run(&dir);
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(1), "{text}");
+    let text = network.refused(0);
     assert!(text.contains("Restore a copy of the directory that has them"), "{text}");
     // With the copy it goes on; and without it too, but only when told so.
     put_all_back(whole.path(), &dir);
@@ -259,14 +246,14 @@ fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     runtime.block_on(write(&network, &client, "again", 1));
     network.kill(0);
     cut_the_log(&dir, 500);
-    assert_eq!(run(&dir).status.code(), Some(1));
+    network.refused(0);
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(0);
     runtime.block_on(async {
         write(&network, &client, "after", 1).await;
         client.close().await;
     });
-    let log = network.tail(0);
+    let log = network.logged_since_launch(0);
     assert!(log.contains("there was no watermark file"), "{log}");
 }
 
@@ -289,8 +276,7 @@ fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_re
     let dir = network.dir(0);
     flip_in_the_log(&dir);
     for _ in 0..2 {
-        let refused = run(&dir);
-        let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+        let text = network.refused(0);
         assert!(
             text.contains("are missing or corrupt") && text.contains("Nothing was changed"),
             "{text}"
@@ -316,7 +302,7 @@ fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
     network.kill(0);
     let dir = network.dir(0);
     change(&dir, Family::Bodies, receipts[4].version.height);
-    assert_eq!(run(&dir).status.code(), Some(1));
+    network.refused(0);
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(0);
     runtime.block_on(async {
@@ -334,8 +320,6 @@ fn a_damaged_watermark_is_an_error_that_says_what_to_do() {
     network.kill(0);
     let path = network.dir(0).join(watermark::WATERMARK_FILE);
     std::fs::write(&path, [0; 8192]).unwrap();
-    let refused = run(&network.dir(0));
-    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(1), "{text}");
+    let text = network.refused(0);
     assert!(text.contains("corrupt in both of its slots"), "{text}");
 }

@@ -9,11 +9,12 @@ mod refusal;
 mod space;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use processes::{Processes, put};
 use quipu_client::Client;
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
+use quipu_testkit::wait_for_async;
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread()
@@ -39,17 +40,13 @@ async fn write_one(network: &Processes, client: &Client, name: &str) -> Transact
         name,
         &"x".repeat(300),
     );
-    let begin = Instant::now();
-    loop {
+    wait_for_async(&format!("{name} is written"), async || {
         match client.submit(&transaction, Duration::from_secs(5)).await {
-            Ok(ResponseBody::Executed(receipt)) => return receipt,
-            other => assert!(
-                begin.elapsed() < Duration::from_secs(60),
-                "{name} is not written: {other:?}"
-            ),
+            Ok(ResponseBody::Executed(receipt)) => Ok(receipt),
+            other => Err(other),
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    })
+    .await
 }
 
 fn copy_directory(from: &Path, to: &Path) {

@@ -1,8 +1,8 @@
 //! I/O errors injected with `strace`: a failed read at startup, and a failed fsync.
 
 use std::process::Command;
-use std::time::Duration;
 
+use quipu_testkit::wait_until;
 use rustix::process::Signal;
 
 use super::{runtime, write};
@@ -20,7 +20,7 @@ fn can_refuse() -> bool {
     can
 }
 
-/// Whoever took that for damage would cut what it had acknowledged.
+/// A node that took a failed read for corruption would truncate blocks that it has acknowledged.
 #[test]
 fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     if !can_refuse() {
@@ -35,18 +35,16 @@ fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     });
     (0..3).for_each(|node| network.kill(node));
     let mut refused = 0;
-    for first in (20..=200).step_by(12) {
-        let starts = |network: &Processes| network.logged(2).matches("node started").count();
-        let before = starts(&network);
+    for first in (20..=200).step_by(quipu_testkit::by_tier(36, 12)) {
         network.launch_with_faults(2, &format!("pread64:error=EIO:when={first}+"));
         // Until it has read all that it needs, or gives up.
-        while !network.has_ended(2) && starts(&network) == before {
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_until("the node starts or gives up", || {
+            network.has_ended(2) || network.logged_since_launch(2).contains("node started")
+        });
         if network.has_ended(2) {
             refused += 1;
         } else {
-            network.signal(2, Signal::KILL);
+            network.process(2).signal(Signal::KILL);
         }
         let _refused = network.ends(2);
     }
@@ -66,7 +64,7 @@ fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     });
 }
 
-/// Nobody knows what a failed sync has left: no retry, and no word that rests on it.
+/// The state of a file is unknown after a failed fsync, so the node must neither retry nor acknowledge the write.
 #[test]
 fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
     if !can_refuse() {
@@ -82,9 +80,9 @@ fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
     network.stop(2);
     network.launch_with_faults(2, "fdatasync:error=EIO:when=8");
     runtime.block_on(async { write(&network, &client, "during", 40).await });
-    assert!(!network.ends(2), "it went on:\n{}", network.tail(2));
+    assert!(!network.ends(2), "it must not call that a success");
     // Whose sync it is, is a matter of chance: that of the log, or of a flush of what was executed.
-    let log = network.tail(2);
+    let log = network.logged_since_launch(2);
     assert!(log.contains("halting the node") && log.contains("fdatasync"), "{log}");
     network.launch(2);
     runtime.block_on(async {

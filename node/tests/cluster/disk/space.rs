@@ -54,13 +54,8 @@ impl Drop for Disks {
 }
 
 fn free(dir: &Path) -> u64 {
-    let output = Command::new("df")
-        .args(["-B1", "--output=avail"])
-        .arg(dir)
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.lines().last().unwrap().trim().parse().unwrap()
+    let disk = rustix::fs::statvfs(dir).unwrap();
+    disk.f_bavail * disk.f_frsize
 }
 
 /// Leaves only so much room.
@@ -192,7 +187,7 @@ fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
         }
     });
     assert!(!network.ends(0), "it must not call that a success");
-    let log = network.tail(0);
+    let log = network.logged_since_launch(0);
     assert_eq!(log.matches("halting the node").count(), 1, "one cause: {log}");
     // Whichever met the end of the disk first; a store that has failed once takes no more from either. Where that was
     // the store itself, in the background, it holds both. The last line of all says again why the process ended.

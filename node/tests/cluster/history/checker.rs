@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_sent_or_was_said_to_be_nowhere_is_found() {
+    fn a_transaction_that_was_never_sent_or_was_declared_impossible_is_found() {
         let (mut chain, mut history) = two();
         chain.push(placed(3, at(6, 0), vec![put("three")]));
         assert_eq!(judged(&chain, &history), [Violation::Invented(id(3))]);

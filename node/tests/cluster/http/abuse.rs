@@ -4,13 +4,15 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use quipu_testkit::by_tier;
+
 use super::Served;
 use super::web::{Line, get};
 
-/// After so long a node has cut off whoever reads nothing.
+/// After this time, a node has cut off a client that reads nothing.
 const UNREAD: Duration = Duration::from_secs(30);
 
-/// Somebody with good manners, while others have none.
+/// Asserts that a well-behaved client is served.
 fn others_are_served(served: &Served) {
     get(served.address, "/v1/status").expect(200);
     let done = served.submit(&served.put("still", "here"));
@@ -57,7 +59,7 @@ fn half_asked(address: SocketAddr, begun: &[u8], count: usize) -> Vec<Line> {
 }
 
 #[test]
-fn whoever_sends_or_reads_too_slowly_is_cut_off_while_others_are_served() {
+fn a_client_that_stalls_is_cut_off_while_slow_and_other_clients_are_served() {
     let served = Served::start(1, |http| http.max_connections = 1000);
     // More than any system keeps for a connection that is not read.
     for number in 0..64 {
@@ -69,16 +71,17 @@ fn whoever_sends_or_reads_too_slowly_is_cut_off_while_others_are_served() {
                  Content-Length: 1000\r\n\r\nabc";
     let mut bodies = half_asked(served.address, body, 100);
     let never_read = b"GET /v1/events?from=0 HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let mut subscribers = half_asked(served.address, never_read, 100);
+    let mut subscribers = half_asked(served.address, never_read, by_tier(10, 100));
     let pages = b"GET /v1/state/default?limit=1000 HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let mut readers = half_asked(served.address, pages, 10);
+    let mut readers = half_asked(served.address, pages, by_tier(2, 10));
     others_are_served(&served);
+    super::links::an_upload_may_take_longer_than_any_timeout_while_it_makes_progress(&served);
     assert!(heads.iter_mut().all(Line::is_ended));
     for line in &mut bodies {
         line.answer().unwrap().refused(408, "slow_request");
     }
     others_are_served(&served);
-    // Whoever reads before it is cut off is served on: nobody reads for longer than a node waits.
+    // Reading earlier would count as progress, and keep the connection open.
     std::thread::sleep(UNREAD.saturating_sub(begun.elapsed()));
     // What was on its way may still be read; then it ends, long before the last block.
     assert!(subscribers.iter_mut().chain(&mut readers).all(Line::is_ended));
@@ -86,7 +89,7 @@ fn whoever_sends_or_reads_too_slowly_is_cut_off_while_others_are_served() {
 }
 
 #[test]
-fn whoever_goes_away_gives_back_its_place() {
+fn a_client_that_disconnects_frees_its_connection() {
     let served = Served::start(1, |http| http.max_connections = 16);
     for _ in 0..200 {
         let mut line = Line::open(served.address);
@@ -101,15 +104,13 @@ fn whoever_goes_away_gives_back_its_place() {
         open.iter_mut().filter_map(Line::answer).count()
     };
     // One address gets half of the places, and no more.
-    let begun = Instant::now();
-    while answered() != 8 {
-        assert!(begun.elapsed() < Duration::from_secs(10), "places are still taken");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    served
+        .network
+        .wait_until("the connections are free", || answered() == 8);
 }
 
 #[test]
-fn whoever_asks_too_often_hears_when_to_come_again() {
+fn a_client_over_its_rate_limit_is_told_when_to_retry() {
     let served = Served::start(1, |http| http.requests_per_second = 10);
     let mut line = Line::open(served.address);
     let refused = loop {

@@ -64,8 +64,8 @@ impl Reader {
     }
 }
 
-/// Submits `count` transactions beside others that nobody wants, while `reader` reads and its line breaks again and
-/// again; what was submitted, and what was read.
+/// Submits `count` transactions while `reader` reads and reconnects again and again. Returns the ids that were
+/// submitted, and those that were read.
 fn follow(served: &Served, reader: &mut Reader, count: usize) -> (Vec<String>, Vec<String>) {
     std::thread::scope(|scope| {
         let reading = scope.spawn(|| {
@@ -127,7 +127,7 @@ fn a_subscriber_hears_only_of_what_it_wants_and_how_far_that_is() {
     let moved = nothing.next();
     assert!(moved.name.is_empty() && moved.id.parse::<u64>().is_ok(), "{moved:?}");
     nothing.resume();
-    get(served.address, "/v1/events?member=nobody").refused(404, "not_found");
+    get(served.address, "/v1/events?member=unknown").refused(404, "not_found");
     get(served.address, "/v1/events?from=x").refused(400, "invalid_request");
     // One transaction in many blocks has one event, and its block another.
     let mut all = Reader::open(served.address, "from=0&member=client");

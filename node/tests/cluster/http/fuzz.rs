@@ -61,7 +61,7 @@ fn every_answer_is_one_that_the_description_has() {
     let (known, served) = (bank.send(pay("refused", "a", "b", 9999)), &bank.served);
     served.submit(&served.put("key", "value"));
     served.submit(&served.put("other key", "value"));
-    // Nobody waits for what never comes.
+    // Requests must not wait for transactions that do not exist.
     let patience = "[parameters]\ntimeout = 0\n".to_owned();
     // What is made up is seldom there: so once more with names of what is.
     let names = format!(
@@ -70,7 +70,8 @@ fn every_answer_is_one_that_the_description_has() {
     ) + NAMES_BY_ROUTE;
     let all = [
         "--phases",
-        "examples,coverage,fuzzing",
+        // The coverage phase takes most of the time. It tries the boundary values of every parameter.
+        by_tier("examples,fuzzing", "examples,coverage,fuzzing"),
         "--max-examples",
         by_tier("5", "25"),
     ];

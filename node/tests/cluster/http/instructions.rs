@@ -1,7 +1,6 @@
 //! Instructions and the causes of refusals in results, transactions, blocks and event streams.
 
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Instruction};
 use quipu_ledger::membership::{Grant, NamespaceRights, Node, NodeRole};
@@ -9,12 +8,12 @@ use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::instructions_json;
 use quipu_node::config::http::HttpSettings;
+use quipu_testkit::reserve_address;
 use serde_json::{Value, json};
 
 use super::bank::{Bank, pay, row, rows, text};
 use super::web::{Line, get};
-use crate::governed::{WAIT, euro, instruction_id, name, namespace, payment};
-use crate::processes::free_address;
+use crate::governed::{euro, instruction_id, name, namespace, payment};
 
 /// A transfer of 5 units from `client/a` to `client/b`, without guards.
 fn transfer(space: &str, asset: &str, id: &str) -> Operation {
@@ -170,10 +169,10 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
     let mut bank = Bank::start(|_| {}).open();
     let refused = bank.send(pay("1", "a", "b", 9999));
     assert_eq!(refused["detail"], "insufficient_funds");
-    (0..200).for_each(|number| drop(bank.apply(pay(&format!("p{number}"), "a", "b", 1))));
-    let address = free_address();
+    (0..40).for_each(|number| drop(bank.apply(pay(&format!("p{number}"), "a", "b", 5))));
+    let address = reserve_address();
     let file = bank.served.network.join(|config| {
-        config.history.snapshot_blocks = 50;
+        config.history.snapshot_blocks = 20;
         config.http = Some(HttpSettings::local(address.port()));
     });
     bank.runtime.block_on(bank.governor.change_membership(|membership| {
@@ -190,7 +189,7 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
         });
     }));
     bank.served.network.launch(1);
-    let (begin, path) = (Instant::now(), format!("/v1/transactions/{}", text(&refused["id"])));
+    let path = format!("/v1/transactions/{}", text(&refused["id"]));
     let is_ready = || {
         let log = bank.served.network.logged(1);
         let (_, since_sync) = log.split_once("state sync complete")?;
@@ -200,10 +199,9 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
         let paths = [path.as_str(), "/v1/governance"];
         paths.iter().all(|path| get(address, path).status == 200).then_some(())
     };
-    while is_ready().is_none() {
-        assert!(begin.elapsed() < WAIT, "{}", bank.served.network.tail(1));
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+    bank.served
+        .network
+        .wait_until("the new node serves the chain", || is_ready().is_some());
 
     for view in look_up(address, &refused) {
         assert_eq!(row(&view, "reason detail"), "requirement_failed -");
@@ -215,7 +213,7 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
         get(address, "/v1/assets/cash").expect(200)["assets"][0]["issued"],
         "20.00"
     );
-    get(address, "/v1/assets/cash/EUR/accounts/nobody").refused(404, "not_found");
+    get(address, "/v1/assets/cash/EUR/accounts/unknown").refused(404, "not_found");
     get(address, &format!("{account}/statement")).refused(404, "not_known_here");
     get(address, &format!("{account}?at={}", text(&refused["height"]))).refused(404, "not_known_here");
 }

@@ -15,6 +15,7 @@ use quipu_ledger::shard::{Bucket, BucketSet, MoveKind, MoveStep, Ring, ShardReco
 use quipu_ledger::step::Step;
 use quipu_node::clock;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
+use quipu_testkit::reserve_address;
 use serde_json::{Value, json};
 
 use super::Served;
@@ -22,7 +23,6 @@ use super::bank::{Bank, pay, row, rows, text};
 use super::web::ask;
 use crate::governed::{WAIT, account, instruct, name, namespace};
 use crate::operations::wait_for;
-use crate::processes::free_address;
 
 const URL: &str = "https://other.example:7400";
 
@@ -34,7 +34,7 @@ struct Site {
 
 impl Site {
     fn start() -> Self {
-        let operations = free_address();
+        let operations = reserve_address();
         let serve_metrics = |dir: &Path| {
             let path = dir.join(CONFIG_FILE);
             let mut config: ConfigFile = toml::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();

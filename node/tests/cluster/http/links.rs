@@ -5,12 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use quipu_testkit::by_tier;
+use quipu_testkit::{by_tier, reserve_address};
 
 use super::Served;
 use super::access::edit;
 use super::web::{Line, ask};
-use crate::processes::free_address;
 
 #[test]
 fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
@@ -20,7 +19,7 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
     let (v4, v6) = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
     let mapped = Ipv4Addr::LOCALHOST.to_ipv6_mapped().into();
     for (listen, connect) in [(v6, v6), (mapped, v4)] {
-        let port = free_address().port();
+        let port = reserve_address().port();
         let operations = |dir: &Path| edit(dir, |config| config.operations.listen = Some((listen, port).into()));
         let served = Served::start_in(1, operations, |http| http.listen.set_ip(listen));
         let api = SocketAddr::new(connect, served.address.port());
@@ -32,9 +31,8 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
     }
 }
 
-#[test]
-fn an_upload_may_take_longer_than_any_timeout_while_it_makes_progress() {
-    let served = Served::start(1, |_| {});
+/// The uploader pauses for longer in total than the node waits for one byte.
+pub(super) fn an_upload_may_take_longer_than_any_timeout_while_it_makes_progress(served: &Served) {
     let transaction = served.put("slow", "upload");
     let length = transaction.bytes().len().to_string();
     let headers = [

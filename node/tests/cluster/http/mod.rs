@@ -20,9 +20,10 @@ pub(crate) mod web;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use processes::{Processes, free_address, put};
+use processes::{Processes, put};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::config::http::HttpSettings;
+use quipu_testkit::reserve_address;
 use serde_json::Value;
 
 /// A network whose first node serves HTTP.
@@ -38,7 +39,7 @@ impl Served {
 
     /// The same; `place` prepares the first node's directory.
     fn start_in(nodes: usize, place: impl Fn(&Path), tune: impl Fn(&mut HttpSettings)) -> Self {
-        let address = free_address();
+        let address = reserve_address();
         let first = std::cell::Cell::new(true);
         let mut network = Processes::make(
             nodes,

@@ -1,22 +1,20 @@
 //! A real nginx on loopback, in a temporary directory.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command};
+use std::process::Command;
 
+use quipu_testkit::{Process, reserve_address};
 use tempfile::TempDir;
 
 use super::access::{certificate, connect_tls};
 use super::rules::certify;
 use super::web::Line;
-use crate::processes::free_address;
-use crate::waiting::eventually;
 
 /// A running nginx. It is killed when dropped.
 pub(super) struct Nginx {
     pub(super) address: SocketAddr,
-    process: Child,
+    _process: Process,
     dir: TempDir,
 }
 
@@ -24,7 +22,11 @@ impl Nginx {
     /// Starts nginx with `site` in its `http` block, after replacing the port 443, the certificate files and the node's
     /// address that the manual uses. Returns `None`, and skips the test, if nginx is not installed.
     pub(super) fn start(site: &str, node: SocketAddr) -> Option<Self> {
-        let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
+        if Command::new("nginx").arg("-v").output().is_err() {
+            quipu_testkit::skip("nginx is not on the PATH; see `cargo xtask setup`");
+            return None;
+        }
+        let (dir, address) = (tempfile::tempdir().unwrap(), reserve_address());
         certify(dir.path());
         let site = site
             .replace("127.0.0.1:7400", &node.to_string())
@@ -41,29 +43,17 @@ impl Nginx {
         fs::write(dir.path().join("nginx.conf"), config).unwrap();
         let mut command = Command::new("nginx");
         command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dir.path());
-        let process = match command.spawn() {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                quipu_testkit::skip("nginx is not on the PATH; see `cargo xtask setup`");
-                return None;
-            }
-            process => process.unwrap(),
-        };
-        let mut nginx = Self { address, process, dir };
-        eventually("nginx listens", || {
-            assert_eq!(nginx.process.try_wait().unwrap(), None, "nginx has exited");
-            TcpStream::connect(address).is_ok()
-        });
-        Some(nginx)
+        let process = Process::spawn(command, &dir.path().join("nginx.log"));
+        process.wait_until("nginx listens", || TcpStream::connect(address).is_ok());
+        Some(Self {
+            address,
+            _process: process,
+            dir,
+        })
     }
 
     /// Opens a TLS connection whose requests have this `Host` header.
     pub(super) fn connect(&self, host: &str) -> Line {
         connect_tls(self.address, &certificate(self.dir.path()), host)
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
     }
 }

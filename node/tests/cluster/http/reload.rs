@@ -6,14 +6,13 @@ use std::path::Path;
 
 use quipu_node::config::http::{HttpSettings, Tls};
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
+use quipu_testkit::reserve_address;
 use rustix::process::Signal;
 
 use super::Served;
 use super::access::{certificate, connect_tls, cookie, edit, log_in, next_transaction, request, subscribe, token};
 use super::rules::certify;
 use super::web::{Line, ask, get};
-use crate::processes::free_address;
-use crate::waiting::eventually;
 
 const RELOADED: &str = "reloaded the log filter";
 const FAILED: &str = "reload failed";
@@ -21,9 +20,9 @@ const FAILED: &str = "reload failed";
 /// Sends SIGHUP, waits for a log line that contains `outcome`, and returns the new lines.
 fn reload(served: &Served, outcome: &str) -> String {
     let before = served.network.logged(0).len();
-    served.network.signal(0, Signal::HUP);
+    served.network.process(0).signal(Signal::HUP);
     let logged = || served.network.logged(0).split_off(before);
-    eventually("the reload is logged", || {
+    served.network.wait_until("the reload is logged", || {
         [RELOADED, FAILED].iter().any(|text| logged().contains(text))
     });
     assert!(logged().contains(outcome), "{}", logged());
@@ -90,7 +89,7 @@ fn tls() -> Option<Tls> {
 
 #[test]
 fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
-    let operations = free_address();
+    let operations = reserve_address();
     let prepare = |dir: &Path| {
         certify(dir);
         edit(dir, |config| {

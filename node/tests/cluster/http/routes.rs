@@ -1,7 +1,5 @@
 //! The responses and errors of every route.
 
-use std::time::Duration;
-
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::merkle::{self, InclusionProof};
 use quipu_ledger::block::Block;
@@ -210,14 +208,14 @@ fn every_node_tells_where_all_of_them_stand() {
     let status = get(served.address, "/v1/status").expect(200);
     assert_eq!(status["name"], "node1");
     served.network.kill(2);
-    while nodes(&served)[2]["role"] != "unreachable" {
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    served
+        .network
+        .wait_until("the node is unreachable", || nodes(&served)[2]["role"] == "unreachable");
     assert_eq!(nodes(&served)[2]["height"], Value::Null);
 }
 
 #[test]
-fn whoever_asks_wrongly_hears_what_is_wrong() {
+fn an_invalid_request_is_answered_with_what_is_wrong() {
     let served = Served::start(1, |_| {});
     let submit = |body: &[u8], headers: &[(&str, &str)]| ask(served.address, "POST /v1/transactions", headers, body);
     submit(b"short", &BYTES).refused(400, "malformed");

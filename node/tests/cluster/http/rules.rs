@@ -17,7 +17,7 @@ use super::Served;
 use super::processes::Processes;
 use super::web::{Line, ask, get};
 
-const SECRET: &str = "a token of which nobody else knows";
+const SECRET: &str = "a token that only this test knows";
 
 fn token() -> Token {
     Token {
@@ -147,7 +147,7 @@ fn a_certificate_serves_callers_that_check_it() {
     let bearer = format!("Bearer {SECRET}");
     line.ask("GET /v1/status", &[("Authorization", &bearer)], b"");
     line.answer().unwrap().expect(200);
-    // Whoever speaks no TLS gets no answer, and harms nobody.
+    // A client without TLS gets no answer, and does not disturb the others.
     let mut plain = Line::open(served.address);
     plain.ask("GET /v1/status", &[], b"");
     assert!(plain.is_ended());
@@ -167,13 +167,9 @@ fn a_node_that_others_could_use_without_a_token_does_not_start() {
             });
         },
     );
-    network.launch(0);
-    assert!(!network.ends(0));
+    let log = network.refused(0);
     assert!(
-        network
-            .tail(0)
-            .contains("http.listen: 0.0.0.0:0 can be reached from other machines"),
-        "{}",
-        network.tail(0)
+        log.contains("http.listen: 0.0.0.0:0 can be reached from other machines"),
+        "{log}"
     );
 }

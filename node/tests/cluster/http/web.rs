@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Longest that a test waits for a byte: whoever answers later does not answer.
+/// How long a test waits for a byte.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An answer.

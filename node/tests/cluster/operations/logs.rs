@@ -3,43 +3,23 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::SocketAddr;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
-use rustix::process::{Pid, Signal, kill_process};
+use quipu_testkit::{Process, reserve_address, wait_until};
+use rustix::process::Signal;
 
 use super::{exchange, get, value, wait_for, watched};
-use crate::processes::{Processes, free_address, program};
-use crate::waiting::eventually;
+use crate::processes::{Processes, program};
 
 const DROPPED: &str = "quipu_log_lines_dropped_total";
 
-/// A process that is killed at the end of the test.
-struct Process(Child);
-
-impl Process {
-    fn node(network: &Processes, mut command: Command, stderr: impl Into<Stdio>) -> Self {
-        command.args(["run", "--dir"]).arg(network.dir(0));
-        Self(command.stderr(stderr).spawn().unwrap())
-    }
-
-    fn terminate(&self) {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
-    }
-
-    fn exit_status(&mut self) -> ExitStatus {
-        eventually("the process exits", || self.0.try_wait().unwrap().is_some());
-        self.0.wait().unwrap()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
+fn node_logging_to(network: &Processes, mut command: Command, stderr: impl Into<Stdio>) -> Process {
+    command.args(["run", "--dir"]).arg(network.dir(0));
+    Process::adopt(command.stderr(stderr).spawn().unwrap())
 }
 
 /// One node whose token has a name of 50 kB. The name is logged when the token is used.
@@ -72,13 +52,12 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
     for stderr in [Stdio::from(closed_pipe), full_disk.into(), over_the_limit.into()] {
         let mut shell = Command::new("sh");
         shell.args(["-c", r#"ulimit -f 4000000; exec "$0" "$@""#, &program()]);
-        let mut node = Process::node(&network, shell, stderr);
+        let node = node_logging_to(&network, shell, stderr);
         wait_for(addresses[0], "/readyz", 200, "true");
-        eventually("lines are counted", || {
+        wait_until("lines are counted", || {
             value(&get(addresses[0], "/metrics").body, DROPPED) > 0.0
         });
-        node.terminate();
-        assert!(node.exit_status().success());
+        node.stop();
     }
 }
 
@@ -90,10 +69,9 @@ fn a_node_exits_without_running_the_destructors_of_statics() {
     let trace = network.dir(0).join("trace.log");
     let mut command = Command::new(program());
     command.env("LD_DEBUG", "files");
-    let mut node = Process::node(&network, command, File::create(&trace).unwrap());
+    let node = node_logging_to(&network, command, File::create(&trace).unwrap());
     wait_for(addresses[0], "/readyz", 200, "true");
-    node.terminate();
-    assert_eq!(node.exit_status().code(), Some(0));
+    node.stop();
     let trace = fs::read_to_string(trace).unwrap();
     assert!(trace.contains("calling init") && trace.contains("node stopped"));
     assert!(!trace.contains("calling fini"));
@@ -103,35 +81,34 @@ fn a_node_exits_without_running_the_destructors_of_statics() {
 fn a_pipe_that_is_not_read_blocks_neither_the_node_nor_its_exit() {
     let (network, address) = verbose_node();
     let (_unread, pipe) = io::pipe().unwrap();
-    let mut node = Process::node(&network, Command::new(program()), pipe.try_clone().unwrap());
+    let node = node_logging_to(&network, Command::new(program()), pipe.try_clone().unwrap());
     wait_for(address, "/readyz", 200, "true");
     log_long_lines(address, 30);
     assert!(value(&get(address, "/metrics").body, DROPPED) > 0.0);
     wait_for(address, "/readyz", 200, "true");
 
     fs::remove_file(network.dir(0).join(CONFIG_FILE)).unwrap();
-    let mut failing = Process::node(&network, Command::new(program()), pipe);
-    node.terminate();
-    assert!(node.exit_status().success());
-    assert_eq!(failing.exit_status().code(), Some(1));
+    let failing = node_logging_to(&network, Command::new(program()), pipe);
+    node.stop();
+    assert_eq!(failing.wait_for_exit().code(), Some(1));
 }
 
 #[test]
 fn a_reader_that_fell_behind_learns_of_the_gap_and_gets_the_last_lines() {
     let (network, address) = verbose_node();
     let (reader, pipe) = io::pipe().unwrap();
-    let mut node = Process::node(&network, Command::new(program()), pipe);
+    let node = node_logging_to(&network, Command::new(program()), pipe);
     wait_for(address, "/readyz", 200, "true");
     log_long_lines(address, 30);
     let mut lines = BufReader::new(reader).lines().map(Result::unwrap);
     assert!(lines.any(|line| line.contains("log lines were dropped")));
 
     log_long_lines(address, 20);
-    node.terminate();
+    node.signal(Signal::TERM);
     // Slowly, so that the node has nothing left to do but to wait for the reader.
     let last = lines.inspect(|_| std::thread::sleep(Duration::from_millis(30))).last();
     assert!(last.unwrap().contains("node stopped"));
-    assert!(node.exit_status().success());
+    assert!(node.wait_for_exit().success());
 }
 
 /// The test runs itself as a child process, because a node cannot be made to panic.
@@ -139,7 +116,7 @@ fn a_reader_that_fell_behind_learns_of_the_gap_and_gets_the_last_lines() {
 fn a_panic_is_logged_and_does_not_block() {
     const IS_CHILD: &str = "QUIPU_TEST_PANICKING_CHILD";
     if std::env::var_os(IS_CHILD).is_some() {
-        LogFilter::begin_queued(&ConfigFile::new(free_address()), None).unwrap();
+        LogFilter::begin_queued(&ConfigFile::new(reserve_address()), None).unwrap();
         tracing::info!("{}", "more than a pipe holds ".repeat(10_000));
         assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
         return logging::flush();
@@ -148,20 +125,20 @@ fn a_panic_is_logged_and_does_not_block() {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--nocapture", "--exact", std::thread::current().name().unwrap()]);
         command.env(IS_CHILD, "1").stdout(Stdio::null()).stderr(stderr);
-        Process(command.spawn().unwrap())
+        Process::adopt(command.spawn().unwrap())
     };
     let ((_unread, blocked), (mut reader, working)) = (io::pipe().unwrap(), io::pipe().unwrap());
-    let (mut blocked, mut working) = (child(blocked), child(working));
+    let (blocked, working) = (child(blocked), child(working));
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
     assert!(log.contains("panicked at") && log.contains("on purpose"));
-    assert!(working.exit_status().success() && blocked.exit_status().success());
+    assert!(working.wait_for_exit().success() && blocked.wait_for_exit().success());
 }
 
 #[test]
 fn sighup_reloads_a_node_that_is_starting_or_waiting_to_be_added() {
     let (mut network, _) = watched(1);
-    let address = free_address();
+    let address = reserve_address();
     network.join(|config| config.operations.listen = Some(address));
     let path = network.dir(1).join(CONFIG_FILE);
     let mut config = ConfigFile::read(&network.dir(1)).unwrap();
@@ -176,14 +153,14 @@ fn sighup_reloads_a_node_that_is_starting_or_waiting_to_be_added() {
         filter.clone_into(&mut config.log);
         fs::remove_file(&path).unwrap();
         fs::write(&path, config.to_toml()).unwrap();
-        network.signal(1, Signal::HUP);
+        network.process(1).signal(Signal::HUP);
     };
     reload_with("info,first=debug");
     pipe.write_all(first.as_bytes()).unwrap();
     drop(pipe);
     wait_for(address, "/log", 200, "first=debug");
 
-    eventually("the node waits", || network.logged(1).contains("quipu node add"));
+    network.wait_for_log(1, "quipu node add");
     reload_with("info,second=debug");
     wait_for(address, "/log", 200, "second=debug");
     network.stop(1);

@@ -8,14 +8,15 @@ mod upgrade;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use processes::{Processes, free_address, put};
+use processes::{Processes, put};
 use quipu_client::protocol::ResponseBody;
 use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::ConfigFile;
 use quipu_node::config::http::{HttpSettings, Tls, Token};
 use quipu_node::start;
+use quipu_testkit::reserve_address;
 
 /// An answer of the operations endpoint.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ struct Told {
 fn exchange(address: SocketAddr, request: &[u8]) -> Option<Told> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    // Whoever is refused early may have closed before it has read everything.
+    // The node may refuse the request and close the connection before it has read everything.
     let _ = stream.write_all(request);
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
@@ -43,7 +44,7 @@ fn exchange(address: SocketAddr, request: &[u8]) -> Option<Told> {
     })
 }
 
-/// By a name that it is not called by: whoever only looks may use any.
+/// The host name is not one of the node's, because read-only requests may use any.
 fn question(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 }
@@ -60,26 +61,16 @@ pub(crate) fn metrics(address: SocketAddr) -> Option<String> {
 
 /// Asks again until the answer has this status and holds this text.
 pub(crate) fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
-    let begun = Instant::now();
-    loop {
-        let told = exchange(address, question(path).as_bytes());
-        if told
-            .as_ref()
-            .is_some_and(|told| told.status == status && told.body.contains(text))
-        {
-            return;
-        }
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "{path}: not {status} with '{text}': {told:?}"
-        );
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let what = format!("{path} answers {status} with '{text}'");
+    quipu_testkit::wait_for(&what, || match exchange(address, question(path).as_bytes()) {
+        Some(told) if told.status == status && told.body.contains(text) => Ok(()),
+        other => Err(other),
+    });
 }
 
 /// A network whose nodes tell operators of themselves, and where.
 pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
-    let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
+    let addresses: Vec<SocketAddr> = (0..count).map(|_| reserve_address()).collect();
     let next = std::cell::Cell::new(0);
     let tune = |config: &mut ConfigFile| {
         config.operations.listen = Some(addresses[next.replace(next.get() + 1)]);
@@ -161,7 +152,7 @@ fn every_metric_is_there_and_says_what_happened() {
             assert!(matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         }
     });
-    // The leader adds an empty block that commits to the last result, and may do so at any point here.
+    // After an election, the new leader adds a block.
     let before = converged_height();
     let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").body).collect();
     let executed = before.get() as f64..=converged_height().get() as f64;
@@ -229,15 +220,11 @@ fn the_log_filter_is_changed_from_this_machine_or_with_a_token_and_by_no_web_pag
     assert!(get(address, "/log").body.contains("quipu_node::api::http=debug"));
     // What is no request is worth a line at that level.
     exchange(address, b"nonsense\r\n\r\n");
-    let begun = Instant::now();
-    while !network.logged(0).contains("DEBUG") {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{}", network.logged(0));
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    network.wait_for_log(0, "DEBUG");
 }
 
 #[test]
-fn who_asks_badly_or_never_ends_costs_only_its_own_connection() {
+fn a_malformed_or_endless_request_costs_only_its_own_connection() {
     let (mut network, addresses) = watched(1);
     network.launch(0);
     let address = addresses[0];
@@ -276,7 +263,7 @@ fn what_would_end_a_node_later_is_said_before_it_starts() {
         checked.unwrap_err().to_string()
     };
     let missing = refused(&|config| {
-        config.operations.listen = Some(free_address());
+        config.operations.listen = Some(reserve_address());
         config.operations.tls = Some(Tls {
             certificate: "missing.pem".into(),
             key: "missing.key".into(),
@@ -284,7 +271,7 @@ fn what_would_end_a_node_later_is_said_before_it_starts() {
     });
     assert!(missing.contains("missing.pem"), "{missing}");
     let shared = refused(&|config| {
-        let address = free_address();
+        let address = reserve_address();
         config.operations.listen = Some(address);
         config.http = Some(HttpSettings::local(address.port()));
     });

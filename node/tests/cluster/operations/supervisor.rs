@@ -4,7 +4,9 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::processes::{Processes, free_address, program};
+use quipu_testkit::{Process, reserve_address, wait_until};
+
+use crate::processes::{Processes, program};
 
 /// The next word to the supervisor that holds `text`, within `wait`.
 fn hears(socket: &UnixDatagram, text: &str, wait: Duration) -> bool {
@@ -24,7 +26,7 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
     let command = move |_| {
         // As systemd does it: the variable names the very process.
         let mut shell = Command::new("sh");
@@ -32,22 +34,26 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
         shell.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "600000");
         shell
     };
-    let home = free_address();
+    let home = reserve_address();
     let mut network = Processes::make_at(vec![(home, home)], Box::new(command), |_| {});
     network.launch(0);
     let long = Duration::from_secs(60);
     assert!(hears(&socket, "READY=1", long));
     assert!(hears(&socket, "WATCHDOG=1", long) && hears(&socket, "WATCHDOG=1", long));
-    if let Some(mut held) = hold_loop(network.pid(0).unwrap()) {
-        // It is called alive for as long as a loop may rest, and then no more.
-        std::thread::sleep(Duration::from_secs(12));
+    if let Some(held) = hold_loop(network.process(0).id()) {
+        network.wait_until("the node withholds its pings", || {
+            // A full socket would block the node.
+            while socket.recv(&mut [0; 1024]).is_ok() {}
+            network
+                .logged(0)
+                .contains("withholding the systemd watchdog keep-alive")
+        });
         while socket.recv(&mut [0; 1024]).is_ok() {}
         assert!(
-            !hears(&socket, "WATCHDOG=1", Duration::from_secs(2)),
+            !hears(&socket, "WATCHDOG=1", Duration::from_secs(1)),
             "its loop is stuck"
         );
-        held.kill().unwrap();
-        held.wait().unwrap();
+        held.kill();
         assert!(hears(&socket, "WATCHDOG=1", long), "it goes on");
     }
     network.stop(0);
@@ -55,7 +61,7 @@ fn a_node_is_called_alive_only_while_its_loop_turns() {
 }
 
 /// Holds every wait of the node's loop, where `strace` may do that, until it is killed.
-fn hold_loop(pid: u32) -> Option<std::process::Child> {
+fn hold_loop(pid: u32) -> Option<Process> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
         .unwrap()
         .map(Result::unwrap);
@@ -72,9 +78,19 @@ fn hold_loop(pid: u32) -> Option<std::process::Child> {
         "inject=futex:delay_enter=60s",
         "-p",
     ]);
-    let held = strace.arg(thread).stdin(Stdio::null()).spawn().ok();
-    std::thread::sleep(Duration::from_millis(500));
-    let held = held.and_then(|mut held| held.try_wait().unwrap().is_none().then_some(held));
+    let held = strace
+        .arg(&thread)
+        .stdin(Stdio::null())
+        .spawn()
+        .ok()
+        .map(Process::adopt);
+    let status = format!("/proc/{pid}/task/{}/status", thread.display());
+    let held = held.filter(|held| {
+        wait_until("strace attaches or gives up", || {
+            held.exit_status().is_some() || !std::fs::read_to_string(&status).unwrap().contains("TracerPid:\t0\n")
+        });
+        held.exit_status().is_none()
+    });
     if held.is_none() {
         quipu_testkit::skip("strace is missing, or may not trace, so the event loop cannot be blocked");
     }

@@ -1,11 +1,9 @@
 //! A store written by an incompatible version: the node refuses to start, loses no data, and tells the operator what to
 //! do.
 
-use std::process::Command;
-
 use quipu_ledger::store::schema::{FORMAT_VERSION, Family, UPGRADED_FORMAT_VERSION};
 
-use crate::processes::{Processes, program};
+use crate::processes::Processes;
 
 #[test]
 fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
@@ -28,13 +26,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
         (UPGRADED_FORMAT_VERSION + 1, "later version"),
     ] {
         write(format);
-        let run = Command::new(program())
-            .args(["run", "--dir"])
-            .arg(network.dir(0))
-            .output()
-            .unwrap();
-        let said = String::from_utf8(run.stderr).unwrap();
-        assert_eq!(run.status.code(), Some(1), "{said}");
+        let said = network.refused(0);
         assert!(
             said.contains(&format!("has format {format}")) && said.contains(advice),
             "{said}"

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::Term;
 use quipu_node::limits::ENGINE_SETTINGS;
+use quipu_testkit::wait_until;
 
 use super::assert_writes_resume;
 use super::network::{NODES, Network};
 use crate::chaos::topology::Topology;
-use crate::waiting::eventually;
 
 /// Longer than a voter waits before its first takeover, and before its second.
 const STABLE_TIME: Duration = Duration::from_millis(5 * ENGINE_SETTINGS.stall_ms / 2);
@@ -21,7 +21,7 @@ fn after_a_quorum_loss_the_hub_leads() {
     let (_, hub) = network.settle();
     let star = Topology::star(NODES, hub);
     assert_writes_resume(&network, &star);
-    eventually("the hub leads", || network.lab.leader(&network.looker) == Some(hub));
+    wait_until("the hub leads", || network.lab.leader(&network.looker) == Some(hub));
     (0..NODES).for_each(|node| network.write_at(node));
     network.lab.wait_for_reachability(&star);
     network.heal_and_check();
@@ -106,7 +106,7 @@ fn stable_leader(network: &Network) -> usize {
 /// not mistaken for a change.
 fn leadership(network: &Network) -> (usize, Term) {
     let mut latest = None;
-    eventually("a node leads", || {
+    wait_until("a node leads", || {
         let statuses: Vec<_> = network.lab.statuses(&network.looker).into_iter().flatten().collect();
         let leaders = statuses
             .iter()

@@ -7,11 +7,10 @@ mod network;
 
 use quipu_consensus::engine::EngineKind;
 use quipu_node::limits::ENGINE_SETTINGS;
-use quipu_testkit::by_tier;
+use quipu_testkit::{by_tier, wait_until};
 
 use self::network::{DEADLINE, NODES, Network};
 use crate::chaos::topology::Topology;
-use crate::waiting::eventually;
 
 #[test]
 fn in_a_constrained_election_the_outdated_hub_adopts_the_chain_and_leads() {
@@ -24,14 +23,14 @@ fn in_a_constrained_election_the_outdated_hub_adopts_the_chain_and_leads() {
 
     // While a peer still has a leader, the hub could catch up from it without an adoption.
     lab.switch.set_topology(&Topology::empty());
-    eventually("no node has a leader", || {
+    wait_until("no node has a leader", || {
         let mut statuses = lab.statuses(looker).into_iter();
         statuses.all(|status| status.is_some_and(|status| status.leader.is_none()))
     });
 
     let star = Topology::star(NODES, hub).without(old_leader);
     assert_writes_resume(&network, &star);
-    eventually("the hub leads", || lab.leader(looker) == Some(hub));
+    wait_until("the hub leads", || lab.leader(looker) == Some(hub));
     for node in (0..NODES).filter(|node| *node != old_leader) {
         network.write_at(node);
     }

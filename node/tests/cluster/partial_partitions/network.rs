@@ -10,13 +10,13 @@ use quipu_crypto::id::TransactionId;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
 use quipu_node::limits::ENGINE_SETTINGS;
+use quipu_testkit::wait_until;
 use tokio::task::JoinSet;
 
 use crate::chaos::topology::Topology;
 use crate::chaos::{CLIENT_SITES, Lab};
 use crate::history;
 use crate::processes::{copies, put};
-use crate::waiting::eventually;
 
 pub(super) const NODES: usize = 5;
 /// The deadline for a write that must succeed. It allows for a heavily loaded machine.
@@ -62,7 +62,7 @@ impl Network {
         for _ in 0..pieces * ENGINE_SETTINGS.append_bytes / MISSED_VALUE_BYTES {
             self.require_write((hub + 1) % NODES, &value);
         }
-        eventually("the hub's sessions have ended", || self.lab.sessions(hub) == 0);
+        wait_until("the hub's sessions have ended", || self.lab.sessions(hub) == 0);
         self.lab.wait_for_leader(&self.looker)
     }
 
@@ -74,9 +74,8 @@ impl Network {
     fn require_write(&self, node: usize, value: &str) {
         assert!(
             self.first_write(&[node], value, DEADLINE).is_some(),
-            "node {node} acknowledges no write: {:#?}\n{}",
-            self.lab.statuses(&self.looker),
-            self.lab.processes.tail(node)
+            "node {node} acknowledges no write: {:#?}",
+            self.lab.statuses(&self.looker)
         );
     }
 

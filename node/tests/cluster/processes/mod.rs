@@ -1,27 +1,35 @@
 //! Fixture: real `quipu-node` processes on loopback, created by the genesis ceremony and stopped with the test.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
 pub(crate) mod copies;
+pub(crate) mod faketime;
 
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_consensus::engine::EngineKind;
-use quipu_crypto::id::{NetworkId, Slot, TimeMs};
+use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, NodeFile, ceremony, development};
+use quipu_ledger::block::Block;
+use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, REPLAY_PURGE_STEP_MS};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::config::node_dir;
 use quipu_node::config::node_dir::InitOptions;
 use quipu_node::{clock, config};
-pub(crate) use quipu_testkit::reserve_address as free_address;
-use rustix::process::{Pid, Signal, kill_process};
+use quipu_testkit::{Process, reserve_address, wait_for_async, wait_until};
+use rustix::process::Signal;
+
+/// The shortest transaction lifetime that a network allows.
+pub(crate) const SHORT_LIFETIME_MS: u64 = *MAX_LIFETIME_RANGE_MS.start();
+/// With that lifetime, a block of this age is outside the replay window. It can be pruned, and a snapshot omits it.
+const REPLAY_WINDOW_MS: u64 = 2 * SHORT_LIFETIME_MS + REPLAY_PURGE_STEP_MS + 2_000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The binary under test. `QUIPU_NODE_PROGRAM` overrides the one that was built with the tests.
 pub(crate) fn program() -> String {
@@ -32,12 +40,24 @@ pub(crate) fn program() -> String {
 pub(crate) struct Processes {
     pub(crate) genesis: Genesis,
     pub(crate) client_key: SecretKey,
+    nodes: Vec<Node>,
     root: tempfile::TempDir,
-    children: Vec<Option<Child>>,
+    /// How far the wall clocks of the nodes are ahead of this process's.
+    ahead_ms: u64,
     /// Whether the test misbehaves with a node's key. If not, no node may be accused.
     pub(crate) lies: bool,
     /// Begins the command line of a node.
     command: Program,
+}
+
+#[derive(Default)]
+struct Node {
+    /// The latest process. It stays after its exit, so that a failed test prints its log.
+    process: Option<Process>,
+    /// Whether the test expects the process to run.
+    is_running: bool,
+    /// The length of the log when the process was started.
+    log_start: usize,
 }
 
 /// Builds the command for a node, possibly behind wrappers that `exec` it.
@@ -53,21 +73,21 @@ impl Processes {
 
     /// Makes a network of `count` nodes; `place` prepares each node's directory, `tune` its configuration.
     pub(crate) fn make(count: usize, place: impl Fn(&Path), tune: impl Fn(&mut config::ConfigFile)) -> Self {
-        let homes = (0..count).map(|_| free_address()).map(|address| (address, address));
+        let homes = (0..count).map(|_| reserve_address()).map(|address| (address, address));
         let command = Box::new(|_| Command::new(program()));
         Self::make_tuned(homes.collect(), command, place, tune, None)
     }
 
-    /// Creates a network in which the maximum transaction lifetime is `lifetime_ms`.
-    pub(crate) fn make_forgetful(count: usize, lifetime_ms: u64, tune: impl Fn(&mut config::ConfigFile)) -> Self {
-        let homes = (0..count).map(|_| free_address()).map(|address| (address, address));
+    /// Creates a network in which the maximum transaction lifetime is [`SHORT_LIFETIME_MS`].
+    pub(crate) fn make_forgetful(count: usize, tune: impl Fn(&mut config::ConfigFile)) -> Self {
+        let homes = (0..count).map(|_| reserve_address()).map(|address| (address, address));
         let command = Box::new(|_| Command::new(program()));
-        Self::make_tuned(homes.collect(), command, |_| {}, tune, Some(lifetime_ms))
+        Self::make_tuned(homes.collect(), command, |_| {}, tune, Some(SHORT_LIFETIME_MS))
     }
 
     /// Makes the directory of one more node, which is yet to be added to the network.
     pub(crate) fn join(&mut self, tune: impl Fn(&mut config::ConfigFile)) -> NodeFile {
-        let (number, address) = (self.count() + 1, free_address());
+        let (number, address) = (self.count() + 1, reserve_address());
         let wish = InitOptions {
             dir: self.dir(self.count()),
             name: format!("node{number}"),
@@ -84,7 +104,7 @@ impl Processes {
             wish.dir.join(config::GENESIS_FILE),
         )
         .unwrap();
-        self.children.push(None);
+        self.nodes.push(Node::default());
         node
     }
 
@@ -143,22 +163,19 @@ impl Processes {
             genesis,
             client_key,
             root,
-            children: (0..count).map(|_| None).collect(),
+            nodes: (0..count).map(|_| Node::default()).collect(),
+            ahead_ms: 0,
             lies: false,
             command,
         }
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.children.len()
+        self.nodes.len()
     }
 
     pub(crate) fn dir(&self, node: usize) -> PathBuf {
         self.root.path().join(format!("node{}", node + 1))
-    }
-
-    fn log(&self, node: usize) -> PathBuf {
-        self.root.path().join(format!("node{}.log", node + 1))
     }
 
     /// Sets `engine` in a node's configuration, which takes effect at its next start.
@@ -186,50 +203,59 @@ impl Processes {
     }
 
     fn spawn(&mut self, node: usize, mut command: Command) {
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(node))
-            .unwrap();
-        let child = command
-            .args(["run", "--dir"])
-            .arg(self.dir(node))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.children[node] = Some(child);
-    }
-
-    /// kill -9.
-    pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.children[node].take() {
-            assert!(
-                child.try_wait().unwrap().is_none(),
-                "node {node} ended by itself:\n{}",
-                self.tail(node)
-            );
-            child.kill().unwrap();
-            child.wait().unwrap();
+        assert!(!self.runs(node), "node {node} is running already");
+        if self.ahead_ms > 0 {
+            command.envs(faketime::environment().unwrap());
+            command.env("FAKETIME", format!("+{}", self.ahead_ms / 1000));
         }
+        command.args(["run", "--dir"]).arg(self.dir(node));
+        self.pid(node).into_iter().for_each(faketime::clean_up);
+        // Outside the node's directory, which tests replace or fill up.
+        let log = self.root.path().join(format!("node{}.log", node + 1));
+        self.nodes[node] = Node {
+            log_start: self.logged(node).len(),
+            process: Some(Process::spawn(command, &log)),
+            is_running: true,
+        };
     }
 
-    /// Sends a signal to a running node.
-    pub(crate) fn signal(&self, node: usize, signal: Signal) {
-        let child = self.children[node].as_ref().unwrap();
-        let pid = Pid::from_raw(child.id().try_into().unwrap()).unwrap();
-        kill_process(pid, signal).unwrap();
+    /// The latest process of a node.
+    pub(crate) fn process(&self, node: usize) -> &Process {
+        self.nodes[node].process.as_ref().unwrap()
     }
 
-    /// Whether its process was started and not ended since.
+    /// The process of a node if it is running. From now on, the test expects it to exit.
+    fn release(&mut self, node: usize) -> Option<&Process> {
+        std::mem::take(&mut self.nodes[node].is_running).then(|| self.process(node))
+    }
+
+    /// Sends SIGKILL to a node if it is running.
+    pub(crate) fn kill(&mut self, node: usize) {
+        self.release(node).into_iter().for_each(Process::kill);
+    }
+
+    /// Whether the test has started a node and not ended it since.
     pub(crate) fn runs(&self, node: usize) -> bool {
-        self.children[node].is_some()
+        self.nodes[node].is_running
     }
 
-    /// The process of a node.
-    pub(crate) fn pid(&self, node: usize) -> Option<u32> {
-        self.children[node].as_ref().map(Child::id)
+    fn pid(&self, node: usize) -> Option<u32> {
+        self.nodes[node].process.as_ref().map(Process::id)
+    }
+
+    /// The wall clock of the nodes.
+    pub(crate) fn now(&self) -> TimeMs {
+        clock::wall().plus(self.ahead_ms)
+    }
+
+    /// Stops all nodes and advances their clocks, so that the next write puts all present blocks outside the replay
+    /// window. Without libfaketime, this waits until that time has passed.
+    pub(crate) fn stop_and_skip_replay_window(&mut self) {
+        self.stop_all();
+        match faketime::environment() {
+            Some(_) => self.ahead_ms += REPLAY_WINDOW_MS,
+            None => std::thread::sleep(Duration::from_millis(REPLAY_WINDOW_MS)),
+        }
     }
 
     /// SIGTERM to all, and waits.
@@ -241,48 +267,53 @@ impl Processes {
     /// a new leader's opening block would reach only some of them.
     pub(crate) fn stop_all_alike(&mut self) {
         let running: Vec<usize> = (0..self.count()).filter(|node| self.runs(*node)).collect();
-        running.iter().for_each(|node| self.signal(*node, Signal::STOP));
+        running.iter().for_each(|node| self.process(*node).pause());
         running.into_iter().for_each(|node| self.stop(node));
     }
 
     /// Stops all nodes in any state, gracefully if possible.
     pub(crate) fn end_all(&mut self) {
-        for child in &mut self.children {
-            let Some(mut child) = child.take() else { continue };
-            let pid = Pid::from_raw(child.id().try_into().unwrap()).unwrap();
-            for signal in [Signal::TERM, Signal::CONT] {
-                let _gone = kill_process(pid, signal);
-            }
-            let begin = Instant::now();
-            while child.try_wait().unwrap().is_none() && begin.elapsed() < Duration::from_secs(10) {
-                std::thread::sleep(Duration::from_millis(20));
-            }
-            let _gone = child.kill();
-            child.wait().unwrap();
+        for node in 0..self.count() {
+            self.release(node).map(Process::terminate);
         }
     }
 
-    /// Whether the process of a node has ended by itself.
-    pub(crate) fn has_ended(&mut self, node: usize) -> bool {
-        let child = self.children[node].as_mut().unwrap();
-        child.try_wait().unwrap().is_some()
+    /// Whether the process of a node has exited by itself.
+    pub(crate) fn has_ended(&self, node: usize) -> bool {
+        self.process(node).exit_status().is_some()
     }
 
     /// Waits until a node exits by itself, and returns whether its exit status was success.
     pub(crate) fn ends(&mut self, node: usize) -> bool {
-        let mut child = self.children[node].take().unwrap();
-        let begin = Instant::now();
-        loop {
-            if let Some(status) = child.try_wait().unwrap() {
-                return status.success();
-            }
-            assert!(
-                begin.elapsed() < Duration::from_secs(60),
-                "node {node} does not end:\n{}",
-                self.tail(node)
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        self.release(node).unwrap().wait_for_exit().success()
+    }
+
+    /// Runs a node that must refuse to start, and returns what it has logged.
+    pub(crate) fn refused(&mut self, node: usize) -> String {
+        self.launch(node);
+        assert_eq!(self.release(node).unwrap().wait_for_exit().code(), Some(1));
+        self.logged_since_launch(node)
+    }
+
+    fn assert_running(&self) {
+        let running = (0..self.count()).filter(|node| self.runs(*node));
+        running.for_each(|node| self.process(node).assert_running());
+    }
+
+    /// Waits for a condition, and fails at once if any node exits by itself.
+    #[track_caller]
+    pub(crate) fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        wait_until(what, || {
+            self.assert_running();
+            condition()
+        });
+    }
+
+    /// Waits until the latest process of a node has logged `text`.
+    #[track_caller]
+    pub(crate) fn wait_for_log(&self, node: usize, text: &str) {
+        let what = format!("node {node} logs {text:?}");
+        self.wait_until(&what, || self.logged_since_launch(node).contains(text));
     }
 
     /// Waits until a node's status satisfies a condition, and returns it.
@@ -293,47 +324,33 @@ impl Processes {
         what: &str,
         wanted: impl Fn(&NodeStatus) -> bool,
     ) -> NodeStatus {
-        let slot = self.genesis.membership().nodes[node].slot;
-        let begin = Instant::now();
-        loop {
-            let answer = client
-                .call_node(slot, RequestBody::Status, Duration::from_secs(2))
-                .await;
-            match answer {
-                Ok(ResponseBody::Status(status)) if wanted(&status) => return *status,
-                other => assert!(
-                    begin.elapsed() < Duration::from_secs(60),
-                    "node {node} is not {what}: {other:?}\n{}",
-                    self.tail(node)
-                ),
+        wait_for_async(&format!("node {node} is {what}"), async || {
+            self.assert_running();
+            match client.call_node(slot(node), RequestBody::Status, REQUEST_TIMEOUT).await {
+                Ok(ResponseBody::Status(status)) if wanted(&status) => Ok(*status),
+                other => Err(other),
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        })
+        .await
     }
 
-    /// SIGTERM to one, and waits for its end.
+    /// Stops a node gracefully if it is running.
     pub(crate) fn stop(&mut self, node: usize) {
-        let Some(mut child) = self.children[node].take() else {
-            return;
-        };
-        let pid = Pid::from_raw(child.id().try_into().unwrap()).unwrap();
-        // One that stands still hears it when it goes on.
-        for signal in [Signal::TERM, Signal::CONT] {
-            kill_process(pid, signal).unwrap();
+        if let Some(status) = self.release(node).map(Process::terminate) {
+            // A node that has only just been started does not handle signals yet.
+            let is_too_early = status.signal() == Some(Signal::TERM.as_raw());
+            assert!(status.success() || is_too_early, "node {node} ended with {status}");
         }
-        let status = child.wait().unwrap();
-        // One that has only just begun does not listen for signals yet, and has nothing to hand over either.
-        let unborn = status.signal() == Some(Signal::TERM.as_raw());
-        assert!(
-            status.success() || unborn,
-            "node {node} ended with {status}:\n{}",
-            self.tail(node)
-        );
     }
 
     /// What a node has logged since the network was made.
     pub(crate) fn logged(&self, node: usize) -> String {
-        std::fs::read_to_string(self.log(node)).unwrap_or_default()
+        self.nodes[node].process.as_ref().map(Process::log).unwrap_or_default()
+    }
+
+    /// What the latest process of a node has logged.
+    pub(crate) fn logged_since_launch(&self, node: usize) -> String {
+        self.logged(node).split_off(self.nodes[node].log_start)
     }
 
     /// Asserts that no node has logged misbehaviour of a peer, with or without evidence.
@@ -346,16 +363,8 @@ impl Processes {
         }
     }
 
-    pub(crate) fn tail(&self, node: usize) -> String {
-        tail(&self.log(node))
-    }
-
     pub(crate) fn client(&self) -> Client {
-        self.client_with(ClientSettings::default())
-    }
-
-    pub(crate) fn client_with(&self, settings: ClientSettings) -> Client {
-        self.client_to(settings, |_, address| address.to_owned())
+        self.client_to(ClientSettings::default(), |_, address| address.to_owned())
     }
 
     /// A client that reaches each node at `address(node, its address for the others)`.
@@ -371,56 +380,81 @@ impl Processes {
         Client::new(endpoints, &self.client_key, settings).unwrap()
     }
 
-    /// Waits until all nodes know one leader and have executed the same tip.
+    /// The slots of the nodes in the genesis.
+    pub(crate) fn founders(&self) -> Vec<Slot> {
+        self.genesis.membership().nodes.iter().map(|node| node.slot).collect()
+    }
+
+    /// Like [`converged`], for the nodes in the genesis.
     pub(crate) async fn converged(&self, client: &Client) -> Vec<NodeStatus> {
-        let slots: Vec<Slot> = self.genesis.membership().nodes.iter().map(|node| node.slot).collect();
-        converged(&slots, client).await
+        let slots = self.founders();
+        wait_for_async("the nodes converge", async || {
+            self.assert_running();
+            final_statuses(&slots, client).await
+        })
+        .await
     }
 }
 
-/// Waits until these nodes know one leader and have executed the same tip.
+/// The slot of a node. Slots are given out in the order in which the nodes are made.
+pub(crate) fn slot(node: usize) -> Slot {
+    Slot(node as u32 + 1)
+}
+
+/// Waits until these nodes know one leader and have executed the same tip, after which an idle leader adds no block.
 pub(crate) async fn converged(slots: &[Slot], client: &Client) -> Vec<NodeStatus> {
-    let begin = Instant::now();
-    loop {
-        let mut all = Vec::new();
-        for slot in slots {
-            if let Ok(ResponseBody::Status(status)) = client
-                .call_node(*slot, RequestBody::Status, Duration::from_secs(2))
-                .await
-            {
-                all.push(*status);
-            }
+    wait_for_async("the nodes converge", || final_statuses(slots, client)).await
+}
+
+async fn final_statuses(slots: &[Slot], client: &Client) -> Result<Vec<NodeStatus>, String> {
+    let mut all = Vec::new();
+    for slot in slots {
+        match client.call_node(*slot, RequestBody::Status, REQUEST_TIMEOUT).await {
+            Ok(ResponseBody::Status(status)) => all.push(*status),
+            other => return Err(format!("slot {slot}: {other:?}")),
         }
-        let equal = all.len() == slots.len()
-            && all.iter().all(|status| {
-                status.leader.is_some()
-                    && status.leader == all[0].leader
-                    && status.tip == all[0].tip
-                    && status.executed.height == status.tip.height
-            });
-        if equal {
-            return all;
+    }
+    let (leader, tip) = (all[0].leader, all[0].tip);
+    let agrees = |status: &NodeStatus| (status.leader, status.tip, status.executed.height) == (leader, tip, tip.height);
+    if leader.is_none() || !all.iter().all(agrees) {
+        return Err(format!("{all:?}"));
+    }
+    // A node publishes its status with a delay, so it may lack a block that the client already knows.
+    let latest = block(client, None).await?;
+    if latest.header().height != tip.height {
+        return Err(format!("the statuses lack block {}", latest.header().height));
+    }
+    // The leader adds an empty block as long as no header commits to the results of the last transactions.
+    let committed = latest.header().executed.height;
+    for height in committed.get() + 1..=tip.height.get() {
+        if block(client, Some(Height(height))).await?.header().has_transactions() {
+            return Err(format!("no header commits to the results of block {height}"));
         }
-        assert!(begin.elapsed() < Duration::from_secs(60), "not converged: {all:#?}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(all)
+}
+
+async fn block(client: &Client, height: Option<Height>) -> Result<Block, String> {
+    let request = RequestBody::Block { height };
+    match client.call(request, REQUEST_TIMEOUT).await {
+        Ok(ResponseBody::Block { block: Some(bytes), .. }) => Ok(Block::decode(&bytes).unwrap()),
+        other => Err(format!("block {height:?}: {other:?}")),
     }
 }
 
 impl Drop for Processes {
     fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _gone = child.kill();
-            let _reaped = child.wait();
+        (0..self.count())
+            .filter_map(|node| self.pid(node))
+            .for_each(faketime::clean_up);
+        if std::thread::panicking() {
+            return;
         }
-        // A task that panics may take no more with it than its connection.
-        let panicked = (0..self.count()).find(|node| self.logged(*node).contains("panicked at"));
-        if let Some(node) = panicked.filter(|_| !std::thread::panicking()) {
-            panic!("a thread of node {node} has panicked:\n{}", self.tail(node));
-        }
-        let accuses = |node: &usize| self.logged(*node).contains("No honest node does this");
-        let accusing = (0..self.count()).filter(|_| !self.lies).find(accuses);
-        if let Some(node) = accusing.filter(|_| !std::thread::panicking()) {
-            panic!("node {node} accuses an honest one:\n{}", self.tail(node));
+        // The panic of a task ends only its connection, so a test may not notice it.
+        let is_alarming =
+            |line: &&str| line.contains("panicked at") || (!self.lies && line.contains("No honest node does this"));
+        for node in 0..self.count() {
+            assert_eq!(self.logged(node).lines().find(is_alarming), None, "node {node}");
         }
     }
 }
@@ -445,10 +479,4 @@ pub(crate) fn body(key: &SecretKey, network: NetworkId, name: &str, value: &str)
         }],
         memo: Vec::new(),
     }
-}
-
-fn tail(path: &Path) -> String {
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(30)..].join("\n")
 }

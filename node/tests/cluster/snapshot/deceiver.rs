@@ -27,7 +27,7 @@ pub(crate) enum Lie {
     Manifest,
     /// Changes a header.
     Headers,
-    /// Signs a manifest of a height that nobody reaches.
+    /// Signs a manifest of a height that the chain never reaches.
     Height,
     /// Promises an image, and has none of its chunks.
     Promise,
@@ -55,7 +55,7 @@ impl Deceiver {
         let honest = membership.nodes.iter().skip(1).map(Endpoint::from).collect();
         let client = Client::new(honest, &key, ClientSettings::default()).unwrap();
         let own = &membership.nodes[0];
-        // Whoever asks: a newcomer is in no genesis.
+        // This includes new nodes, which are not in the genesis.
         let nodes = (1..network.count()).map(|node| network.dir(node).join(KEY_FILE));
         let nodes = nodes.map(|path| key_file::read(&path, None).unwrap().public());
         let directory = ConnectionDirectory {

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use deceiver::{Deceiver, Lie};
-use processes::{Processes, body, copies};
-use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, Unavailable};
+use processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies};
+use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
 use quipu_client::{Client, ClientSettings, Endpoint};
-use quipu_crypto::id::{Height, Slot, TimeMs};
+use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
+use quipu_crypto::key::SecretKey;
 use quipu_genesis::NodeFile;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
@@ -21,13 +22,13 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, SnapshotVerdict};
 use quipu_node::clock;
 use quipu_node::config::ConfigFile;
+use quipu_testkit::{by_tier, wait_for_async};
+use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::processes;
 
-/// Transactions are forgotten after twice as long, so a chain is soon older than what a joining node must have.
-const LIFETIME_MS: u64 = 10_000;
 const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -36,7 +37,7 @@ fn runtime() -> Runtime {
     builder.worker_threads(2).enable_all().build().unwrap()
 }
 
-/// A node takes a snapshot where it is a few blocks behind already.
+/// Makes a node prefer a snapshot as soon as it is [`EAGER_BLOCKS`] behind.
 fn eager(config: &mut ConfigFile) {
     config.history.snapshot_blocks = EAGER_BLOCKS;
 }
@@ -49,15 +50,7 @@ struct Load {
 
 impl Load {
     fn begin(network: &Processes) -> Self {
-        Self::with_pause(network, Duration::from_millis(5))
-    }
-
-    /// For a test that waits until transactions are forgotten. More writes would not shorten that wait.
-    fn long_running(network: &Processes) -> Self {
-        Self::with_pause(network, Duration::from_millis(quipu_testkit::by_tier(50, 5)))
-    }
-
-    fn with_pause(network: &Processes, pause: Duration) -> Self {
+        let ahead_ms = network.now().since(clock::wall());
         let (client, key, id) = (
             network.client(),
             network.client_key.clone(),
@@ -68,14 +61,9 @@ impl Load {
         let task = tokio::spawn(async move {
             let mut count = 0;
             while !told.load(Ordering::Relaxed) {
-                let value = format!("{count} ").repeat(1_000);
-                let mut body = body(&key, id, &format!("key{}", count % 1_500), &value);
-                body.expires_at = TimeMs(clock::wall().get() + LIFETIME_MS - 1_000);
-                let transaction = SignedTransaction::sign(body, &key).unwrap();
-                let answer = client.submit(&transaction, WAIT).await.unwrap();
-                assert!(matches!(answer, ResponseBody::Executed(_)), "{answer:?}");
+                write(&client, (&key, id), clock::wall().plus(ahead_ms), count).await;
                 count += 1;
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(Duration::from_millis(by_tier(50, 5))).await;
             }
             client.close().await;
             count
@@ -89,29 +77,43 @@ impl Load {
     }
 }
 
-/// Writes until an [`eager`] newcomer is far behind, however slow the machine is.
-async fn grow(network: &Processes, client: &Client) {
-    let load = Load::begin(network);
-    let is_far = |status: &NodeStatus| status.executed.height >= Height(4 * EAGER_BLOCKS);
-    until(network, client, Slot(1), "far ahead", is_far).await;
-    load.end().await;
+/// Writes a large value. It expires soon after `now`, as a network with the shortest lifetime requires.
+async fn write(client: &Client, (key, network): (&SecretKey, NetworkId), now: TimeMs, number: u64) {
+    let value = format!("{number} ").repeat(1_000);
+    let mut body = body(key, network, &format!("key{}", number % 1_500), &value);
+    body.expires_at = now.plus(SHORT_LIFETIME_MS - 1_000);
+    let answer = client.submit(&SignedTransaction::sign(body, key).unwrap(), WAIT).await;
+    assert!(matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
 }
 
-/// Has the network take a node in, as one that listens; gives its slot.
-pub(crate) async fn add(client: &Client, file: &NodeFile) -> Slot {
-    let begin = Instant::now();
-    loop {
-        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = client.call(RequestBody::Membership, WAIT).await
-        else {
-            continue;
+/// Adds `count` blocks, and waits until `slots` have executed them. Returns the height.
+async fn grow(network: &Processes, client: &Client, slots: &[Slot], count: u64) -> Height {
+    converged(slots, client).await;
+    for number in 0..count {
+        write(
+            client,
+            (&network.client_key, network.genesis.network_id()),
+            network.now(),
+            number,
+        )
+        .await;
+    }
+    converged(slots, client).await[0].tip.height
+}
+
+/// Adds a node to the membership as a learner, and returns its slot.
+pub(crate) async fn add(network: &Processes, client: &Client, file: &NodeFile) -> Slot {
+    wait_for_async("the node is added", async || {
+        let in_force = match client.call(RequestBody::Membership, WAIT).await {
+            Ok(ResponseBody::Block { block: Some(bytes), .. }) => Block::decode(&bytes).unwrap(),
+            other => return Err(other),
         };
-        let in_force = Block::decode(&bytes).unwrap();
         let mut membership = in_force.membership().unwrap().clone();
         if let Some(node) = membership
             .node_by_key(&file.key)
             .filter(|_| membership.outgoing.is_empty())
         {
-            return node.slot;
+            return Ok(node.slot);
         }
         let slot = membership.next_slot;
         membership.outgoing.clear();
@@ -126,67 +128,52 @@ pub(crate) async fn add(client: &Client, file: &NodeFile) -> Slot {
             address: file.address.clone(),
             role: NodeRole::Learner,
         });
-        let request = codec::encode(&change_request::request(&in_force, membership, clock::wall()));
-        let _asked_again = client
+        let request = codec::encode(&change_request::request(&in_force, membership, network.now()));
+        Err(client
             .call(RequestBody::Change { request }, Duration::from_secs(1))
-            .await;
-        assert!(begin.elapsed() < Duration::from_secs(60), "the node is not taken in");
-        tokio::time::sleep(Duration::from_millis(200)).await;
+            .await)
+    })
+    .await
+}
+
+/// How a client reaches a node that is not in the genesis.
+pub(crate) fn endpoint(slot: Slot, file: &NodeFile) -> Endpoint {
+    Endpoint {
+        slot,
+        name: file.name.clone(),
+        address: file.address.clone(),
+        key: file.key,
     }
 }
 
 /// A client of one node.
 pub(crate) fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Client {
-    let endpoint = Endpoint {
-        slot,
-        name: file.name.clone(),
-        address: file.address.clone(),
-        key: file.key,
-    };
-    Client::new(vec![endpoint], &network.client_key, ClientSettings::default()).unwrap()
-}
-
-async fn status(client: &Client, slot: Slot) -> Option<NodeStatus> {
-    match client
-        .call_node(slot, RequestBody::Status, Duration::from_millis(500))
-        .await
-    {
-        Ok(ResponseBody::Status(status)) => Some(*status),
-        _ => None,
-    }
+    Client::new(
+        vec![endpoint(slot, file)],
+        &network.client_key,
+        ClientSettings::default(),
+    )
+    .unwrap()
 }
 
 /// Asks one node, and asks again while an election is under way.
 async fn call_with_leader(client: &Client, slot: Slot, call: &RequestBody) -> ResponseBody {
-    let begin = Instant::now();
-    loop {
-        let answer = client.call_node(slot, call.clone(), WAIT).await.unwrap();
-        if !matches!(answer, ResponseBody::Unavailable(Unavailable::NoLeader)) || begin.elapsed() > WAIT {
-            return answer;
+    wait_for_async("the node has a leader", async || {
+        match client.call_node(slot, call.clone(), WAIT).await.unwrap() {
+            ResponseBody::Unavailable(reason @ Unavailable::NoLeader) => Err(reason),
+            answer => Ok(answer),
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    })
+    .await
 }
 
-pub(crate) async fn until(
-    network: &Processes,
-    client: &Client,
-    slot: Slot,
-    what: &str,
-    wanted: impl Fn(&NodeStatus) -> bool,
-) {
-    let begin = Instant::now();
-    loop {
-        let found = status(client, slot).await;
-        if found.as_ref().is_some_and(&wanted) {
-            return;
-        }
-        let log = network.tail(network.count() - 1);
-        assert!(
-            begin.elapsed() < Duration::from_secs(90),
-            "it is not {what}: {found:?}\n{log}"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
+/// Waits for a moment that lasts only a few milliseconds, which the pauses of the test kit's waits would miss.
+fn poll_every_millisecond(network: &Processes, node: usize, condition: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        network.process(node).assert_running();
+        assert!(start.elapsed() < Duration::from_secs(120), "timed out");
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -194,41 +181,38 @@ pub(crate) async fn until(
 fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_with_the_whole_chain() {
     let runtime = runtime();
     let _context = runtime.enter();
-    let mut network = Processes::make_forgetful(3, LIFETIME_MS, eager);
+    let mut network = Processes::make_forgetful(3, |_| {});
     (0..3).for_each(|node| network.launch(node));
-    let load = Load::long_running(&network);
-    let client = network.client();
+    let (client, mut slots) = (network.client(), network.founders());
+    runtime.block_on(grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 3_000)));
+    // The snapshot omits those blocks, so the new node has to backfill them.
+    network.stop_and_skip_replay_window();
+    (0..3).for_each(|node| network.launch(node));
+    runtime.block_on(grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 1_000)));
+    let load = Load::begin(&network);
     let file = network.join(eager);
-    let slot = runtime.block_on(async {
-        // Until the first blocks are older than anything that is remembered.
-        tokio::time::sleep(Duration::from_millis(3 * LIFETIME_MS + 8_000)).await;
-        add(&client, &file).await
-    });
-    // Killed sooner and later after it has begun, so at whatever it does.
+    let slot = runtime.block_on(add(&network, &client, &file));
+    // Each kill comes later after the start of the download, and so interrupts another step.
     const BEGUN: &str = "downloading a state snapshot";
     for life_ms in [5, 15, 30, 50, 80, 120, 170] {
-        let lives = |network: &Processes| [BEGUN, "node started"].map(|words| network.logged(3).matches(words).count());
-        let before = lives(&network);
         network.launch(3);
-        let launched = Instant::now();
-        while lives(&network) == before {
-            assert!(launched.elapsed() < Duration::from_secs(60), "{}", network.tail(3));
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        poll_every_millisecond(&network, 3, || {
+            let log = network.logged_since_launch(3);
+            log.contains(BEGUN) || log.contains("node started")
+        });
         std::thread::sleep(Duration::from_millis(life_ms));
         network.kill(3);
     }
     let interrupted = network.logged(3).matches(BEGUN).count();
     println!("it was interrupted {interrupted} times");
-    assert!(interrupted > 1, "{}", network.tail(3));
+    assert!(interrupted > 1);
     network.launch(3);
     runtime.block_on(async {
         let newcomer = client_of(&network, slot, &file);
-        until(&network, &newcomer, slot, "a learner", |status| {
-            status.role == "learner"
-        })
-        .await;
-        assert!(network.logged(3).contains("state sync complete"), "{}", network.tail(3));
+        network
+            .status_of(&newcomer, 3, "a learner", |status| status.role == "learner")
+            .await;
+        assert!(network.logged(3).contains("state sync complete"));
         // What it does not know it does not deny.
         let early = RequestBody::Block {
             height: Some(Height(3)),
@@ -238,20 +222,20 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
         println!("unknown at first: {unknown}");
 
-        until(&network, &newcomer, slot, "complete", |status| {
-            status.arriving.is_none()
-        })
-        .await;
+        network
+            .status_of(&newcomer, 3, "complete", |status| status.arriving.is_none())
+            .await;
         let answer = call_with_leader(&newcomer, slot, &early).await;
         assert!(
             matches!(answer, ResponseBody::Block { block: Some(_), .. }),
             "{answer:?}"
         );
         println!("{} writes went on meanwhile", load.end().await);
-        let founders = network.genesis.membership().nodes.iter().map(|node| node.slot);
-        let slots: Vec<Slot> = founders.chain([slot]).collect();
-        let all = [&client, &newcomer];
-        converged(&network, &all, &slots).await;
+        let founders = network.genesis.membership().nodes.iter().map(Endpoint::from);
+        let endpoints = founders.chain([endpoint(slot, &file)]).collect();
+        let all = Client::new(endpoints, &network.client_key, ClientSettings::default()).unwrap();
+        slots.push(slot);
+        converged(&slots, &all).await;
         newcomer.close().await;
         client.close().await;
     });
@@ -262,54 +246,39 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
 
 /// The others have pruned what it lacks, and it is not so far behind that it would take a snapshot of its own accord.
 #[test]
-fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
+fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     let runtime = runtime();
     let _context = runtime.enter();
     let forgetful = |config: &mut ConfigFile| {
-        config.history.keep_blocks = 50;
+        config.history.keep_blocks = 5;
         config.history.snapshot_blocks = 1_000_000;
     };
-    let mut network = Processes::make_forgetful(3, LIFETIME_MS, forgetful);
+    let mut network = Processes::make_forgetful(3, forgetful);
     (0..3).for_each(|node| network.launch(node));
-    let client = network.client();
-    let load = Load::long_running(&network);
-    runtime.block_on(tokio::time::sleep(Duration::from_secs(1)));
+    let (client, slots) = (network.client(), network.founders());
+    let missed = runtime.block_on(grow(&network, &client, &slots, 5));
     network.stop(2);
-    let missed = runtime.block_on(async {
-        loop {
-            if let Some(status) = status(&client, Slot(1)).await {
-                return status.tip.height;
-            }
-        }
+    runtime.block_on(grow(&network, &client, &slots[..2], 20));
+    network.stop_and_skip_replay_window();
+    (0..2).for_each(|node| network.launch(node));
+    runtime.block_on(grow(&network, &client, &slots[..2], 1));
+    network.wait_until("the others have pruned", || {
+        (0..2).all(|node| pruned(&network, node) > missed.plus(5))
     });
-    let begin = Instant::now();
-    while !(0..2).all(|node| pruned(&network, node) > missed) {
-        assert!(begin.elapsed() < Duration::from_secs(120), "{}", network.tail(0));
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    // A leader may still have them in memory.
-    for node in 0..2 {
-        network.stop(node);
-        network.launch(node);
-    }
-    network.launch(2);
-    let founders = network.genesis.membership().nodes.iter().map(|node| node.slot);
-    let slots: Vec<Slot> = founders.collect();
+    // A leader may still have the blocks in memory.
+    network.stop_all();
+    (0..3).for_each(|node| network.launch(node));
+    network.wait_for_log(2, "node started");
+    runtime.block_on(converged(&slots[..2], &client));
+    let load = Load::begin(&network);
+    // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
+    poll_every_millisecond(&network, 2, || {
+        network.process(2).signal(Signal::HUP);
+        network.logged(2).contains("state sync complete")
+    });
     runtime.block_on(async {
-        let begin = Instant::now();
-        while !network.logged(2).contains("state sync complete") {
-            assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(2));
-            // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
-            let has_started = network.logged(2).matches("node started").count() > 1;
-            for _ in 0..100 {
-                if has_started {
-                    network.signal(2, rustix::process::Signal::HUP);
-                }
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        }
         println!("{} writes went on meanwhile", load.end().await);
-        converged(&network, &[&client], &slots).await;
+        network.converged(&client).await;
         client.close().await;
     });
     assert!(network.logged(2).contains("cannot catch up by replication"));
@@ -325,50 +294,27 @@ fn pruned(network: &Processes, node: usize) -> Height {
     Height(from.unwrap_or_default())
 }
 
-/// Waits until all these nodes have executed the same tip.
-async fn converged(network: &Processes, clients: &[&Client], slots: &[Slot]) {
-    let begin = Instant::now();
-    loop {
-        let mut tips = Vec::new();
-        for slot in slots {
-            for client in clients {
-                tips.extend(status(client, *slot).await.map(|status| (status.tip, status.executed)));
-            }
-        }
-        let equal = tips.iter().all(|tip| *tip == tips[0] && tip.1.height == tip.0.height);
-        if tips.len() == slots.len() && equal {
-            return;
-        }
-        assert!(
-            begin.elapsed() < Duration::from_secs(60),
-            "{tips:#?}\n{}",
-            network.tail(3)
-        );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
 /// The first node is in the hands of a deceiver: a new one asks it first. Gives what the new one has logged.
 fn deceived(lie: Lie) -> String {
     let runtime = runtime();
     let _context = runtime.enter();
-    let mut network = Processes::make(3, |_| {}, eager);
-    (0..3).for_each(|node| network.launch(node));
+    let mut network = Processes::start(3);
     let client = network.client();
     let file = network.join(eager);
     let slot = runtime.block_on(async {
-        grow(&network, &client).await;
-        add(&client, &file).await
+        grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
+        add(&network, &client, &file).await
     });
     network.stop(0);
     let deceiver = runtime.block_on(async { Deceiver::begin(&network, lie) });
     network.launch(3);
     runtime.block_on(async {
         let newcomer = client_of(&network, slot, &file);
-        until(&network, &newcomer, slot, "a learner that names who lies", |status| {
-            status.role == "learner" && status.accused.is_empty() == (lie != Lie::Manifest)
-        })
-        .await;
+        network
+            .status_of(&newcomer, 3, "a learner that names who lies", |status| {
+                status.role == "learner" && status.accused.is_empty() == (lie != Lie::Manifest)
+            })
+            .await;
         newcomer.close().await;
         client.close().await;
         deceiver.end().await;
@@ -380,7 +326,7 @@ fn deceived(lie: Lie) -> String {
     log
 }
 
-/// What only somebody with the chain can tell is kept for such.
+/// Asserts that a false manifest is kept as evidence, which any holder of the chain can verify.
 fn assert_evidence(network: &Processes, lie: Lie) {
     let kept = std::fs::read(network.dir(3).join("evidence-1-false_image")).ok();
     assert_eq!(kept.is_some(), lie == Lie::Manifest);
@@ -395,7 +341,7 @@ fn assert_evidence(network: &Processes, lie: Lie) {
     }
 }
 
-/// Nobody but the first node is named, and what it did.
+/// Asserts that exactly one log line contains `word`, and that it names the first node and `expected`.
 fn assert_named(log: &str, word: &str, expected: &str) {
     let named: Vec<&str> = log.lines().filter(|line| line.contains(word)).collect();
     assert_eq!(named.len(), 1, "{log}");
@@ -418,42 +364,28 @@ fn false_headers_are_refused_and_come_from_another_node() {
 }
 
 #[test]
-fn an_image_of_a_height_that_nobody_reaches_is_given_up_for_that_of_another_node() {
-    assert_named(
-        &deceived(Lie::Height),
-        "snapshot is unusable",
-        "the download has stalled",
-    );
-}
-
-#[test]
-fn a_node_that_keeps_no_promise_holds_nobody_up() {
+fn a_peer_without_the_chunks_of_its_manifest_does_not_block_state_sync() {
     let log = deceived(Lie::Promise);
     assert!(!log.contains("sent invalid sync data"), "{log}");
 }
 
 #[test]
-fn an_image_for_which_there_is_no_room_holds_nobody_up_and_leaves_nothing() {
+fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leaves_nothing() {
     let runtime = runtime();
     let _context = runtime.enter();
-    let mut network = Processes::make(3, |_| {}, |_| {});
-    (0..3).for_each(|node| network.launch(node));
+    let mut network = Processes::start(3);
     let client = network.client();
     let file = network.join(|config| {
         eager(config);
         config.disk.min_free_mib = 1_048_576;
     });
     runtime.block_on(async {
-        grow(&network, &client).await;
-        add(&client, &file).await;
+        grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
+        add(&network, &client, &file).await;
         client.close().await;
     });
     network.launch(3);
-    let begin = Instant::now();
-    while !network.logged(3).contains("node started") {
-        assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(3));
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    network.wait_for_log(3, "node started");
     assert_eq!(
         network
             .logged(3)
@@ -467,21 +399,33 @@ fn an_image_for_which_there_is_no_room_holds_nobody_up_and_leaves_nothing() {
 }
 
 #[test]
-fn one_that_says_it_is_far_ahead_has_nobody_begin_again() {
+fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
     let runtime = runtime();
     let _context = runtime.enter();
     let mut network = Processes::make(3, |_| {}, eager);
     let deceiver = runtime.block_on(async { Deceiver::begin(&network, Lie::Ahead) });
     (1..3).for_each(|node| network.launch(node));
-    // They look after five seconds, and then after ten more.
-    std::thread::sleep(Duration::from_secs(18));
+    (1..3).for_each(|node| network.wait_for_log(node, "node started"));
+    // The lag monitor checks after five seconds, and again after ten more.
+    std::thread::sleep(Duration::from_secs(by_tier(7, 18)));
     runtime.block_on(deceiver.end());
     for node in 1..3 {
-        assert!(
-            !network.logged(node).contains("; restarting "),
-            "{}",
-            network.tail(node)
-        );
+        assert!(!network.logged(node).contains("; restarting "));
     }
     network.stop_all();
+}
+
+mod full_tier {
+    use super::*;
+
+    /// The node waits 20 seconds for progress. The unit tests of state sync check the same with a virtual clock.
+    #[test]
+    #[ignore = "full tier"]
+    fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
+        assert_named(
+            &deceived(Lie::Height),
+            "snapshot is unusable",
+            "the download has stalled",
+        );
+    }
 }
