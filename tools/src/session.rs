@@ -10,6 +10,7 @@ pub(crate) mod passphrase;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, Rejection, RequestBody, ResponseBody};
@@ -266,11 +267,18 @@ pub(crate) fn runtime() -> Result<Runtime, CliError> {
 
 /// Runs `work` to completion on a new runtime.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    let mut result = None;
+    block_on_dyn(pin!(async { result = Some(work.await) }))?;
+    result.expect("the runtime has run the future to completion")
+}
+
+/// Not generic, so that Tokio's `block_on` is compiled once and not for each command.
+fn block_on_dyn(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), CliError> {
     let runtime = runtime()?;
-    let result = runtime.block_on(work);
+    runtime.block_on(work);
     // Do not wait long for background tasks.
     runtime.shutdown_timeout(Duration::from_millis(100));
-    result
+    Ok(())
 }
 
 /// The error for a response whose type does not match the request.

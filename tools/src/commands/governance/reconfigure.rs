@@ -159,41 +159,56 @@ impl ChangeArgs {
             let before = await_stable_membership(&session.client, timeout).await?;
             let mut after = before.membership.clone();
             let warnings = edit(&mut after, &approvers, &session.client).await?;
-            normalise(&mut after);
-            let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
-            let mut bundle = RequestBundle::default();
-            if let Some(goal) = goal {
-                let governance = read_governance(&session.client, &before, timeout).await?;
-                bundle = goal.requests(&governance, before.block.header().network, expires_at);
-                goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
-                if bundle.parts().next().is_none() && after == before.membership && self.sign.is_none() {
-                    let json = json!({"request": null, "height": null, "changes": [], "warnings": [], "already": true});
-                    return output.data(&json, goal.reached_text(&governance));
-                }
-            }
-            if after != before.membership {
-                validate(&before.membership, &after)?;
-                bundle.reused_names = check_names(&session.client, &before, &after, timeout).await?;
-                self.reuse.check(&bundle.reused_names)?;
-                bundle.change = Some(unapproved_change(&before, after, expires_at)?);
-            }
-            if bundle.parts().next().is_none() {
-                let what = if goal.is_some() { "chain" } else { "membership" };
-                let text = format!("the {what} already has these settings; no request was sent");
-                return Err(CliError::general("unchanged", text));
-            }
-            for (organisation, key) in approvers.organisations(&before.membership)? {
-                bundle.approve(organisation, key);
-            }
-            let mut summary = RequestSummary::of(&bundle, &before.membership);
-            summary.warnings.extend(warnings);
-            if let Some(file) = &self.sign {
-                return write_request(file, before, bundle, &summary, output);
-            }
-            let other = approvers.better_session(global, &session, &before.membership, &bundle)?;
-            let height = submit(other.as_ref().unwrap_or(&session), &before, &bundle, output, timeout).await?;
-            print_completed(output, &bundle, &summary, height)
+            self.request_edited(global, output, goal, &session, &approvers, (before, after, warnings))
+                .await
         })
+    }
+
+    /// The part of [`Self::request`] that follows the edit. It is not generic, so it is compiled once for all commands.
+    async fn request_edited(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        goal: Option<&Goal>,
+        session: &Session,
+        approvers: &Approvers,
+        (before, mut after, warnings): (FetchedMembership, Membership, Vec<String>),
+    ) -> Result<(), CliError> {
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        normalise(&mut after);
+        let expires_at = chain_time::expiry(chain_time::if_ahead(session, output).await, self.expires_in);
+        let mut bundle = RequestBundle::default();
+        if let Some(goal) = goal {
+            let governance = read_governance(&session.client, &before, timeout).await?;
+            bundle = goal.requests(&governance, before.block.header().network, expires_at);
+            goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
+            if bundle.parts().next().is_none() && after == before.membership && self.sign.is_none() {
+                let json = json!({"request": null, "height": null, "changes": [], "warnings": [], "already": true});
+                return output.data(&json, goal.reached_text(&governance));
+            }
+        }
+        if after != before.membership {
+            validate(&before.membership, &after)?;
+            bundle.reused_names = check_names(&session.client, &before, &after, timeout).await?;
+            self.reuse.check(&bundle.reused_names)?;
+            bundle.change = Some(unapproved_change(&before, after, expires_at)?);
+        }
+        if bundle.parts().next().is_none() {
+            let what = if goal.is_some() { "chain" } else { "membership" };
+            let text = format!("the {what} already has these settings; no request was sent");
+            return Err(CliError::general("unchanged", text));
+        }
+        for (organisation, key) in approvers.organisations(&before.membership)? {
+            bundle.approve(organisation, key);
+        }
+        let mut summary = RequestSummary::of(&bundle, &before.membership);
+        summary.warnings.extend(warnings);
+        if let Some(file) = &self.sign {
+            return write_request(file, before, bundle, &summary, output);
+        }
+        let other = approvers.better_session(global, session, &before.membership, &bundle)?;
+        let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
+        print_completed(output, &bundle, &summary, height)
     }
 }
 
