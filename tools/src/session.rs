@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, Rejection, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, SeedNode};
+use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
@@ -153,8 +154,9 @@ impl Session {
         let request = match consistency {
             Consistency::Linearizable => RequestBody::Membership,
             // `RequestBody::Membership` needs a leader, so follow the last block's reference to its membership block.
-            Consistency::Local => RequestBody::Block {
-                height: Some(block(RequestBody::Block { height: None }).await?.header().membership),
+            Consistency::Local => match block(RequestBody::Block { height: None }).await?.header().membership {
+                Height::ZERO => return Some(self.genesis.membership().clone()),
+                height => RequestBody::Block { height: Some(height) },
             },
         };
         block(request).await?.membership().cloned()
