@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use crate::fixture::{Fixture, tip};
-use crate::json::number;
-use crate::level_1;
+use crate::run::number;
 
-test_each_fixture!(copies_are_archived);
+test_fixtures!(copies_are_archived, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
+test_fixtures!(backup_and_export_agree, quick: [level_1_format_2], full: [level_1_format_1, f71a5ca_level_1]);
 
 /// Archives `source` in `place`, and returns the summary and the identities of the segments.
 fn archive(fixture: &Fixture, source: &str, place: &str) -> (Value, Vec<Value>) {
@@ -36,11 +36,4 @@ fn copies_are_archived(fixture: &Fixture) {
     let arguments = ["--genesis", "genesis.toml", "--against", "killed/node1"];
     let report = fixture.json(&[&["verify", "archive"][..], &arguments].concat());
     assert_eq!(report["against"]["relation"], "shorter");
-}
-
-#[test]
-fn an_upgraded_chain_is_archived() {
-    for format in [1, 2] {
-        backup_and_export_agree(&level_1::unpack(format));
-    }
 }

@@ -2,12 +2,12 @@
 
 use std::fs::File;
 
+use quipu_testkit::{Process, wait_for};
+use serde_json::Value;
+
 use crate::fixture::Fixture;
-use crate::json::number;
-use crate::run::daemon::Daemon;
 use crate::run::network::listed;
-use crate::run::text;
-use crate::wait;
+use crate::run::{daemon, number, text};
 
 /// The nodes of the fixtures of a release. The fixture of level 1 has only the first.
 pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -16,7 +16,7 @@ pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
 pub(crate) struct Cluster<'a> {
     fixture: &'a Fixture,
     /// Each node's directory, relative to the fixture, and its process.
-    nodes: Vec<(String, Daemon)>,
+    nodes: Vec<(String, Process)>,
     /// Declared after `nodes`, so that the processes are gone before the lock is released.
     addresses: File,
 }
@@ -41,8 +41,8 @@ impl<'a> Cluster<'a> {
 
     /// Starts one more node, without waiting for it.
     pub(crate) fn start_node(&mut self, dir: &str) {
-        let daemon = Daemon::start(self.fixture.dir(), dir);
-        self.nodes.push((dir.to_owned(), daemon));
+        self.nodes
+            .push((dir.to_owned(), daemon::start(self.fixture.dir(), dir)));
     }
 
     /// Kills the node that runs in `dir`.
@@ -61,12 +61,8 @@ impl<'a> Cluster<'a> {
         let height = number(&put["height"]);
         self.wait_until_certified(height);
 
-        let (dirs, daemons): (Vec<String>, Vec<Daemon>) = self.nodes.into_iter().unzip();
-        std::thread::scope(|scope| {
-            for daemon in daemons {
-                scope.spawn(|| daemon.stop());
-            }
-        });
+        let (dirs, nodes): (Vec<String>, Vec<Process>) = self.nodes.into_iter().unzip();
+        stop_all(&nodes);
         drop(self.addresses);
         for dir in dirs {
             let report = fixture.verify(&dir, &format!("{height}:{}", text(&put["block"])));
@@ -76,6 +72,32 @@ impl<'a> Cluster<'a> {
 
     /// Waits until every node of the current membership has executed and certified the block at `height`.
     pub(crate) fn wait_until_certified(&self, height: u64) {
-        wait::until_certified_everywhere(height, || listed(&self.fixture.json(&["network", "status"])).clone());
+        wait_until_certified(height, || {
+            self.nodes.iter().for_each(|(_, node)| node.assert_running());
+            listed(&self.fixture.run("network status")).clone()
+        });
     }
+}
+
+/// Stops the processes at the same time, which is faster than one by one.
+pub(crate) fn stop_all(processes: &[Process]) {
+    std::thread::scope(|scope| {
+        for process in processes {
+            scope.spawn(|| process.stop());
+        }
+    });
+}
+
+/// Waits until there is a leader and every node has executed the block at `height` and knows a certificate for it.
+///
+/// `status` returns the `nodes` of `quipu network status`.
+#[track_caller]
+pub(crate) fn wait_until_certified(height: u64, status: impl Fn() -> Vec<Value>) {
+    let reached = |value: &Value| !value.is_null() && number(value) >= height;
+    wait_for(&format!("every node has executed and certified block {height}"), || {
+        let nodes = status();
+        let has_leader = nodes.iter().any(|node| node["role"] == "leader");
+        let caught_up = |node: &Value| reached(&node["executed"]) && reached(&node["certified"]);
+        (has_leader && nodes.iter().all(caught_up)).then_some(()).ok_or(nodes)
+    });
 }

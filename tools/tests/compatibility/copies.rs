@@ -2,10 +2,9 @@
 
 use crate::cluster::Cluster;
 use crate::fixture::{ADMINISTRATORS, Fixture, tip};
-use crate::run::daemon::free_address;
 
-test_each_fixture!(backup_restores_and_rejoins);
-test_each_fixture!(export_verifies_and_imports);
+test_fixtures!(backup_restores_and_rejoins, quick: [cee339a_format_2], full: [cee339a_format_1, f71a5ca_paxos]);
+test_fixtures!(export_verifies_and_imports, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
 
 fn backup_restores_and_rejoins(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("backup")[0][0]);
@@ -37,7 +36,7 @@ pub(crate) fn export_verifies_and_imports(fixture: &Fixture) {
 
 /// Restores `backup` as the node directory `restored`, and checks that its chain ends at `expected_tip`.
 pub(crate) fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
-    let address = free_address();
+    let address = quipu_testkit::reserve_address().to_string();
     let restore = ["backup", "restore", backup, "restored", "--genesis", "genesis.toml"];
     let node = ["--name", "node1", "--address", &address, "--listen", &address];
     fixture.json(&[&restore[..], &node].concat());

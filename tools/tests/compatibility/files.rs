@@ -4,14 +4,20 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, NODES};
 use crate::fixture::{ADMINISTRATORS, Fixture};
-use crate::json::number;
 use crate::run::daemon::daemon;
-use crate::run::text;
+use crate::run::{number, text};
 
-test_each_fixture!(genesis_keys_and_configuration_are_read);
-test_each_fixture!(receipts_and_proofs_verify);
-test_each_fixture!(signed_transactions_and_requests_are_sent);
-test_each_fixture!(recovery_request_is_shown_and_signed);
+test_fixtures!(
+    genesis_keys_and_configuration_are_read,
+    quick: [cee339a_format_1, cee339a_format_2],
+    full: [f71a5ca_paxos]
+);
+test_fixtures!(receipts_and_proofs_verify, quick: [cee339a_format_1, cee339a_format_2], full: [f71a5ca_paxos]);
+test_fixtures!(
+    recovery_request_is_shown_and_signed,
+    quick: [cee339a_format_2],
+    full: [cee339a_format_1, f71a5ca_paxos]
+);
 
 fn genesis_keys_and_configuration_are_read(fixture: &Fixture) {
     let network = text(&fixture.replay("genesis")[0][0]["network"]);
@@ -42,16 +48,9 @@ fn receipts_and_proofs_verify(fixture: &Fixture) {
     fixture.replay("proofs");
 }
 
-/// One test covers both kinds of file, because starting the nodes takes most of the time.
-fn signed_transactions_and_requests_are_sent(fixture: &Fixture) {
-    let cluster = Cluster::start(fixture, "stopped");
-    resubmit_transactions(fixture);
-    sign_and_send_request(fixture, &cluster);
-}
-
 /// A transaction is valid for 24 hours at most, so all of these have expired. Executed ones must still return their
 /// original result, and the one that was never sent must be rejected because of its expiry.
-fn resubmit_transactions(fixture: &Fixture) {
+pub(crate) fn resubmit_transactions(fixture: &Fixture) {
     fixture.replay("signed");
     let rejected = fixture.quipu(&["tx", "submit", "expired.signed"]).expect(6).json();
     assert_eq!((&rejected["applied"], &rejected["failed"]), (&json!("0"), &json!("1")));
@@ -60,7 +59,7 @@ fn resubmit_transactions(fixture: &Fixture) {
 }
 
 /// The release signed the membership request for one organisation. Today's CLI adds the second approval.
-fn sign_and_send_request(fixture: &Fixture, cluster: &Cluster<'_>) {
+pub(crate) fn sign_and_send_request(fixture: &Fixture, cluster: &Cluster<'_>) {
     let shown = &fixture.replay("membership-request")[0][0];
     let signed = fixture.json(&["request", "sign", "membership.request", "--administrator", "bank.key"]);
     assert_eq!(signed["approvals"], json!(["acme", "bank"]));

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::json::{assert_compatible, parse_lines};
-use crate::run::{self, CommandOutput, text};
+use crate::run::{self, CommandOutput, text, words};
 
 /// The passphrase of `clerk.key`, as set in `make-fixtures.sh`.
 const PASSPHRASE: &str = "fixture passphrase";
@@ -19,21 +19,40 @@ const CONCURRENT_COMMANDS: usize = 6;
 /// The options with which both organisations approve a request.
 pub(crate) const ADMINISTRATORS: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
 
+/// Declares a function that unpacks each archive, given by its folder and its chain format.
+macro_rules! archives {
+    ($($name:ident = ($folder:literal, $format:literal);)+) => {
+        $(pub(crate) fn $name() -> Fixture {
+            Fixture::unpack($folder, $format)
+        })+
+    };
+}
+
+archives! {
+    cee339a_format_1 = ("cee339a", 1);
+    cee339a_format_2 = ("cee339a", 2);
+    level_1_format_1 = ("level-1", 1);
+    level_1_format_2 = ("level-1", 2);
+    levels_2_3 = ("levels-2-3", 2);
+    f71a5ca_paxos = ("f71a5ca-paxos", 2);
+    f71a5ca_level_1 = ("f71a5ca-level-1", 2);
+    f71a5ca_levels_2_3 = ("f71a5ca-levels-2-3", 2);
+}
+
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.
 pub(crate) struct Fixture {
     dir: TempDir,
-    release: &'static str,
+    folder: &'static str,
     format: u8,
 }
 
 impl Fixture {
-    /// Unpacks the archive of the given chain format in the folder `release`.
-    pub(crate) fn unpack(release: &'static str, format: u8) -> Self {
+    fn unpack(folder: &'static str, format: u8) -> Self {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/fixtures");
-        let archive = fixtures.join(format!("{release}/format-{format}.tar.gz"));
+        let archive = fixtures.join(format!("{folder}/format-{format}.tar.gz"));
         let dir = tempfile::tempdir().unwrap();
         run::said(Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir)).expect(0);
-        let fixture = Self { dir, release, format };
+        let fixture = Self { dir, folder, format };
         let genesis = fixture.json(&["genesis", "show", "genesis.toml"]);
         assert_eq!(genesis["format"], format.to_string());
         fixture
@@ -52,7 +71,7 @@ impl Fixture {
     /// The addresses are fixed in the signed genesis, so all copies of one archive share them. A file lock, unlike a
     /// mutex, also excludes other test processes on this machine.
     pub(crate) fn lock_addresses(&self) -> File {
-        let name = format!("quipu-fixture-{}-format-{}.lock", self.release, self.format);
+        let name = format!("quipu-fixture-{}-format-{}.lock", self.folder, self.format);
         let path = std::env::temp_dir().join(name);
         // If another user created the file, it can only be opened for reading. That is enough to lock it.
         let file = File::create_new(&path).or_else(|_| File::open(&path)).unwrap();
@@ -75,6 +94,12 @@ impl Fixture {
     #[track_caller]
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {
         self.quipu(arguments).expect(0).json()
+    }
+
+    /// Like [`Self::json`], with the arguments separated by spaces.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str) -> Value {
+        self.json(&words(line))
     }
 
     /// Verifies a node directory, backup or export, which must contain `block` (`HEIGHT:HASH`). Returns the report.

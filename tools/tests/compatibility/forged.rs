@@ -12,10 +12,10 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use crate::fixture::Fixture;
-use crate::json::{number, parse_lines};
-use crate::level_1::{unpack, verify_with_python};
-use crate::run::text;
+use crate::json::parse_lines;
+use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
+use crate::run::{number, text};
 
 /// Writes a store with the chain up to `height`, and a further block that counts all of that block as applied.
 fn forge(fixture: &Fixture, height: Height, dir: &str) {
@@ -54,32 +54,34 @@ fn forge(fixture: &Fixture, height: Height, dir: &str) {
     store.flush().unwrap();
 }
 
-#[test]
-fn both_programs_name_the_transaction_in_a_store_and_in_its_export() {
-    for format in [1, 2] {
-        let fixture = unpack(format);
-        let refusals = parse_lines(&fs::read_to_string(fixture.path("refusals.ndjson")).unwrap());
-        let refusals = refusals.as_array().unwrap();
-        assert_eq!(refusals.len(), 5);
-        for refusal in quipu_testkit::sample(refusals, 5) {
-            let (id, detail) = (text(&refusal["id"]), text(&refusal["detail"]));
-            let (store, export) = (format!("{id}.store"), format!("{id}.export"));
-            forge(&fixture, Height(number(&refusal["height"])), &store);
-            fixture.json(&["export", &store, "--out", &export]);
-            let verify = |copy: &String| {
-                fixture
-                    .quipu(&["verify", copy, "--genesis", "genesis.toml"])
-                    .expect(3)
-                    .out
-            };
-            let mut reports = vec![verify(&store), verify(&export)];
-            reports.extend(python_is_there().then(|| verify_with_python(&fixture, "export", &export).expect(3).err));
-            for report in reports {
-                let (_, named) = report
-                    .split_once("rule was broken: ")
-                    .unwrap_or_else(|| panic!("{report}"));
-                assert!(named.contains(&id) && named.contains(&detail), "{report}");
-            }
+test_fixtures!(
+    both_programs_name_the_transaction_in_a_store_and_in_its_export,
+    quick: [level_1_format_2],
+    full: [level_1_format_1]
+);
+
+fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fixture) {
+    let refusals = parse_lines(&fs::read_to_string(fixture.path("refusals.ndjson")).unwrap());
+    let refusals = refusals.as_array().unwrap();
+    assert_eq!(refusals.len(), 5);
+    for refusal in quipu_testkit::sample(refusals, 5) {
+        let (id, detail) = (text(&refusal["id"]), text(&refusal["detail"]));
+        let (store, export) = (format!("{id}.store"), format!("{id}.export"));
+        forge(fixture, Height(number(&refusal["height"])), &store);
+        fixture.json(&["export", &store, "--out", &export]);
+        let verify = |copy: &String| {
+            fixture
+                .quipu(&["verify", copy, "--genesis", "genesis.toml"])
+                .expect(3)
+                .out
+        };
+        let mut reports = vec![verify(&store), verify(&export)];
+        reports.extend(python_is_there().then(|| verify_with_python(fixture, "export", &export).expect(3).err));
+        for report in reports {
+            let (_, named) = report
+                .split_once("rule was broken: ")
+                .unwrap_or_else(|| panic!("{report}"));
+            assert!(named.contains(&id) && named.contains(&detail), "{report}");
         }
     }
 }

@@ -9,12 +9,6 @@ pub(crate) fn parse_lines(output: &str) -> Value {
     output.lines().map(parse).collect()
 }
 
-/// Reads a whole number, which the CLI writes as a string.
-#[track_caller]
-pub(crate) fn number(value: &Value) -> u64 {
-    crate::run::text(value).parse().unwrap()
-}
-
 /// Asserts that `current` has every field of `released`, with the same value. `context` names the command.
 #[track_caller]
 pub(crate) fn assert_compatible(released: &Value, current: &Value, context: &str) {

@@ -1,7 +1,6 @@
-# The fixture of protocol level 1 and store format 4. `make-fixtures.sh --level-1` sources this file.
+# The fixture of protocol level 1 and store format 4. make-fixtures.sh sources this file.
 #
 # Contents of an archive:
-#   commit                 the commit whose programs wrote it
 #   genesis.toml, *.key    a network of two organisations and one node; `client` issues EUR to `alice` and `bob`
 #   stopped/node1          the node's directory, with the namespaces cash (assets), deeds (owned) and notary (write-once)
 #   backup, chain.export   a backup and an export of that chain
@@ -131,8 +130,6 @@ save_level_1_files() {
 }
 
 create_level_1_fixture() {
-    mkdir expected
-    echo "$release" > commit
     create_level_1_genesis
     start_nodes
     add_policies

@@ -12,11 +12,19 @@ use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
 use crate::payments::{name, payment, submit_command};
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, said};
+use crate::run::{CommandOutput, said, words};
 
-pub(crate) fn unpack(format: u8) -> Fixture {
-    Fixture::unpack("level-1", format)
-}
+test_fixtures!(node_continues, quick: [f71a5ca_level_1], full: [level_1_format_1, level_1_format_2]);
+test_fixtures!(
+    backups_exports_and_small_files_open,
+    quick: [level_1_format_1],
+    full: [level_1_format_2, f71a5ca_level_1]
+);
+test_fixtures!(
+    independent_verifier_says_what_was_paid,
+    quick: [level_1_format_2],
+    full: [level_1_format_1, f71a5ca_level_1]
+);
 
 /// Runs `verify.py` on a file of the fixture.
 pub(crate) fn verify_with_python(fixture: &Fixture, kind: &str, file: &str) -> CommandOutput {
@@ -31,18 +39,8 @@ pub(crate) fn verify_with_python(fixture: &Fixture, kind: &str, file: &str) -> C
     )
 }
 
-#[test]
-fn a_node_continues_in_format_1() {
-    node_continues(&unpack(1));
-}
-
-#[test]
-fn a_node_continues_in_format_2() {
-    node_continues(&unpack(2));
-}
-
 fn node_continues(fixture: &Fixture) {
-    let run = |code, line: &str| -> Value { fixture.quipu(&Vec::from_iter(line.split(' '))).expect(code).json() };
+    let run = |code, line: &str| -> Value { fixture.quipu(&words(line)).expect(code).json() };
     let instruct = |code, member, id, action| run(code, &submit_command(fixture.dir(), member, id, action));
     fixture.replay("stopped-verify");
     let cluster = Cluster::start(fixture, "stopped");
@@ -76,56 +74,46 @@ fn node_continues(fixture: &Fixture) {
     cluster.commit_and_verify();
 }
 
-#[test]
-fn backups_exports_and_small_files_open() {
-    for format in [1, 2] {
-        let fixture = unpack(format);
-        fixture.replay("files");
-        restore(&fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
-        let assert_upgraded = || {
-            let store = Store::open(&fixture.path("restored/data")).unwrap();
-            assert_eq!(store.required_level().map(|required| required.level.0), Some(1));
-        };
-        assert_upgraded();
-        std::fs::remove_dir_all(fixture.path("restored")).unwrap();
-        export_verifies_and_imports(&fixture);
-        assert_upgraded();
-    }
+fn backups_exports_and_small_files_open(fixture: &Fixture) {
+    fixture.replay("files");
+    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
+    let assert_upgraded = || {
+        let store = Store::open(&fixture.path("restored/data")).unwrap();
+        assert_eq!(store.required_level().map(|required| required.level.0), Some(1));
+    };
+    assert_upgraded();
+    std::fs::remove_dir_all(fixture.path("restored")).unwrap();
+    export_verifies_and_imports(fixture);
+    assert_upgraded();
 }
 
-#[test]
-fn the_independent_verifier_says_what_was_paid() {
+fn independent_verifier_says_what_was_paid(fixture: &Fixture) {
     if !python_is_there() {
         return;
     }
-    for format in quipu_testkit::sample([1, 2], 2) {
-        let fixture = unpack(format);
-        let assert_says = |kind, file, expected: &[&str]| {
-            let printed = verify_with_python(&fixture, kind, file).expect(0).out;
-            assert!(expected.iter().all(|words| printed.contains(words)), "{printed}");
-            assert_eq!(printed.contains("\napplied "), file == "payment.receipt", "{printed}");
-        };
-        let paid =
-            "\napplied       payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer client)";
-        assert_says("receipt", "payment.receipt", &[paid]);
-        let refused = [
-            "no effect there: the rules of the namespace cash refused operation 0",
-            "\nnot applied ",
-        ];
-        assert_says("receipt", "overdraft.receipt", &refused);
-        assert_says("receipt", "look-alike.receipt", &["\nnot proven "]);
-        let balance =
-            "alice has 7850 available and 500 held, in the smallest unit of EUR, if cash has the assets policy";
-        assert_says("proof", "record.proof", &[balance]);
-        let balance = "alice had 78.50 EUR available and 5.00 EUR held (namespace cash, issuer client)";
-        assert_says("proof", "balance.proof", &[balance]);
-        refuses_mismatched_parts(&fixture);
-        assert_says(
-            "export",
-            "chain.export",
-            &["cash: assets", "deeds: owned", "notary: write-once"],
-        );
-    }
+    let assert_says = |kind, file, expected: &[&str]| {
+        let printed = verify_with_python(fixture, kind, file).expect(0).out;
+        assert!(expected.iter().all(|words| printed.contains(words)), "{printed}");
+        assert_eq!(printed.contains("\napplied "), file == "payment.receipt", "{printed}");
+    };
+    let paid = "\napplied       payment of 12.50 EUR from alice to bob (id invoice-17, namespace cash, issuer client)";
+    assert_says("receipt", "payment.receipt", &[paid]);
+    let refused = [
+        "no effect there: the rules of the namespace cash refused operation 0",
+        "\nnot applied ",
+    ];
+    assert_says("receipt", "overdraft.receipt", &refused);
+    assert_says("receipt", "look-alike.receipt", &["\nnot proven "]);
+    let balance = "alice has 7850 available and 500 held, in the smallest unit of EUR, if cash has the assets policy";
+    assert_says("proof", "record.proof", &[balance]);
+    let balance = "alice had 78.50 EUR available and 5.00 EUR held (namespace cash, issuer client)";
+    assert_says("proof", "balance.proof", &[balance]);
+    refuses_mismatched_parts(fixture);
+    assert_says(
+        "export",
+        "chain.export",
+        &["cash: assets", "deeds: owned", "notary: write-once"],
+    );
 }
 
 /// Each part of these balance proofs is true, but together they prove no balance.

@@ -1,20 +1,22 @@
-//! Linked ledgers and shards, as `make-linked-fixture.sh` describes them: all of it replays to the same result.
+//! Linked ledgers, shards, archives and archive peers, as `levels-2-3.sh` describes them: all of it replays to the same
+//! result, and nodes and peers continue from it.
 
+use quipu_testkit::{Process, wait_for};
 use serde_json::{Value, json};
 
+use crate::cluster::{stop_all, wait_until_certified};
 use crate::fixture::Fixture;
+use crate::run::daemon::{self, node_command};
+use crate::run::network::listed;
+use crate::run::{number, text, words};
 
-fn unpack() -> Fixture {
-    Fixture::unpack("levels-2-3", 2)
-}
+const LEDGERS: [&str; 4] = ["east", "west", "net/shard1", "net/shard2"];
 
-fn run(fixture: &Fixture, line: &str) -> Value {
-    fixture.json(&Vec::from_iter(line.split(' ')))
-}
+test_fixtures!(every_kind_of_copy_verifies_with_its_intents, quick: [f71a5ca_levels_2_3], full: [levels_2_3]);
+test_fixtures!(intent_files_receipts_and_shard_proofs_verify, quick: [levels_2_3, f71a5ca_levels_2_3], full: []);
+test_fixtures!(nodes_and_peers_continue, quick: [f71a5ca_levels_2_3], full: []);
 
-#[test]
-fn every_kind_of_copy_verifies_with_its_intents() {
-    let fixture = unpack();
+fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
     let expected = [
         ("east", "west", "2", json!(["2", "1", 1])),
         ("net/shard1", "net/shard2", "3", json!(["1", "0", 0])),
@@ -22,10 +24,9 @@ fn every_kind_of_copy_verifies_with_its_intents() {
     for (first, second, level, intents) in expected {
         for copy in ["node1", "chain.export", "archive"] {
             let linked = format!("--linked {second}/{copy} {second}/genesis.toml");
-            let report = run(
-                &fixture,
-                &format!("verify {first}/{copy} --genesis {first}/genesis.toml {linked}"),
-            );
+            let report = fixture.run(&format!(
+                "verify {first}/{copy} --genesis {first}/genesis.toml {linked}"
+            ));
             let found = &report["intents"];
             let found = json!([
                 found["committed"],
@@ -40,23 +41,15 @@ fn every_kind_of_copy_verifies_with_its_intents() {
         }
         for ledger in [first, second] {
             assert_eq!(
-                run(
-                    &fixture,
-                    &format!("audit {ledger}/archive --genesis {ledger}/genesis.toml")
-                )["ok"],
+                fixture.run(&format!("audit {ledger}/archive --genesis {ledger}/genesis.toml"))["ok"],
                 true
             );
         }
     }
 }
 
-#[test]
-fn intent_files_receipts_and_shard_proofs_still_verify() {
-    let fixture = unpack();
-    let receipt = run(
-        &fixture,
-        "receipt verify paid.receipt --genesis east/genesis.toml --committed",
-    );
+fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
+    let receipt = fixture.run("receipt verify paid.receipt --genesis east/genesis.toml --committed");
     let mut show = crate::run::command(fixture.dir(), &["intent", "show", "paid.intent", "--output", "json"]);
     let shown = crate::run::said(&mut show).expect(0).json();
     assert_eq!(
@@ -64,8 +57,112 @@ fn intent_files_receipts_and_shard_proofs_still_verify() {
         (&receipt["intent"]["id"], &json!([]))
     );
     assert!(
-        run(&fixture, "proof verify key.proof --genesis net")
+        fixture
+            .run("proof verify key.proof --genesis net")
             .to_string()
             .contains("again")
     );
+}
+
+/// One test covers all of it, because the ledgers and peers of a fixture have fixed addresses.
+fn nodes_and_peers_continue(fixture: &Fixture) {
+    let _addresses = fixture.lock_addresses();
+    let peers = [1, 2, 3].map(|index| start_peer(fixture, index));
+    let nodes = LEDGERS.map(|ledger| daemon::start(&fixture.path(ledger), "node1"));
+    for (ledger, node) in LEDGERS.iter().zip(&nodes) {
+        wait_until_certified(1, || {
+            node.assert_running();
+            listed(&fixture.run(&format!("network status --network {ledger}"))).clone()
+        });
+    }
+    // The node would store lost segments again, so check that each peer has found its own.
+    for peer in &peers {
+        peer.wait_for_log("segments=2");
+    }
+    fixture.replay("content");
+    finish_intent(fixture);
+    assert_eq!(fixture.run("get key-20 --proof")["value"], "again");
+    fixture.run("tx put key-20 today --if-value again");
+    if quipu_testkit::by_tier(false, true) {
+        finish_move(fixture);
+    }
+
+    let put = fixture.run("tx put note today --network east --wait certified");
+    wait_for_three_copies(fixture, &peers, number(&put["height"]));
+    fixture.run("archive create east --to east/archive --network east");
+    let block = format!("{}:{}", text(&put["height"]), text(&put["block"]));
+    for place in ["east/archive".to_owned(), format!("ring://{}", peer_address(1))] {
+        fixture.run(&format!("verify {place} --genesis east/genesis.toml --expect {block}"));
+    }
+
+    stop_all(&nodes);
+    for (first, second) in [("east", "west"), ("net/shard1", "net/shard2")] {
+        let linked = format!("--linked {second}/node1 {second}/genesis.toml");
+        let report = fixture.run(&format!("verify {first}/node1 --genesis {first}/genesis.toml {linked}"));
+        assert_eq!(report["intents"]["open"], json!([]), "{first}");
+    }
+}
+
+/// The address that `levels-2-3.sh` gave the peer, and that its neighbours have stored.
+fn peer_address(index: u8) -> String {
+    format!("127.248.22.1{index}:4700")
+}
+
+/// Starts a peer without `--join`, so it needs the neighbours that it has stored.
+fn start_peer(fixture: &Fixture, index: u8) -> Process {
+    let address = peer_address(index);
+    let line = format!(
+        "archive-peer --dir peer{index} --genesis east/genesis.toml --key client.key --index {index} \
+         --address {address} --listen {address} --max-size 1GiB --interval-ms 100"
+    );
+    let peer = node_command(fixture.dir(), &words(&line));
+    Process::spawn(peer, &fixture.path(&format!("peer{index}.log")))
+}
+
+/// Waits until the peers form one ring, and each has every block up to `height`.
+fn wait_for_three_copies(fixture: &Fixture, peers: &[Process], height: u64) {
+    let ring = format!("ring://{}", peer_address(1));
+    wait_for(&format!("three peers have block {height}"), || {
+        peers.iter().for_each(Process::assert_running);
+        let output = fixture.quipu(&["archive", "status", &ring, "--genesis", "east/genesis.toml"]);
+        let status: Value = serde_json::from_str(&output.out).map_err(|_| output.err)?;
+        let is_complete = status["ok"] == true && status["peers"].as_array().unwrap().len() == peers.len();
+        (is_complete && number(&status["last"]) >= height)
+            .then_some(())
+            .ok_or(output.out)
+    });
+}
+
+/// Commits the intent that the release left in doubt, and pays with the asset that it defined.
+fn finish_intent(fixture: &Fixture) {
+    fixture.run("relay --once --network east");
+    for ledger in ["east", "west"] {
+        assert_eq!(fixture.run(&format!("get note --network {ledger}"))["value"], "1");
+    }
+    for action in ["open client/savings", "transfer 5 --to client/savings"] {
+        fixture.run(&format!("asset {action} --asset EUR --namespace cash --network east"));
+    }
+}
+
+/// Moves the buckets that the release had not moved yet. That takes 28 rounds, so only the full tier does it.
+fn finish_move(fixture: &Fixture) {
+    let moved = fixture.run("shard move");
+    let shards = moved["shards"].as_array().unwrap();
+    let remaining = shards.iter().find(|shard| shard["name"] == "shard1").unwrap();
+    assert_eq!((number(&remaining["buckets"]), number(&remaining["keys"])), (4096, 200));
+    assert_eq!(fixture.run("get key-20 --proof")["value"], "today");
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: peers and commands first wait for a node to answer"]
+    fn peers_serve_their_segments_with_the_stored_membership() {
+        let fixture = crate::fixture::f71a5ca_levels_2_3();
+        let _addresses = fixture.lock_addresses();
+        let peers = [1, 2, 3].map(|index| start_peer(&fixture, index));
+        wait_for_three_copies(&fixture, &peers, 0);
+        fixture.replay("ring");
+    }
 }

@@ -1,9 +1,9 @@
 //! Compatibility with released versions: their stored data still opens, and programs written against them still work.
 //!
-//! The quick tier opens fixtures that a release wrote: node directories (`stores`), backups and exports (`copies`), and
-//! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same
-//! for an upgraded chain, and `forged` changes that chain as dishonest voters would. The full tier (`released`) runs the
-//! released programs themselves against today's nodes.
+//! Both tiers open fixtures that a release wrote: node directories (`stores`), backups and exports (`copies`), and
+//! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same for
+//! an upgraded chain, and `levels_2_3` for linked ledgers, shards and archive peers. `forged` changes a chain as
+//! dishonest voters would. The full tier (`released`) also runs the released programs themselves against today's nodes.
 //!
 //! If one of these tests fails, fix the product. Do not regenerate the fixtures.
 #![allow(
@@ -14,20 +14,25 @@
     reason = "test code: a panic is a test failure"
 )]
 
-/// Declares one test per fixture archive for the function `$check`, in a module of the same name.
-macro_rules! test_each_fixture {
-    ($check:ident) => {
+/// Declares one test of the function `$check` for each of these [`fixture`]s, in a module of the same name.
+macro_rules! test_fixtures {
+    ($check:ident, quick: [$($quick:ident),+], full: [$($full:ident),*]) => {
         mod $check {
-            use crate::fixture::Fixture;
+            $(
+                #[test]
+                fn $quick() {
+                    super::$check(&crate::fixture::$quick());
+                }
+            )+
 
-            #[test]
-            fn cee339a_format_1() {
-                super::$check(&Fixture::unpack("cee339a", 1));
-            }
-
-            #[test]
-            fn cee339a_format_2() {
-                super::$check(&Fixture::unpack("cee339a", 2));
+            mod full_tier {
+                $(
+                    #[test]
+                    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+                    fn $full() {
+                        super::super::$check(&crate::fixture::$full());
+                    }
+                )*
             }
         }
     };
@@ -47,4 +52,3 @@ mod released;
 #[path = "../run/mod.rs"]
 mod run;
 mod stores;
-mod wait;

@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Creates the compatibility fixtures of one release: fixtures/RELEASE/format-N.tar.gz for each chain format N.
+# Creates compatibility fixtures with the programs of a release: fixtures/RELEASE-KIND/format-N.tar.gz.
 #
-# Usage: make-fixtures.sh [--level-1] PROGRAMS [RELEASE [FORMAT...]]
-#   --level-1 create fixtures/level-1/format-N.tar.gz instead: an upgraded chain, as described in level-1.sh
+# Usage: make-fixtures.sh KIND PROGRAMS RELEASE [FORMAT...]
+#   KIND      raft or paxos: three nodes with that engine at level 0, as described below
+#             level-1 or levels-2-3: as described in the script of that name
 #   PROGRAMS  folder with the `quipu` and `quipu-node` of that release
-#   RELEASE   its abbreviated commit hash (default: cee339a)
-#   FORMAT    chain formats to create (default: 1 2)
+#   RELEASE   its abbreviated commit hash
+#   FORMAT    chain formats to create (default: 2, the only one for levels-2-3)
 #
 # Needs jq, GNU tar, and Python with blake3 and cryptography: the CLI cannot sign deletes or multi-key transactions, so
 # the Python client signs those. Put the release's tools/clients/python on PYTHONPATH to use it instead of today's.
 #
 # To add fixtures for a new chain, store or file format, build the first commit that writes it, run this script with
-# that commit as RELEASE, and add one test per archive to `test_each_fixture!` in main.rs. Never regenerate a
+# that commit as RELEASE, and name the archive in fixture.rs and in the tests that apply to it. Never regenerate a
 # committed archive: it stands for data that users already have. The script does not overwrite archives.
 #
 # Contents of an archive:
@@ -25,16 +26,18 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-level=0
-if [[ ${1:-} == --level-1 ]]; then
-    level=1
-    shift
-    : "${2:?--level-1 needs PROGRAMS and RELEASE}"
-fi
-programs=$(cd "${1:?usage: make-fixtures.sh [--level-1] PROGRAMS [RELEASE [FORMAT...]]}" && pwd)
-release=${2:-cee339a}
-formats=("${@:3}")
-((${#formats[@]})) || formats=(1 2)
+kind=${1:-}
+case $kind in
+    raft) subnet=0 create=create_fixture ;;
+    level-1) subnet=10 create=create_level_1_fixture ;;
+    levels-2-3) subnet=20 create=create_levels_2_3_fixture ;;
+    paxos) subnet=30 create=create_fixture ;;
+    *) echo "usage: make-fixtures.sh raft|paxos|level-1|levels-2-3 PROGRAMS RELEASE [FORMAT...]" >&2; exit 2 ;;
+esac
+programs=$(cd "${2:?give the folder with the programs}" && pwd)
+release=${3:?give the commit of the programs}
+formats=("${@:4}")
+((${#formats[@]})) || formats=(2)
 
 unset "${!QUIPU_@}"
 export PATH="$programs:$PATH" PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}$here/../../clients/python"
@@ -71,13 +74,14 @@ record() {
 # Node addresses are part of the signed genesis and cannot be changed later. Each archive therefore gets loopback
 # addresses of its own, and a port below the ranges from which other tests draw.
 address() {
-    echo "127.$((16#${release:0:2} % 254 + 1)).$((10 * level + format)).$1:${2:-4700}"
+    echo "127.$((16#${release:0:2} % 254 + 1)).$((subnet + format)).$1:${2:-4700}"
 }
 
 init_node() {
     quipu-node init --dir "live/node$1" --name "node$1" --address "$(address "$1")" --listen "$(address "$1")" \
         --operations "$(address "$1" 4800)"
     sed -i "s/127\.0\.0\.1:4700/$(address "$1")/" "live/node$1/node.toml"
+    [[ $kind != paxos ]] || sed -i '1a engine = "paxos"' "live/node$1/node.toml"
 }
 
 create_genesis() {
@@ -96,18 +100,24 @@ create_genesis() {
     for number in 1 2 3; do cp genesis.toml live/node$number/; done
 }
 
+# wait_for FILTER ARGUMENT...: repeats a `quipu` command until the jq filter is true of its output.
+wait_for() {
+    for _ in {1..300}; do
+        quipu "${@:2}" 2> "$scratch/stderr" | jq --exit-status "$1" && return
+        sleep 0.05
+    done
+    echo "'${*:2}' did not reach $1: $(cat "$scratch/stderr")" >&2
+    return 1
+}
+
 # Waits until the nodes have executed and certified the same tip. The leader appends one empty block after
 # the last write, so the chain is complete only when it ends without transactions.
 wait_until_converged() {
     local converged='.nodes | any(.role == "leader") and (map(.tip) | unique | length == 1)
         and all(.height != null and .executed == .height and .certified == .height)'
-    for _ in {1..300}; do
-        quipu network status | jq --exit-status "$converged" &&
-            quipu block show | jq --exit-status '.transactions == []' && return
-        sleep 0.2
-    done
-    echo "the nodes did not converge" >&2
-    return 1
+    wait_for "$converged" network status
+    wait_for '.transactions == []' block show
+    wait_for "$converged" network status
 }
 
 start_nodes() {
@@ -177,11 +187,11 @@ record_content() {
     done
     record "$group" 0 . scan --at "$(jq --raw-output .height "$scratch/failed.json")"
     for key in greeting empty temporary large by-visitor account/{a,b} item/{0..4}; do
-        record "$group" 0 . history "$key"
+        record "$group" 0 'del(.height)' history "$key"
     done
-    for key in greeting opened; do record "$group" 0 . history $key --namespace audit; done
-    record "$group" 0 . history --hex 00ff80
-    [[ $1 == stopped ]] || record "$group" 0 . history --hex fe
+    for key in greeting opened; do record "$group" 0 'del(.height)' history $key --namespace audit; done
+    record "$group" 0 'del(.height)' history --hex 00ff80
+    [[ $1 == stopped ]] || record "$group" 0 'del(.height)' history --hex fe
     record "$group" 0 . get greeting
     record "$group" 4 . get item/0
     record "$group" 0 . tx show "$(jq --raw-output .id "$scratch/failed.json")"
@@ -194,8 +204,6 @@ save_nodes() {
     mkdir "$1"
     for number in "${numbers[@]}"; do
         cp -a "live/node$number" "$1"
-        # RocksDB's diagnostic logs describe the machine and are never read back.
-        rm -f "$1/node$number"/data/LOG*
         record "$1-verify" 0 'del(.unchecked)' verify "$1/node$number" --genesis genesis.toml
     done
 }
@@ -234,7 +242,6 @@ save_offline_files() {
 }
 
 create_fixture() {
-    mkdir expected
     create_genesis
     start_nodes
     write_first_term
@@ -261,19 +268,17 @@ create_fixture() {
     rm -r live
 }
 
-folder=$release create=create_fixture
-if ((level == 1)); then
-    source "$here/level-1.sh"
-    folder=level-1 create=create_level_1_fixture
-fi
+[[ $kind != level* ]] || source "$here/$kind.sh"
 
 for format in "${formats[@]}"; do
-    archive=$here/fixtures/$folder/format-$format.tar.gz
+    archive=$here/fixtures/$release-$kind/format-$format.tar.gz
     [[ ! -e $archive ]] || { echo "$archive already exists" >&2; exit 1; }
-    mkdir -p "$scratch/$format" "$(dirname "$archive")"
+    mkdir -p "$scratch/$format/expected" "$(dirname "$archive")"
     cd "$scratch/$format"
     $create > /dev/null
-    # An archive keeps what git does not: the mode 0600 of key files, and empty folders.
-    tar --create --sort=name --owner=0 --group=0 --numeric-owner --hard-dereference -- * | gzip -9 > "$archive"
+    # An archive keeps what git does not: the mode 0600 of key files, and empty folders. RocksDB's diagnostic logs
+    # describe the machine, and are never read back.
+    tar --create --sort=name --owner=0 --group=0 --numeric-owner --hard-dereference --exclude='LOG*' --exclude=scrub \
+        -- * | gzip -9 > "$archive"
     echo "wrote $archive"
 done

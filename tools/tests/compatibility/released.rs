@@ -1,13 +1,16 @@
 //! Full tier: the released programs and clients, run against today's nodes.
 //!
-//! `cargo xtask test --full` builds the release from git history and sets two variables:
+//! `cargo xtask test --full` builds each release from git history, and runs these tests with two variables:
 //! - `QUIPU_RELEASED_PROGRAMS`: the folder with its `quipu` and `quipu-node`.
 //! - `QUIPU_RELEASED_SOURCE`: its source tree, after `npm ci` in `tools/clients/typescript`.
+//!
+//! `tools/xtask/src/released.rs` lists the releases, and the modules that do not apply to each.
 
 mod archive;
 mod cli;
 mod clients;
 mod levels;
+mod linked;
 mod load;
 mod network;
 mod paxos;

@@ -1,16 +1,20 @@
 //! Node directories written by a release: today's nodes open them with all their content and extend the chain.
 
 use crate::cluster::Cluster;
+use crate::files::{resubmit_transactions, sign_and_send_request};
 use crate::fixture::{Fixture, tip};
-use crate::json::number;
+use crate::run::number;
 
-test_each_fixture!(stopped_nodes_open_and_continue);
-test_each_fixture!(killed_nodes_recover_and_continue);
+test_fixtures!(stopped_nodes_open_and_continue, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
+test_fixtures!(killed_nodes_recover_and_continue, quick: [f71a5ca_paxos], full: [cee339a_format_1, cee339a_format_2]);
 
 fn stopped_nodes_open_and_continue(fixture: &Fixture) {
     fixture.replay("stopped-verify");
     let cluster = Cluster::start(fixture, "stopped");
     fixture.replay("stopped-content");
+    // These checks of small files need running nodes, and starting the nodes takes most of the time.
+    resubmit_transactions(fixture);
+    sign_and_send_request(fixture, &cluster);
     cluster.commit_and_verify();
 }
 

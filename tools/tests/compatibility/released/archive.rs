@@ -1,6 +1,6 @@
 //! Today's `quipu archive create`, reading from released nodes.
 
-use super::network::{Version, assert_runs, current, released, start_released_network};
+use super::network::{Version, assert_runs, released, start_released_network};
 use crate::cluster::NODES;
 use crate::run::text;
 
@@ -11,16 +11,14 @@ fn released_nodes_are_archived_up_to_their_last_transaction() {
     for name in NODES {
         assert_runs(&network, name, Version::Released);
         let put = released(&network, &format!("tx put last {name}")).expect(0).json();
-        current(
-            &network,
-            &format!("archive create {name} --to archive --segment-blocks 4"),
-        )
-        .expect(0);
+        network
+            .run(&format!("archive create {name} --to archive --segment-blocks 4"))
+            .expect(0);
         let block = format!("{}:{}", text(&put["height"]), text(&put["block"]));
-        current(
-            &network,
-            &format!("verify archive --genesis genesis.toml --certified --expect {block}"),
-        )
-        .expect(0);
+        network
+            .run(&format!(
+                "verify archive --genesis genesis.toml --certified --expect {block}"
+            ))
+            .expect(0);
     }
 }

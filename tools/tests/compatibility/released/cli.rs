@@ -2,14 +2,15 @@
 
 use std::fs;
 
+use quipu_testkit::wait_for;
 use serde_json::Value;
 
 use super::{program, released_cli};
-use crate::json::{assert_compatible, number, parse_lines};
+use crate::cluster::wait_until_certified;
+use crate::json::{assert_compatible, parse_lines};
 use crate::run::daemon::init;
 use crate::run::network::{Network, listed};
-use crate::run::{said, text};
-use crate::wait;
+use crate::run::{number, said, text};
 
 /// Top-level fields that hold prose for people, which may be reworded, or a measured duration.
 const UNSTABLE_FIELDS: [&str; 3] = ["changes", "unchecked", "seconds"];
@@ -73,7 +74,7 @@ fn write_transactions(network: &Network) -> (String, String) {
     let imported = released(network, 0, "tx import items.ndjson --key id --save batch.signed");
     assert_eq!(imported["applied"], "20");
     let last = released(network, 0, "tx put --hex 00ff 80fe --wait certified");
-    wait::until_certified_everywhere(number(&last["height"]), || network.status());
+    wait_until_certified(number(&last["height"]), || network.status());
 
     assert_eq!(compare(network, 0, "tx submit single.signed")["already"], true);
     assert_eq!(compare(network, 0, "tx submit batch.signed")["already"], "20");
@@ -137,7 +138,7 @@ fn change_membership(network: &Network) {
     );
     compare(network, 0, "request show add.request");
     let sent = released(network, 0, "request send add.request");
-    wait::until_certified_everywhere(number(&sent["height"]), || network.status());
+    wait_until_certified(number(&sent["height"]), || network.status());
     released(network, 0, "tx put by-guest hello --key guest.key");
     assert_eq!(
         compare(network, 0, "member list")["members"].as_array().unwrap().len(),
@@ -148,14 +149,14 @@ fn change_membership(network: &Network) {
     init(network.dir(), "node4");
     released(network, 0, "node add node4/node.pub.toml");
     let removed = released(network, 0, "node remove node4");
-    wait::until_certified_everywhere(number(&removed["height"]), || network.status());
+    wait_until_certified(number(&removed["height"]), || network.status());
     assert_eq!(listed(&compare(network, 0, "node list")).len(), 3);
 }
 
 fn operate_nodes(network: &Network) {
     let follower = if network.leader() == "node1" { "node2" } else { "node1" };
     released(network, 0, &format!("node transfer-leader {follower}"));
-    wait::until("the released CLI shows the new leader", || {
+    wait_for("the released CLI shows the new leader", || {
         let status = released(network, 0, "network status");
         let leads = |node: &Value| node["name"] == follower && node["role"] == "leader";
         listed(&status)

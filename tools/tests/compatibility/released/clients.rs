@@ -4,7 +4,7 @@ use std::process::Command;
 
 use quipu_ledger::asset::AssetAction;
 
-use super::network::{current, released, status_of};
+use super::network::{released, status_of};
 use super::source;
 use crate::payments::{account, euro, payment, submit_command};
 use crate::run::network::Network;
@@ -73,10 +73,9 @@ await assert.rejects(client.submit(put("contract", "other", "notary")), Failed);
 
 /// Makes a payment on an upgraded chain, and uses that chain with each released client.
 pub(super) fn pay_and_verify(network: &Network) {
-    let run = |line: &str| current(network, line).expect(0).json();
-    let instruct = |id, action| run(&submit_command(network.dir(), "client", id, action));
-    run("namespace add cash --policy assets --writers everyone");
-    run("namespace add notary --policy write-once --writers everyone");
+    let instruct = |id, action| network.ok(&submit_command(network.dir(), "client", id, action));
+    network.ok("namespace add cash --policy assets --writers everyone");
+    network.ok("namespace add notary --policy write-once --writers everyone");
     instruct("define", AssetAction::Define(euro()));
     instruct("alice", AssetAction::Open(account("client/alice")));
     instruct("bob", AssetAction::Open(account("client/bob")));

@@ -1,7 +1,7 @@
 //! A network that the released programs founded is raised to the highest protocol level, under write load.
 //!
-//! While a released node is in the membership, the upgrade is refused and a node can be rolled back. Afterwards released
-//! nodes are shut out, and released clients keep working.
+//! While a released node is in the membership, the upgrade is refused and a node can be rolled back. Afterwards
+//! released nodes are shut out, and released clients keep working.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::Family;
+use quipu_testkit::{Process, wait_for};
 
 use super::load::Load;
-use super::network::{Version, current, init_released_node, released, restart_as, start_released_network, status_of};
+use super::network::{Version, init_released_node, released, restart_as, start_released_network, status_of};
 use super::system::Requests;
 use super::upgrade::{assert_state, write_with_leader};
 use super::{clients, program};
 use crate::cluster::NODES;
-use crate::json::number;
-use crate::run::daemon::Daemon;
+use crate::run::daemon::start_with;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said};
-use crate::wait;
+use crate::run::{CommandOutput, number, said};
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
@@ -40,7 +39,7 @@ fn upgrade_to_the_highest_level_in_format_2() {
 #[ignore = "full tier: needs the released programs"]
 fn current_cli_works_with_released_nodes() {
     let network = start_released_network(2, &["default"]);
-    let run = |code, line: &str| current(&network, line).expect(code).json();
+    let run = |code, line: &str| network.run(line).expect(code).json();
     assert_eq!(run(0, "tx put greeting hello")["status"], "applied");
     assert_eq!(
         run(6, "tx put greeting never --if-absent")["reason"],
@@ -53,7 +52,7 @@ fn current_cli_works_with_released_nodes() {
     run(0, "namespace add plain --writers everyone");
     run(0, "namespace list");
     assert!(network.status().iter().all(|node| !node["height"].is_null()));
-    let refused = current(&network, "namespace add cash --policy assets --writers everyone");
+    let refused = network.run("namespace add cash --policy assets --writers everyone");
     assert_names(&refused, &NODES);
 }
 
@@ -63,8 +62,8 @@ fn upgrade_to_the_highest_level(format: u8) {
     let writes = Load::during(&network, |load| {
         refuse_with_a_released_voter(&network, load);
         let learner = refuse_with_a_released_learner(&network, load);
-        current(&network, "network upgrade").expect(0);
-        let record = current(&network, "get level/3 --namespace quipu.system").expect(0);
+        network.run("network upgrade").expect(0);
+        let record = network.run("get level/3 --namespace quipu.system").expect(0);
         upgraded_at = number(&record.json()["version"]["height"]);
         write_with_leader(&network, load, "node2");
         assert_eq!(level(&network), 3);
@@ -79,7 +78,7 @@ fn upgrade_to_the_highest_level(format: u8) {
     add_released_learner(&network, "node5");
     released_node_is_fenced(&network, "node5", 1);
     let _learner = start_learner(&network, "node5", Version::Current);
-    wait::until("node5 catches up with today's program", || {
+    wait_for("node5 catches up with today's program", || {
         let node = status_of(&network, "node5");
         let is_past = !node["executed"].is_null() && number(&node["executed"]) > upgraded_at;
         is_past.then_some(()).ok_or(node.to_string())
@@ -87,15 +86,15 @@ fn upgrade_to_the_highest_level(format: u8) {
 
     clients::pay_and_verify(&network);
     for name in NODES {
-        current(&network, &format!("network stop {name}")).expect(0);
+        network.run(&format!("network stop {name}")).expect(0);
     }
     for name in NODES {
-        current(&network, &format!("verify {name} --genesis genesis.toml")).expect(0);
+        network.run(&format!("verify {name} --genesis genesis.toml")).expect(0);
     }
 }
 
 fn level(network: &Network) -> u64 {
-    number(&current(network, "network status").expect(0).json()["level"])
+    number(&network.ok("network status")["level"])
 }
 
 /// Asserts that a command failed, and that its error names exactly these nodes.
@@ -112,7 +111,7 @@ fn assert_names(refused: &CommandOutput, released: &[&str]) {
 /// With node1 as the leader, both the CLI and the leader must refuse the upgrade and name the node `released`.
 fn assert_refused_because_of(network: &Network, load: &Load, released: &str) {
     write_with_leader(network, load, "node1");
-    assert_names(&current(network, "network upgrade"), &[released]);
+    assert_names(&network.run("network upgrade"), &[released]);
     let requests = Requests::new(network);
     let upgrade = requests.upgrade(1, 600_000, "administrator.key");
     assert_names(&requests.send("node1", &upgrade), &[released]);
@@ -126,7 +125,7 @@ fn refuse_with_a_released_voter(network: &Network, load: &Load) {
 
     // A released leader that put the upgrade into a block would execute it differently from its followers.
     write_with_leader(network, load, "node3");
-    assert_names(&current(network, "network upgrade"), &["node3"]);
+    assert_names(&network.run("network upgrade"), &["node3"]);
     let requests = Requests::new(network);
     let upgrade = requests.upgrade(1, 600_000, "administrator.key");
     requests.send("node3", &upgrade).expect(6);
@@ -141,7 +140,7 @@ fn refuse_with_a_released_voter(network: &Network, load: &Load) {
 }
 
 /// Returns node4, which then runs today's program. Leaves a copy of its directory from before that in `before-upgrade`.
-fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Daemon {
+fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Process {
     add_released_learner(network, "node4");
     let learner = start_learner(network, "node4", Version::Released);
     assert_refused_because_of(network, load, "node4");
@@ -158,8 +157,8 @@ fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Daemon {
 }
 
 /// `quipu network start` knows only the nodes of the genesis.
-fn start_learner(network: &Network, name: &str, version: Version) -> Daemon {
-    Daemon::start_program(&version.node_program(), network.dir(), name)
+fn start_learner(network: &Network, name: &str, version: Version) -> Process {
+    start_with(Command::new(version.node_program()), network.dir(), name)
 }
 
 /// Adds a learner that asks for a snapshot as soon as it is a few blocks behind. Does not start it.
@@ -215,7 +214,7 @@ fn released_node_is_fenced(network: &Network, name: &str, height: u64) {
         "slot {} implements only level 0",
         number(&status_of(network, name)["slot"])
     );
-    wait::until(
+    wait_for(
         &format!("{name} asks for a snapshot, and every voter refuses it"),
         || {
             let has_asked = log(name)[start..].contains("it takes a snapshot");

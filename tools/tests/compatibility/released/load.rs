@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quipu_testkit::wait_for;
+
 use super::released_cli;
-use crate::json::number;
 use crate::run::network::Network;
-use crate::run::{said, text};
-use crate::wait;
+use crate::run::{number, said, text};
 
 const WRITERS: [&str; 2] = ["released", "current"];
 
@@ -55,7 +55,7 @@ impl Load {
     /// Waits until each writer has had `count` more writes acknowledged. Returns the greatest height so far.
     pub(super) fn wait_for_writes(&self, count: usize) -> u64 {
         let before = self.acknowledged.lock().unwrap().each_ref().map(Vec::len);
-        wait::until("both writers make progress", || {
+        wait_for("both writers make progress", || {
             self.assert_no_failures();
             let writes = self.acknowledged.lock().unwrap();
             let now = writes.each_ref().map(Vec::len);

@@ -4,15 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use quipu_testkit::{reserve_address, wait_for};
 use serde_json::{Value, json};
 
 use super::{program, released_cli};
 use crate::cluster::NODES;
-use crate::json::number;
-use crate::run::daemon::free_address;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, node_program, said, text};
-use crate::wait;
+use crate::run::{CommandOutput, node_program, number, said, text, words};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Version {
@@ -31,18 +29,18 @@ impl Version {
 
 /// Runs the released CLI. Arguments are split at spaces, and any node that it starts is a released one.
 pub(super) fn released(network: &Network, line: &str) -> CommandOutput {
-    let mut command = released_cli(network, &Vec::from_iter(line.split(' ')));
+    let mut command = released_cli(network, &words(line));
     said(command.env("QUIPU_NODE_BIN", program("quipu-node")))
-}
-
-/// Runs today's CLI. Arguments are split at spaces.
-pub(super) fn current(network: &Network, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' ')))
 }
 
 /// Founds and starts a network in which everyone may write in `namespaces`. `network up` alone would always choose
 /// format 2.
 pub(super) fn start_released_network(format: u8, namespaces: &[&str]) -> Network {
+    start_named_network("upgrade", format, namespaces)
+}
+
+/// Like [`start_released_network`]. Ledgers that are linked need different names.
+pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -> Network {
     let network = Network::none();
     let quipu = |line: &str| released(&network, line).expect(0).json();
     quipu("key generate administrator.key");
@@ -54,10 +52,7 @@ pub(super) fn start_released_network(format: u8, namespaces: &[&str]) -> Network
     let members = "--administrator administrator.key --member client=client.key";
     quipu(&format!("genesis organisation acme {members} {nodes} --out acme.toml"));
     let namespaces = Vec::from_iter(namespaces.iter().map(|name| format!("--namespace {name}=everyone")));
-    quipu(&format!(
-        "genesis new --name upgrade {} acme.toml",
-        namespaces.join(" ")
-    ));
+    quipu(&format!("genesis new --name {name} {} acme.toml", namespaces.join(" ")));
     let genesis = network.path("genesis.toml");
     let unsigned = fs::read_to_string(&genesis).unwrap();
     fs::write(&genesis, unsigned.replace("format = 2", &format!("format = {format}"))).unwrap();
@@ -72,19 +67,22 @@ pub(super) fn start_released_network(format: u8, namespaces: &[&str]) -> Network
 
 /// Creates a node's directory.
 pub(super) fn init_released_node(network: &Network, name: &str) {
-    let address = free_address();
+    let address = reserve_address().to_string();
     let mut init = Command::new(program("quipu-node"));
     init.args(["init", "--dir", name, "--name", name, "--address", &address])
-        .args(["--listen", &address, "--operations", &free_address()]);
+        .args(["--listen", &address, "--operations", &reserve_address().to_string()]);
     said(init.current_dir(network.dir())).expect(0);
 }
 
-/// A node's line in `quipu network status`.
+/// The line of a node or an archive peer in `quipu network status`.
 pub(super) fn status_of(network: &Network, name: &str) -> Value {
-    network.status().into_iter().find(|node| node["name"] == name).unwrap()
+    let status = network.ok("network status");
+    let lists = ["nodes", "archive_peers"].map(|list| status[list].as_array());
+    let mut lines = lists.into_iter().flatten().flatten();
+    lines.find(|line| line["name"] == name).unwrap().clone()
 }
 
-/// Stops a running node, and starts it with the given version.
+/// Stops a running node or archive peer, and starts it with the given version.
 pub(super) fn restart_as(network: &Network, name: &str, version: Version) {
     network.quipu(&["network", "stop", name]).expect(0);
     start_as(network, name, version);
@@ -105,7 +103,7 @@ pub(super) fn assert_runs(network: &Network, name: &str, version: Version) {
 
 /// Makes `name` the leader, and returns its term.
 pub(super) fn make_leader(network: &Network, name: &str) -> u64 {
-    wait::until(&format!("{name} is the leader"), || {
+    wait_for(&format!("{name} is the leader"), || {
         let node = status_of(network, name);
         if node["role"] == "leader" {
             return Ok(number(&node["term"]));
@@ -117,7 +115,7 @@ pub(super) fn make_leader(network: &Network, name: &str) -> u64 {
 
 /// The option that makes the CLI ask `name` first.
 pub(super) fn contact(network: &Network, name: &str) -> String {
-    let list = current(network, "node list").expect(0).json();
+    let list = network.ok("node list");
     let node = list["nodes"]
         .as_array()
         .unwrap()
@@ -131,12 +129,12 @@ pub(super) fn contact(network: &Network, name: &str) -> String {
 /// that would append a block of its own.
 pub(super) fn stop_at_common_tip(network: &Network, last_write: u64) {
     // After the last write, the leader appends one empty block that records the execution results.
-    wait::until("the chain ends with an empty block", || {
+    wait_for("the chain ends with an empty block", || {
         let last = network.quipu(&["block", "show"]).expect(0).json();
         let is_final = last["transactions"] == json!([]) && number(&last["executed"]) >= last_write;
         is_final.then_some(()).ok_or(last.to_string())
     });
-    let mut nodes = wait::until("all nodes have executed the same tip", || {
+    let mut nodes = wait_for("all nodes have executed the same tip", || {
         let nodes = network.status();
         let at_tip = |node: &Value| node["tip"] == nodes[0]["tip"] && node["executed"] == node["height"];
         if nodes.iter().any(|node| node["role"] == "leader") && nodes.iter().all(at_tip) {

@@ -3,21 +3,20 @@
 use std::fs;
 use std::process::Command;
 
+use quipu_testkit::wait_for;
 use serde_json::Value;
 
 use super::load::Load;
 use super::network::{
-    Version, assert_runs, current, make_leader, released, restart_as, start_as, start_released_network, status_of,
+    Version, assert_runs, make_leader, released, restart_as, start_as, start_released_network, status_of,
     stop_at_common_tip,
 };
 use super::source;
 use super::upgrade::{assert_state, write_with_leader};
-use crate::cluster::NODES;
+use crate::cluster::{NODES, wait_until_certified};
 use crate::fixture::tip;
-use crate::json::number;
 use crate::run::network::Network;
-use crate::run::{said, text};
-use crate::wait;
+use crate::run::{number, said, text};
 
 /// Makes a node so slow to stand for election that another one is almost always first.
 const SLOW_ELECTIONS: &str = "\n[timing]\nelection_ms = 2000\n";
@@ -39,30 +38,30 @@ fn verify_chain_with_adoption(format: u8) {
     for name in NODES {
         restart_with_paxos(&network, name, if name == "node2" { SLOW_ELECTIONS } else { "" });
     }
-    let adopted = wait::until("node1 wins a term after an adoption", || try_adoption(&network));
+    let adopted = wait_for("node1 wins a term after an adoption", || try_adoption(&network));
     let later = put(&network, "later");
     let last_height = number(&later["height"]);
-    wait::until_certified_everywhere(last_height, || network.status());
+    wait_until_certified(last_height, || network.status());
 
     for write in [&adopted, &later] {
         let id = text(&write["id"]);
         let file = format!("{id}.receipt");
-        current(&network, &format!("receipt get {id} --out {file}")).expect(0);
+        network.run(&format!("receipt get {id} --out {file}")).expect(0);
         let verify = format!("receipt verify {file} --genesis genesis.toml --applied --id {id}");
         released(&network, &verify).expect(0);
         run_python_verifier(&network, &["receipt", &file]);
     }
-    current(&network, "get later --proof --out later.proof").expect(0);
+    network.run("get later --proof --out later.proof").expect(0);
     released(&network, "proof verify later.proof --genesis genesis.toml").expect(0);
     run_python_verifier(&network, &["proof", "later.proof"]);
 
-    let backup = current(&network, "backup create --node node1 --key administrator.key");
+    let backup = network.run("backup create --node node1 --key administrator.key");
     let backup = text(&backup.expect(0).json()["backup"]);
     let report = released(&network, &format!("backup verify {backup} --genesis genesis.toml"));
     assert!(number(&report.expect(0).json()["height"]) >= last_height);
 
     stop_at_common_tip(&network, last_height);
-    current(&network, "export node1 --out chain.export").expect(0);
+    network.run("export node1 --out chain.export").expect(0);
     let block = format!("{last_height}:{}", text(&later["block"]));
     for copy in NODES.into_iter().chain(["chain.export"]) {
         released(
@@ -78,11 +77,11 @@ fn verify_chain_with_adoption(format: u8) {
 /// term, which it can only do by adopting that write. Returns the write.
 fn try_adoption(network: &Network) -> Result<Value, String> {
     make_leader(network, "node2");
-    run(network, "network stop node1");
+    network.ok("network stop node1");
     let missed = put(network, "missed");
-    run(network, "network stop node3");
+    network.ok("network stop node3");
     // While node2 leads, node1 would get the write by replication.
-    let old = wait::until("node2 steps down", || {
+    let old = wait_for("node2 steps down", || {
         let node = status_of(network, "node2");
         let has_stepped_down = node["role"] == "follower" || node["role"] == "candidate";
         if has_stepped_down {
@@ -91,11 +90,11 @@ fn try_adoption(network: &Network) -> Result<Value, String> {
             Err(node.to_string())
         }
     });
-    run(network, "network start node1");
+    network.ok("network start node1");
     put(network, "first");
-    let opening = run(network, &format!("block show {}", number(&old["height"]) + 1));
+    let opening = network.ok(&format!("block show {}", number(&old["height"]) + 1));
     let node1 = status_of(network, "node1");
-    run(network, "network start node3");
+    network.ok("network start node3");
     if node1["role"] == "leader" && number(&node1["term"]) == number(&opening["term"]) {
         Ok(missed)
     } else {
@@ -113,7 +112,7 @@ fn paxos_nodes_and_a_released_node_form_one_network() {
     let writes = Load::during(&network, |load| {
         write_with_leader(&network, load, "node1");
         // A stall of the machine can end a session too, but not in every attempt.
-        wait::until("all sessions outlast a round of leaders", || {
+        wait_for("all sessions outlast a round of leaders", || {
             let ended = || count_in_logs(&network, "peer is down");
             let before = ended();
             for name in ["node3", "node2", "node1"] {
@@ -136,11 +135,11 @@ fn paxos_nodes_and_a_released_node_form_one_network() {
 /// Forces an election, without a transfer, that only `winner` can win, and only with the vote of `voter`.
 fn elect(network: &Network, winner: &str, voter: &str) {
     make_leader(network, "node2");
-    run(network, &format!("network stop {voter}"));
+    network.ok(&format!("network stop {voter}"));
     put(network, "missed");
     // The winner stops first, so that node2 cannot hand over to it.
-    run(network, &format!("network stop {winner}"));
-    run(network, "network stop node2");
+    network.ok(&format!("network stop {winner}"));
+    network.ok("network stop node2");
     for name in [winner, voter] {
         let version = if name == "node3" {
             Version::Released
@@ -151,7 +150,7 @@ fn elect(network: &Network, winner: &str, voter: &str) {
     }
     put(network, "elected");
     assert_eq!(network.leader(), winner);
-    run(network, "network start node2");
+    network.ok("network start node2");
 }
 
 /// Restarts a node with today's program, Paxos, and these further sections in its configuration.
@@ -164,13 +163,8 @@ fn restart_with_paxos(network: &Network, name: &str, sections: &str) {
 }
 
 #[track_caller]
-fn run(network: &Network, line: &str) -> Value {
-    current(network, line).expect(0).json()
-}
-
-#[track_caller]
 fn put(network: &Network, key: &str) -> Value {
-    run(network, &format!("tx put {key} value --timeout 60s"))
+    network.ok(&format!("tx put {key} value --timeout 60s"))
 }
 
 fn log(network: &Network, name: &str) -> String {

@@ -9,15 +9,12 @@ use quipu_ledger::policy::Policy;
 use quipu_node::clock;
 use serde_json::json;
 
-use super::network::{
-    Version, contact, current, make_leader, released, restart_as, start_released_network, stop_at_common_tip,
-};
+use super::network::{Version, contact, make_leader, released, restart_as, start_released_network, stop_at_common_tip};
 use crate::cluster::NODES;
 use crate::fixture::tip;
-use crate::json::number;
 use crate::payments::network_id;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
+use crate::run::{CommandOutput, number, text};
 
 /// Builds requests without the CLI, which would refuse to send them.
 pub(super) struct Requests<'a> {
@@ -137,14 +134,11 @@ fn send_system_puts(format: u8, is_listed: bool) {
     // The put of a policy record has not made `default` write-once.
     released(&network, "tx put key first").expect(0);
     let last = released(&network, "tx put key second").expect(0).json();
-    assert_eq!(
-        current(&network, "network status").expect(0).json()["level"],
-        json!("0")
-    );
+    assert_eq!(network.ok("network status")["level"], json!("0"));
     stop_at_common_tip(&network, number(&last["height"]));
     let reports = NODES.map(|name| {
         let verify = format!("verify {name} --genesis genesis.toml");
-        [released(&network, &verify), current(&network, &verify)].map(|report| report.expect(0).json())
+        [released(&network, &verify), network.run(&verify)].map(|report| report.expect(0).json())
     });
     let (reports, first) = (reports.as_flattened(), &reports[0][0]);
     assert!(reports.iter().all(|report| tip(report) == tip(first)), "{reports:?}");

@@ -2,14 +2,15 @@
 
 use std::fs;
 
+use quipu_testkit::wait_for;
+
 use super::load::{Load, Write};
 use super::network::{Version, assert_runs, make_leader, start_released_network, stop_at_common_tip};
-use crate::cluster::NODES;
+use crate::cluster::{NODES, wait_until_certified};
 use crate::fixture::tip;
-use crate::json::{number, parse_lines};
+use crate::json::parse_lines;
 use crate::run::network::Network;
-use crate::run::text;
-use crate::wait;
+use crate::run::{number, text};
 
 /// Writes that each writer must complete under each leader.
 const WRITES_PER_STAGE: usize = 10;
@@ -28,24 +29,38 @@ fn rolling_upgrade_of_format_2() {
 
 fn rolling_upgrade(format: u8) {
     let network = start_released_network(format, &["default"]);
-    let writes = Load::during(&network, |load| {
-        assert_programs(&network, 0);
-        write_with_leader(&network, load, "node3");
+    let writes = upgrade_under_load(&network, |_| {});
+    stop_and_verify(&network, writes.iter().map(|write| write.height).max().unwrap());
+    assert_chain(&network, writes);
+}
+
+/// Upgrades all nodes, and returns the writes. After each upgrade, it calls `stage` with the name of the leader: once
+/// while the upgraded node leads, and once while node3 does.
+pub(super) fn upgrade_under_load(network: &Network, mut stage: impl FnMut(&str)) -> Vec<Write> {
+    let writes = Load::during(network, |load| {
+        assert_programs(network, 0);
+        write_with_leader(network, load, "node3");
         // node3 is upgraded last, and leads whenever a node is stopped. So the first two upgrades restart a follower,
         // and the last one makes a released leader hand over to an upgraded node.
         for (index, name) in NODES.into_iter().enumerate() {
-            upgrade(&network, load, name);
-            assert_programs(&network, index + 1);
-            write_with_leader(&network, load, name);
-            write_with_leader(&network, load, "node3");
+            upgrade(network, load, name);
+            assert_programs(network, index + 1);
+            for leader in [name, "node3"] {
+                write_with_leader(network, load, leader);
+                stage(leader);
+            }
         }
     });
-    assert_state(&network, &writes);
-    stop_at_common_tip(&network, writes.iter().map(|write| write.height).max().unwrap());
+    assert_state(network, &writes);
+    writes
+}
+
+/// Stops the nodes, and asserts that their copies verify and end with the same block.
+pub(super) fn stop_and_verify(network: &Network, last_write: u64) {
+    stop_at_common_tip(network, last_write);
     let verify = |name| network.quipu(&["verify", name, "--genesis", "genesis.toml"]).expect(0);
     let tips = NODES.map(|name| tip(&verify(name).json()));
     assert!(tips.iter().all(|other| *other == tips[0]), "{tips:?}");
-    assert_chain(&network, writes);
 }
 
 /// Restarts a node with today's program. Writes continue while it is down, so it has blocks to catch up on.
@@ -69,7 +84,7 @@ fn assert_programs(network: &Network, upgraded: usize) {
 
 /// Makes `name` the leader, and waits until writes have been committed in its term and have reached every node.
 pub(super) fn write_with_leader(network: &Network, load: &Load, name: &str) {
-    let height = wait::until(&format!("writes are committed with {name} as the leader"), || {
+    let height = wait_for(&format!("writes are committed with {name} as the leader"), || {
         let term = make_leader(network, name);
         let height = load.wait_for_writes(WRITES_PER_STAGE);
         (make_leader(network, name) == term)
@@ -77,7 +92,7 @@ pub(super) fn write_with_leader(network: &Network, load: &Load, name: &str) {
             .ok_or(format!("lost the leadership of term {term}"))
     });
     // Two nodes of one version are a quorum, so acknowledged writes alone do not show that the third one follows.
-    wait::until_certified_everywhere(height, || network.status());
+    wait_until_certified(height, || network.status());
 }
 
 /// Asserts that the state holds exactly the acknowledged writes.

@@ -1,0 +1,100 @@
+//! A rolling upgrade of a network that uses Paxos, assets, a link, shards and archive peers.
+//!
+//! The linked ledger keeps running the released program, so intents and buckets also pass between the two versions.
+
+use std::fs;
+
+use quipu_testkit::{lock_devnet_ports, wait_for};
+use serde_json::{Value, json};
+
+use super::network::{Version, assert_runs, released, restart_as, start_named_network, status_of};
+use super::upgrade::{stop_and_verify, upgrade_under_load};
+use crate::run::network::Network;
+use crate::run::{number, text};
+
+/// Keys in the sharded namespace. That all are on one shard has a probability of 2^-39.
+const KEYS: usize = 40;
+const ASSET: &str = "--asset EUR --namespace cash";
+
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
+    // `network up` draws the ports of the peers, which the test restarts.
+    let _ports = lock_devnet_ports();
+    let east = start_named_network("east", 2, &["default", "orders"]);
+    let west = start_named_network("west", 2, &["orders"]);
+    use_every_feature(&east, &west);
+
+    let mut rounds = 0;
+    upgrade_under_load(&east, |leader| {
+        for cli in [released, Network::run] {
+            rounds += 1;
+            let put = |key| json!({"op": "put", "namespace": "orders", "key": key, "value": rounds.to_string()});
+            let puts = Value::from_iter((0..KEYS).map(|key| put(format!("key-{key}"))));
+            fs::write(east.path("puts.json"), puts.to_string()).unwrap();
+            cli(&east, "tx apply puts.json --timeout 60s").expect(0);
+            cli(&east, &format!("asset issue 1 --to client/alice {ASSET}")).expect(0);
+        }
+        // Each peer is upgraded along with a node. The buckets move while one node is still a released one.
+        match leader {
+            "node1" => restart_as(&east, "peer1", Version::Current),
+            "node2" => {
+                east.ok(&format!(
+                    "shard remove west --namespace orders --ledger {}",
+                    west.dir().display()
+                ));
+                restart_as(&east, "peer2", Version::Current);
+            }
+            _ => {}
+        }
+    });
+    restart_as(&east, "peer3", Version::Current);
+
+    let orders = east.ok("scan --namespace orders");
+    let values = orders["entries"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| number(&entry["value"]));
+    assert_eq!(Vec::from_iter(values), [rounds; KEYS]);
+    assert_eq!(
+        number(&east.ok(&format!("asset balance client/alice {ASSET}"))["available"]),
+        rounds
+    );
+
+    let last = east.ok("tx put last value --wait certified");
+    let height = number(&last["height"]);
+    wait_for("the ring has three copies of every block", || {
+        let output = east.run("archive status");
+        let status: Value = serde_json::from_str(&output.out).map_err(|_| output.err)?;
+        (status["ok"] == true && number(&status["last"]) >= height)
+            .then_some(())
+            .ok_or(output.out)
+    });
+    let ring = format!("ring://{}", text(&status_of(&east, "peer1")["address"]));
+    let block = format!("{height}:{}", text(&last["block"]));
+    for cli in [released, Network::run] {
+        cli(&east, &format!("verify {ring} --genesis genesis.toml --expect {block}")).expect(0);
+    }
+
+    stop_and_verify(&east, height);
+    west.down();
+    let linked = format!("--linked {0}/node1 {0}/genesis.toml", west.dir().display());
+    let intents = &east.ok(&format!("verify node1 --genesis genesis.toml {linked}"))["intents"];
+    // Until the buckets moved, each round was an intent.
+    assert_eq!((number(&intents["committed"]), &intents["open"]), (6, &json!([])));
+}
+
+/// Sets `east` up with the released programs alone.
+fn use_every_feature(east: &Network, west: &Network) {
+    let run = |line: &str| released(east, line).expect(0).json();
+    run("network up --engine paxos --archive-peers 3 --detach");
+    assert!(east.status().iter().all(|node| node["engine"] == "paxos"));
+    assert_runs(east, "peer1", Version::Released);
+    run("namespace add cash --policy assets --writers everyone");
+    run("asset define EUR --decimals 0 --namespace cash");
+    run(&format!("asset open client/alice {ASSET}"));
+    released(west, &format!("member add east {}", east.path("client.key").display())).expect(0);
+    run(&format!("shard init {} --namespace orders", west.dir().display()));
+    assert_eq!(run("network status")["level"], "3");
+}
