@@ -1,55 +1,113 @@
-//! Builds the released commit from git history, for the compatibility tests of the full tier.
+//! Builds the released commits from git history, for the compatibility checks of the full tier.
+//!
+//! A release is compiled with today's flags and profiles in today's build folder, so cargo reuses every dependency that
+//! is the same in both. It compiles the others, such as the RocksDB of `cee339a`, which has an older zstd.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use anyhow::Context as _;
 
 use crate::check::Outcome;
 use crate::{command, setup};
 
-/// The commit whose programs, clients and data must keep working.
-pub(crate) const COMMIT: &str = "cee339a";
+/// A commit whose programs, clients and data must keep working.
+pub(crate) struct Release {
+    pub(crate) commit: &'static str,
+    /// The tests of `tools/tests/compatibility` that do not apply to it.
+    pub(crate) skipped_tests: &'static [&'static str],
+}
 
-/// The outcome in a clone that does not have [`COMMIT`].
+/// The release whose Rust API is checked. It has kept that of the earlier ones.
+pub(crate) const LATEST: Release = Release {
+    commit: "f71a5ca",
+    // These need a release that does not know protocol levels.
+    skipped_tests: &["released::levels::", "released::system::"],
+};
+
+pub(crate) const ALL: [Release; 2] = [
+    Release {
+        commit: "cee339a",
+        skipped_tests: &["released::linked::"],
+    },
+    LATEST,
+];
+
+/// The outcome in a clone that does not have a release's commit.
 pub(crate) const NO_HISTORY: Outcome =
     Outcome::Skipped("the released commit is not in this clone; run `git fetch --unshallow`");
 
 /// The variables that tell `tools/tests/compatibility` where the release is.
 type Variables = [(&'static str, PathBuf); 2];
 
-/// Builds the release's programs and TypeScript client inside the target folder, where later runs find them built.
-/// Returns `None` if the clone does not have the commit.
-pub(crate) fn build(root: &Path, environment: &setup::Environment) -> anyhow::Result<Option<Variables>> {
-    if command::git(root, &["rev-parse", "--verify", &format!("{COMMIT}^{{commit}}")]).is_none() {
-        return Ok(None);
+impl Release {
+    /// Builds the programs and the TypeScript client inside the target folder, where later runs find them built.
+    /// Returns `None` if the clone does not have the commit.
+    pub(crate) fn build(&self, root: &Path, environment: &setup::Environment) -> anyhow::Result<Option<Variables>> {
+        let Some(folder) = self.unpack(root)? else {
+            return Ok(None);
+        };
+        let mut cargo = cargo(root, environment, "build", &folder)?;
+        cargo.args(["--release", "--bin", "quipu", "--bin", "quipu-node"]);
+        // Optimising our crates would take longer than all tests of the release.
+        cargo.args(["--config", ".config/quick-tier.toml", "--target-dir"]);
+        command::run(cargo.arg(&folder))?;
+        let source = folder.join("source");
+        setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
+        Ok(Some([
+            ("QUIPU_RELEASED_PROGRAMS", folder.join("release")),
+            ("QUIPU_RELEASED_SOURCE", source),
+        ]))
     }
-    let folder = setup::target_directory(root)?.join(format!("released-{COMMIT}"));
-    let (source, target) = (folder.join("source"), folder.join("target"));
-    std::fs::create_dir_all(&source)?;
-    // The files get the commit's time, so unpacking them again does not make cargo rebuild.
-    let archive = folder.join("source.tar");
-    let mut git = Command::new("git");
-    command::run(
-        git.args(["archive", COMMIT, "--output"])
-            .arg(&archive)
-            .current_dir(root),
-    )?;
-    command::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
-    let mut cargo = command::cargo(&source, environment);
-    cargo.args([
-        "build",
-        "--release",
-        "--locked",
-        "--bin",
-        "quipu",
-        "--bin",
-        "quipu-node",
-    ]);
-    // CI and a developer's shell differ in this variable, and each change of it would rebuild the release.
-    cargo.env_remove("CARGO_INCREMENTAL");
-    command::run(cargo.env("CARGO_TARGET_DIR", &target))?;
-    setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
-    Ok(Some([
-        ("QUIPU_RELEASED_PROGRAMS", target.join("release")),
-        ("QUIPU_RELEASED_SOURCE", source),
-    ]))
+
+    /// Returns the release's folder, with its files in `source`, or `None` if the clone does not have the commit.
+    pub(crate) fn unpack(&self, root: &Path) -> anyhow::Result<Option<PathBuf>> {
+        let commit = self.commit;
+        if command::git(root, &["rev-parse", "--verify", &format!("{commit}^{{commit}}")]).is_none() {
+            return Ok(None);
+        }
+        let folder = setup::target_directory(root)?.join(format!("released-{commit}"));
+        let (source, archive) = (folder.join("source"), folder.join("source.tar"));
+        fs::create_dir_all(&source)?;
+        // The files get the commit's time, so unpacking them again does not make cargo rebuild.
+        let mut git = Command::new("git");
+        command::run(
+            git.args(["archive", commit, "--output"])
+                .arg(&archive)
+                .current_dir(root),
+        )?;
+        command::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+
+        let read = |dir: &Path| anyhow::Ok(fs::read_to_string(dir.join("Cargo.toml"))?.parse::<toml::Table>()?);
+        let mut manifest = read(&source)?;
+        manifest.extend(read(root)?.remove_entry("profile"));
+        fs::write(source.join("Cargo.toml"), manifest.to_string())?;
+        Ok(Some(folder))
+    }
+}
+
+/// A cargo command for the release in `folder`. The caller adds a `--target-dir`, for the final files only.
+pub(crate) fn cargo(
+    root: &Path,
+    environment: &setup::Environment,
+    subcommand: &str,
+    folder: &Path,
+) -> anyhow::Result<Command> {
+    // Cargo gives a workspace's crates the same file names in every checkout, and tells by their times whether they are
+    // up to date. It would take the release's crates for today's, and the reverse. The path of a workspace wrapper is
+    // part of those names, so each release gets a wrapper of its own that does nothing.
+    let wrapper = folder.join("env");
+    if !wrapper.is_symlink() {
+        std::os::unix::fs::symlink("/usr/bin/env", &wrapper).context("cannot create the release's rustc wrapper")?;
+    }
+    // Cargo takes the compiler's flags from the folder in which it runs.
+    let mut cargo = command::cargo(root, environment);
+    cargo.args([subcommand, "--locked", "--manifest-path"]);
+    cargo
+        .arg(folder.join("source/Cargo.toml"))
+        .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
+        .env("CARGO_BUILD_BUILD_DIR", setup::target_directory(root)?)
+        .env("CARGO_INCREMENTAL", "0");
+    Ok(cargo)
 }

@@ -38,6 +38,8 @@ pub(crate) enum Purpose {
     Spark,
     /// Running etcd, which only the full tier and `cargo xtask bench ratios --etcd` do.
     Etcd,
+    /// Comparing the Rust API with a release, which only the full tier and `cargo xtask api` do.
+    Semver,
 }
 
 impl Purpose {
@@ -48,6 +50,7 @@ impl Purpose {
             Self::Tests => &[needs::BUILD, needs::PACKAGE, needs::TESTS],
             Self::Spark => &[needs::SPARK],
             Self::Etcd => &[needs::ETCD],
+            Self::Semver => &[needs::SEMVER],
         };
         lists.iter().copied().flatten().collect()
     }
@@ -273,7 +276,7 @@ mod tests {
 
     #[test]
     fn every_need_says_why_and_what_to_do() {
-        for need in [Purpose::Tests, Purpose::Spark, Purpose::Etcd]
+        for need in [Purpose::Tests, Purpose::Spark, Purpose::Etcd, Purpose::Semver]
             .into_iter()
             .flat_map(Purpose::needs)
         {

@@ -9,6 +9,8 @@ use crate::command;
 /// Earlier versions cannot read our manifests.
 const CARGO_DEB: &str = "cargo-deb@3.8.0";
 const CARGO_DENY: &str = "cargo-deny@0.19.0";
+/// It must read the rustdoc JSON of our Rust version.
+const CARGO_SEMVER_CHECKS: &str = "cargo-semver-checks@0.51.0";
 /// Version 4.18 works too, but stalls writes until 15 seconds after its start.
 const SEAWEEDFS: &str = "seaweedfs=4.09";
 
@@ -20,6 +22,11 @@ pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
 /// `cargo deny`, which checks the licences, sources and direction of dependencies.
 pub(crate) fn cargo_deny(target: &Path) -> Option<PathBuf> {
     find("cargo-deny", &target.join("cargo-deny/bin"))
+}
+
+/// `cargo semver-checks`, which finds breaking changes of the Rust API.
+pub(crate) fn cargo_semver_checks(target: &Path) -> Option<PathBuf> {
+    find("cargo-semver-checks", &target.join("cargo-semver-checks/bin"))
 }
 
 /// The Prometheus server.
@@ -79,6 +86,10 @@ pub(super) fn install_cargo_deny(target: &Path) {
     if !from_conda_forge(&CARGO_DENY.replace('@', "="), &folder) {
         compile(CARGO_DENY, &folder);
     }
+}
+
+pub(super) fn install_cargo_semver_checks(target: &Path) {
+    compile(CARGO_SEMVER_CHECKS, &target.join("cargo-semver-checks"));
 }
 
 pub(super) fn install_seaweedfs(target: &Path) {

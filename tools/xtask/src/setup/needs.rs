@@ -87,6 +87,9 @@ pub(super) const TESTS: &[Need] = &[
     debian("chromium", "tests the explorer", |_| {
         version("chromium", &["--version"])
     }),
+    debian("chromium-headless-shell", "tests the explorer faster", |_| {
+        version("chromium-headless-shell", &["--version"])
+    }),
     debian("systemd", "checks the package's unit file", |_| {
         version("systemd-analyze", &["--version"])
     }),
@@ -232,6 +235,19 @@ pub(super) const ETCD: &[Need] = &[Need {
         downloads::install_etcd,
     )),
     optional: false,
+}];
+
+pub(super) const SEMVER: &[Need] = &[Need {
+    name: "cargo-semver-checks",
+    why: "compares the Rust API with that of the latest release",
+    advice: "cargo install --locked cargo-semver-checks",
+    find: |target| location(downloads::cargo_semver_checks(target)),
+    package: None,
+    install: Some((
+        "from source into the target folder",
+        downloads::install_cargo_semver_checks,
+    )),
+    optional: true,
 }];
 
 /// An optional need that only a system package provides.
