@@ -3,7 +3,9 @@
 //! A failure of the formatter or the build ends the run. After them every check runs, whatever fails.
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
+mod background;
 mod count;
+mod soak;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +16,9 @@ use count::Count;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
-use crate::{bench, command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark};
+use crate::{
+    api, bench, command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark,
+};
 
 /// A run of the checks.
 struct Suite<'a> {
@@ -22,62 +26,45 @@ struct Suite<'a> {
     environment: setup::Environment,
     target: PathBuf,
     full: bool,
+    started: Instant,
     count: Count,
 }
 
 /// Runs the quick tier, or the full one.
 pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
-    let started = Instant::now();
-    println!("== set-up");
-    let mut environment = setup::prepare(root, Purpose::Tests, false)?;
-    environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
-    let tier = choose_tier(root, full, &mut environment);
-    println!("\n== {tier}");
-    let mut suite = Suite {
-        root,
-        environment,
-        target: setup::target_directory(root)?,
-        full,
-        count: Count::default(),
-    };
-    suite.static_checks()?;
-    suite.build()?;
-    suite.end_to_end_beside_rust_lints()?;
-    suite.tests()?;
+    let mut suite = Suite::new(root, full)?;
+    timed("format", || command::run(&mut suite.cargo("fmt --all --check"))).context("run `cargo fmt --all`")?;
+    suite.build("--bin quipu --bin quipu-node")?;
+    // The next checks leave a core idle, because they use one thread or wait for nodes.
+    let background = suite.start_background_jobs();
+    suite.static_checks();
+    suite.end_to_end()?;
+    suite.report(background)?;
+    suite.run_tests("tests", suite.test_runner(None))?;
     if full {
+        suite.check("listing of the public API", |suite| {
+            api::check_listing(root, &suite.environment)
+        });
+        suite.check("Rust API of the latest release", |suite| {
+            api::check_semver(root, &suite.environment)
+        });
         suite.run_tests("tests of the full tier only", suite.test_runner(Some("full_tier::")))?;
         suite.spark()?;
         suite.check("benchmark against etcd", |suite| {
             bench::ratios::check(root, &suite.output_folder().join("release"))
         });
         suite.installation_and_upgrade()?;
+        suite.soak(soak::FULL_TIER_MINUTES)?;
     }
-    println!("\n== done in {} s: {tier}", started.elapsed().as_secs());
-    println!("{}", suite.count);
-    ensure!(
-        suite.count.failed == 0,
-        "{} tests failed; see above",
-        suite.count.failed
-    );
-    Ok(())
+    suite.finish()
 }
 
-/// Adds the tier and its first seed to the environment, and describes them.
-fn choose_tier(root: &Path, full: bool, environment: &mut setup::Environment) -> String {
-    let name = quipu_testkit::FIRST_SEED;
-    let commit = || command::git(root, &["rev-parse", "HEAD"]).and_then(|commit| seed_of(&commit));
-    // The full tier asserts that its seeds meet every fault, which is known of the seeds from 1.
-    let default = if full { 1 } else { commit().unwrap_or(1) };
-    let seed = std::env::var(name).unwrap_or_else(|_| default.to_string());
-    let description = format!("{} tier, {name}={seed}", if full { "full" } else { "quick" });
-    environment.push((name.to_owned(), seed));
-    environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
-    description
-}
-
-/// The first eight hexadecimal digits of a commit id, as a number.
-fn seed_of(commit: &str) -> Option<u64> {
-    u64::from_str_radix(commit.get(..8)?, 16).ok()
+/// `cargo xtask soak`.
+pub(crate) fn soak(root: &Path, minutes: u64) -> anyhow::Result<()> {
+    let mut suite = Suite::new(root, false)?;
+    suite.build("--bins --tests")?;
+    suite.soak(minutes)?;
+    suite.finish()
 }
 
 /// Prints a heading, runs `work`, and prints how long it took.
@@ -93,7 +80,33 @@ fn timed<T>(name: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Res
     result
 }
 
-impl Suite<'_> {
+impl<'a> Suite<'a> {
+    fn new(root: &'a Path, full: bool) -> anyhow::Result<Self> {
+        let started = Instant::now();
+        println!("== set-up");
+        let mut environment = setup::prepare(root, Purpose::Tests, false)?;
+        environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
+        environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
+        environment.extend(soak::seed_variables(quipu_testkit::first_seed()));
+        Ok(Self {
+            root,
+            environment,
+            target: setup::target_directory(root)?,
+            full,
+            started,
+            count: Count::default(),
+        })
+    }
+
+    /// Prints the last line, and fails if a test or check has failed.
+    fn finish(self) -> anyhow::Result<()> {
+        let tier = if self.full { "full" } else { "quick" };
+        println!("\n== done in {} s: {tier} tier", self.started.elapsed().as_secs());
+        println!("{}", self.count);
+        ensure!(self.count.failed == 0, "{} tests failed; see above", self.count.failed);
+        Ok(())
+    }
+
     /// A cargo command; `arguments` are separated by spaces.
     fn cargo(&self, arguments: &str) -> Command {
         let mut cargo = command::cargo(self.root, &self.environment);
@@ -130,8 +143,7 @@ impl Suite<'_> {
         self.count.add(&result);
     }
 
-    fn static_checks(&mut self) -> anyhow::Result<()> {
-        timed("format", || command::run(&mut self.cargo("fmt --all --check"))).context("run `cargo fmt --all`")?;
+    fn static_checks(&mut self) {
         self.check("Python lints and types", |suite| {
             lint::python(suite.root, &suite.environment)
         });
@@ -139,7 +151,6 @@ impl Suite<'_> {
             lint::javascript(suite.root, &suite.environment)
         });
         self.check("licences, sources and direction of dependencies", Self::supply_chain);
-        Ok(())
     }
 
     fn supply_chain(&self) -> anyhow::Result<Outcome> {
@@ -152,18 +163,9 @@ impl Suite<'_> {
         Ok(Outcome::Passed)
     }
 
-    fn build(&self) -> anyhow::Result<()> {
+    fn build(&self, targets: &str) -> anyhow::Result<()> {
         println!("\nThe first run in a target folder compiles RocksDB and the other dependencies now.");
-        timed("build", || {
-            command::run(&mut self.compile("build", "--bins --tests --timings"))
-        })
-    }
-
-    /// Runs every test, and the examples in the API documentation.
-    fn tests(&mut self) -> anyhow::Result<()> {
-        self.run_tests("tests", self.test_runner(None))?;
-        let examples = self.compile("test", "--doc --no-fail-fast");
-        self.run_tests("examples in the API documentation", examples)
+        timed("build", || command::run(&mut self.compile("build --timings", targets)))
     }
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
@@ -196,38 +198,6 @@ impl Suite<'_> {
             }
             Ok(())
         })
-    }
-
-    /// The end-to-end checks mostly wait for nodes, so clippy and rustdoc run meanwhile, at the lowest priority.
-    fn end_to_end_beside_rust_lints(&mut self) -> anyhow::Result<()> {
-        let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
-        let mut doc = self.cargo("doc --no-deps --workspace --release --document-private-items");
-        doc.env("RUSTDOCFLAGS", "-D warnings");
-        // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
-        let client = self.cargo("check --package quipu-client --examples --release");
-        let lints = std::thread::spawn(move || {
-            // On Linux this affects only this thread and what it starts. If it fails, the lints merely take more CPU.
-            let _ = rustix::process::nice(19);
-            [
-                ("Rust lints", clippy),
-                ("API documentation", doc),
-                ("quipu-client on its own", client),
-            ]
-            .map(|(name, mut cargo)| {
-                let output = cargo.output();
-                (name, command::display(&cargo), output)
-            })
-        });
-        self.end_to_end()?;
-        for (name, command_line, output) in lints.join().ok().context("the thread of the lints panicked")? {
-            self.check(name, |_| {
-                let output = output?;
-                print!("$ {command_line}\n{}", String::from_utf8_lossy(&output.stderr));
-                ensure!(output.status.success(), "`{command_line}` failed; see above");
-                Ok(Outcome::Passed)
-            });
-        }
-        Ok(())
     }
 
     /// Checks with the real programs, each counted as one test.
@@ -274,25 +244,18 @@ impl Suite<'_> {
         self.check("install from a git URL", |suite| {
             install_test::check(root, &suite.environment)
         });
-        let mut release = None;
-        self.check("build of the released commit", |suite| {
-            release = released::build(root, &suite.environment)?;
-            Ok(release.as_ref().map_or(released::NO_HISTORY, |_| Outcome::Passed))
-        });
-        let Some(release) = release else { return Ok(()) };
-        let mut runner = self.test_runner(Some("released::"));
-        runner.envs(release);
-        self.run_tests("compatibility with the released programs", runner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_seed_derives_from_the_commit() {
-        assert_eq!(seed_of("000001ff9a0c"), Some(511));
-        assert_eq!(seed_of("cee339a"), None);
+        for release in released::ALL {
+            let mut variables = None;
+            self.check(&format!("build of release {}", release.commit), |suite| {
+                variables = release.build(root, &suite.environment)?;
+                Ok(variables.as_ref().map_or(released::NO_HISTORY, |_| Outcome::Passed))
+            });
+            let Some(variables) = variables else { continue };
+            let mut runner = self.test_runner(Some("released::"));
+            runner.args(release.skipped_tests.iter().flat_map(|tests| ["--skip", tests]));
+            runner.envs(variables);
+            self.run_tests(&format!("compatibility with release {}", release.commit), runner)?;
+        }
+        Ok(())
     }
 }

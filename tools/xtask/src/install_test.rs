@@ -30,7 +30,7 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
         .env("CARGO_INSTALL_ROOT", prefix.path())
         .env("CARGO_TERM_COLOR", "never");
     // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.
-    shell.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
+    shell.envs([("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"), ("CXXFLAGS", "-O0")]);
     let (installed, lines) = command::run_captured(shell.env_remove("CARGO_TARGET_DIR"))?;
     ensure!(installed, "the install command failed; see above");
     let twice = compiled_twice(&lines);

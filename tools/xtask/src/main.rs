@@ -6,14 +6,15 @@
 //! | module | job |
 //! | --- | --- |
 //! | [`setup`] | finds or installs what the build and the tests need |
-//! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order |
+//! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order; `cargo xtask soak` |
 //! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | checks of the repository that no standard tool does |
 //! | [`lint`] | linters and type checkers for Python, JavaScript and TypeScript |
 //! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
 //! | [`manual_test`] | runs the manual's commands and compares their output |
 //! | [`install_test`] | tests the README's install command |
-//! | [`released`] | builds the released commit for the compatibility tests |
+//! | [`released`] | builds the released commits for the compatibility tests |
+//! | [`api`] | checks the public Rust API against its listing and the latest release |
 //! | [`mod@package`] | builds the Debian package, and tests installing it |
 //! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
 //! | [`spark`] | the example on a Spark cluster: an audit and a query |
@@ -25,6 +26,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "printing to the terminal is this program's job")]
 
+mod api;
 mod bench;
 mod check;
 mod ci;
@@ -72,8 +74,19 @@ enum Task {
         #[arg(long)]
         full: bool,
     },
+    /// Repeat the simulators, the property tests and the chaos tests with new seeds, until one fails.
+    Soak {
+        /// Start no further round after this many minutes. With 0, run one round.
+        minutes: u64,
+    },
     /// Run the repository checks that clippy and cargo-deny cannot do. They are also part of `test`.
     Tidy,
+    /// Check the public Rust API against its listing and the latest release. This is also part of `test --full`.
+    Api {
+        /// Rewrite the listing instead.
+        #[arg(long)]
+        write: bool,
+    },
     /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect a flipped byte.
     ///
     /// Installs only what the build needs, and says so first.
@@ -157,6 +170,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
     match task {
         Task::Setup { check } => setup::run(&root, *check),
         Task::Test { full } => ci::run(&root, *full),
+        Task::Soak { minutes } => ci::soak(&root, *minutes),
         Task::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
         Task::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
@@ -167,6 +181,7 @@ fn run(task: &Task) -> anyhow::Result<()> {
         Task::Join(options) => bench::state_sync::run(&root, options),
         Task::Simulate(options) => simulate::run(&root, options),
         Task::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
+        Task::Api { write } => api::run(&root, *write),
         Task::Tidy => tidy::run(&root),
     }
 }

@@ -28,6 +28,8 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
             again.extend(twice.into_iter().map(|(package, more)| ((who, package), more)));
         }
     }
+    // The programs do not use the test kit, and xtask uses it without tokio so that it starts soon.
+    again.retain(|(_, package), _| !package.starts_with("quipu-testkit "));
     let problems = again.into_iter().map(|((who, package), more)| {
         format!(
             "Cargo.toml: {who} would compile `{package}` again, with the features {more}; enable them for the \

@@ -1,0 +1,68 @@
+//! The cargo commands that run at the lowest CPU priority beside other checks. Their output is printed afterwards.
+
+use std::io;
+use std::process::Output;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use super::Suite;
+use crate::check::Outcome;
+use crate::command;
+
+/// A command that has run.
+pub(super) struct Finished {
+    name: &'static str,
+    command_line: String,
+    output: io::Result<Output>,
+    took: Duration,
+}
+
+impl Suite<'_> {
+    /// Starts to build the tests, and then to run clippy, rustdoc and the examples in the API documentation.
+    pub(super) fn start_background_jobs(&self) -> JoinHandle<Vec<Finished>> {
+        let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
+        let mut doc = self.cargo("doc --no-deps --workspace --release --document-private-items");
+        doc.env("RUSTDOCFLAGS", "-D warnings");
+        // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
+        let client = self.cargo("check --package quipu-client --examples --release");
+        let examples = self.compile("test", "--doc --no-fail-fast");
+        let jobs = [
+            ("build of the tests", self.compile("build", "--tests --timings")),
+            ("Rust lints", clippy),
+            ("API documentation", doc),
+            ("quipu-client on its own", client),
+            ("examples in the API documentation", examples),
+        ];
+        thread::spawn(move || {
+            // On Linux this affects only this thread and what it starts. If it fails, the jobs merely take more CPU.
+            let _ = rustix::process::nice(19);
+            Vec::from(jobs.map(|(name, mut cargo)| {
+                let started = Instant::now();
+                Finished {
+                    name,
+                    command_line: command::display(&cargo),
+                    output: cargo.output(),
+                    took: started.elapsed(),
+                }
+            }))
+        })
+    }
+
+    /// Waits for the jobs, prints their output, and counts each as one check.
+    pub(super) fn report(&mut self, jobs: JoinHandle<Vec<Finished>>) -> anyhow::Result<()> {
+        println!("\nWaiting for the build of the tests and for the Rust lints.");
+        for job in jobs.join().ok().context("the thread of the background jobs panicked")? {
+            self.check(job.name, |_| {
+                let (output, command_line) = (job.output?, job.command_line);
+                let text = [output.stderr, output.stdout].concat();
+                println!("$ {command_line}\n{}", String::from_utf8_lossy(&text));
+                println!("   took {} s in the background", job.took.as_secs());
+                ensure!(output.status.success(), "`{command_line}` failed; see above");
+                Ok(Outcome::Passed)
+            });
+        }
+        Ok(())
+    }
+}
