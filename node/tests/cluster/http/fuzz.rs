@@ -83,6 +83,7 @@ fn every_answer_is_one_that_the_description_has() {
         "--max-examples",
         by_tier("3", "10"),
     ];
+    let seed = quipu_testkit::first_seed().to_string();
     for (config, phases) in [(patience.clone(), all.as_slice()), (patience + &names, &there)] {
         std::fs::write(folder.path().join("config.toml"), config).unwrap();
         let url = format!("http://{}/openapi.json", served.address);
@@ -92,7 +93,7 @@ fn every_answer_is_one_that_the_description_has() {
             "--exclude-path",
             "/v1/events",
             "--seed",
-            "1",
+            &seed,
             "--generation-database",
             "none",
         ]);

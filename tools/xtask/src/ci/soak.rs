@@ -11,8 +11,9 @@ use super::Suite;
 /// How long the full tier tries new seeds.
 pub(super) const FULL_TIER_MINUTES: u64 = 3;
 
-/// More than the number of consecutive seeds that one test runs in a round.
-const SEEDS_IN_A_ROUND: u64 = 1_000;
+/// More than the number of consecutive seeds that one test runs in a round. It is prime, so that the rounds reach every
+/// offset of a sampled sweep.
+const SEEDS_IN_A_ROUND: u64 = 1_009;
 
 /// The environment variables that give the simulators and the property tests their seed.
 pub(super) fn seed_variables(seed: u64) -> [(String, String); 2] {
