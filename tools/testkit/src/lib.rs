@@ -20,7 +20,7 @@ use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
 
-pub use ports::{lock_devnet_ports, reserve_address, reserve_first};
+pub use ports::{reserve_address, reserve_first};
 pub use process::{Process, print_logs_on_failure};
 pub use relay::Relay;
 pub use s3::S3Server;

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Mutex, PoisonError};
 use std::{env, io};
 
 /// Below the ports of `quipu network up`, and below those that the system gives to outgoing connections.
@@ -48,28 +48,6 @@ pub fn reserve_first(dir: &Path, ports: impl IntoIterator<Item = u16>) -> io::Re
         }
     }
     Err(io::ErrorKind::AddrInUse.into())
-}
-
-/// Keeps other tests from letting `quipu network up` choose ports, until the returned file and its clones are dropped.
-///
-/// That command takes any port that is free at the moment, which includes those of another development network's
-/// stopped nodes. A test holds this lock while the command creates nodes or archive peers, and for as long as it may
-/// restart one of them. A network that was created with [`reserve_address`] needs no lock.
-///
-/// # Panics
-/// If the lock file cannot be created.
-#[must_use]
-pub fn lock_devnet_ports() -> Arc<File> {
-    static HELD: Mutex<Weak<File>> = Mutex::new(Weak::new());
-    let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
-    held.upgrade().unwrap_or_else(|| {
-        let dir = lock_dir();
-        let file = fs::create_dir_all(&dir).and_then(|()| File::create(dir.join("devnet")));
-        let file = file.and_then(|file| file.lock().map(|()| Arc::new(file)));
-        let file = file.unwrap_or_else(|error| panic!("cannot lock a file in {}: {error}", dir.display()));
-        *held = Arc::downgrade(&file);
-        file
-    })
 }
 
 /// One directory for each user, who may be unable to write to another's.

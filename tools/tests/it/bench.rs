@@ -441,10 +441,9 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
         .expect(0);
     let leader = network.leader();
     // The quick tier's nodes are not optimised, so less load is already several times what they can take.
-    let (rate, seconds) = by_tier((20_000, 3), (40_000, 8));
-    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds {seconds}");
-    // Both calibrate for the same time before they send, so the short flood must not have begun when the other starts.
-    let report = network.bench_while(&flood, by_tier("measuring", "sending for"), || {
+    let rate = by_tier(20_000, 40_000);
+    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
+    let report = network.bench_while(&flood, "sending for", || {
         // An open loop sends nothing again: one *busy* would show.
         let modest = network.bench(&["--rate", "50", "--seconds", "2", "--key", file]);
         assert_eq!(count(&modest, "committed"), 100, "{modest}");

@@ -17,9 +17,8 @@ struct Network(run::network::Network);
 impl Network {
     fn up() -> Self {
         let network = Self(run::network::Network::none());
-        network
-            .quipu(&["network", "up", "--dir", "net", "--nodes", "3", "--detach"])
-            .expect(0);
+        run::network::create(&network.0.path("net"), 3);
+        network.quipu(&["network", "up", "--dir", "net", "--detach"]).expect(0);
         network
     }
 

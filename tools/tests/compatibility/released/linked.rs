@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use quipu_testkit::{lock_devnet_ports, wait_for};
+use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
 use super::network::{Version, assert_runs, released, restart_as, start_named_network, status_of};
@@ -19,8 +19,6 @@ const ASSET: &str = "--asset EUR --namespace cash";
 #[test]
 #[ignore = "full tier: needs the released programs"]
 fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
-    // `network up` draws the ports of the peers, which the test restarts.
-    let _ports = lock_devnet_ports();
     let east = start_named_network("east", 2, &["default", "orders"]);
     let west = start_named_network("west", 2, &["orders"]);
     use_every_feature(&east, &west);
