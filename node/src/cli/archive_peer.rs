@@ -94,13 +94,23 @@ impl ArchivePeerArgs {
         raise_open_file_limit();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
-        let peer = ArchivePeer::start(settings)?;
         runtime.block_on(async {
+            // The handler comes first, and the start has its own thread, because it may wait for a node indefinitely.
+            let mut stop = std::pin::pin!(signals::shutdown_signal()?);
+            let (sender, started) = tokio::sync::oneshot::channel();
+            std::thread::Builder::new()
+                .spawn(move || drop(sender.send(ArchivePeer::start(settings))))
+                .context("cannot start a thread")?;
+            let peer = tokio::select! {
+                biased;
+                peer = started => peer.context("the start of the archive peer panicked")??,
+                () = &mut stop => return Ok(()),
+            };
             let admin = self
                 .operations
                 .map(|listen| PeerAdminServer::start(listen, peer.metrics()));
             let _admin = admin.transpose()?;
-            peer.run_until(signals::shutdown_signal()?).await?;
+            peer.run_until(stop).await?;
             tracing::info!("archive peer stopped");
             Ok(())
         })

@@ -125,6 +125,11 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
         .error();
     assert!(message.contains("looks like an address"), "{message}");
 
+    // Regression: SIGTERM killed a peer until shortly after it had logged its start.
+    consortium.start_with("bank-1", &format!("--max-size 0 --join {}", free_address()));
+    consortium.running["bank-1"].wait_for_log("waiting for a peer to join");
+    consortium.running.remove("bank-1").unwrap().stop();
+
     // A peer that has founded a ring by mistake can still join, and one with a wrong address is warned.
     consortium.start_with("bank-0", "--max-size 0");
     consortium.running["bank-0"].wait_for_log("archive peer started");
