@@ -105,7 +105,9 @@ fn needs_snapshot<O: SyncEnvironment>(
         tracing::error!(%error, "cannot verify whether peers are ahead");
         Height::ZERO
     });
-    (is_far && verified >= target) || (verified > tip && peers.is_pruned(tip.next()))
+    let needs_snapshot = (is_far && verified >= target) || (verified > tip && peers.is_pruned(tip.next()));
+    tracing::debug!(claimed = %newest, needs_snapshot, %verified, "checked a peer's claim to be ahead");
+    needs_snapshot
 }
 
 #[cfg(test)]

@@ -402,16 +402,22 @@ fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leaves_not
 fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
     let runtime = runtime();
     let _context = runtime.enter();
-    let mut network = Processes::make(3, |_| {}, eager);
+    let tune = |config: &mut ConfigFile| {
+        eager(config);
+        config.log = "info,quipu_node::sync::lag_monitor=debug".to_owned();
+    };
+    let mut network = Processes::make(3, |_| {}, tune);
     let deceiver = runtime.block_on(async { Deceiver::begin(&network, Lie::Ahead) });
     (1..3).for_each(|node| network.launch(node));
-    (1..3).for_each(|node| network.wait_for_log(node, "node started"));
-    // The lag monitor checks after five seconds, and again after ten more.
-    std::thread::sleep(Duration::from_secs(by_tier(7, 18)));
-    runtime.block_on(deceiver.end());
+    let dismissed = format!("claimed={} needs_snapshot=false", u64::MAX);
     for node in 1..3 {
-        assert!(!network.logged(node).contains("; restarting "));
+        network.wait_until("the lag monitor has dismissed the claim", || {
+            let log = network.logged(node);
+            assert!(!log.contains("; restarting "));
+            log.matches(&dismissed).count() >= by_tier(1, 2)
+        });
     }
+    runtime.block_on(deceiver.end());
     network.stop_all();
 }
 
