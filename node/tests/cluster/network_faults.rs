@@ -164,7 +164,7 @@ fn writes_resume_soon_after_the_leader_was_killed() {
         lab.kill(leader);
         load.wait_for_writes(&lab, 100);
         lab.launch(leader);
-        lab.wait_for_status(&looker, leader, "following", |status| status.role == "follower");
+        lab.wait_for_status(&looker, leader, "aware of a leader", |status| status.leader.is_some());
     }
     let history = load.finish(&lab);
     lab.finish(&looker);
@@ -243,7 +243,7 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
         ..LOAD
     };
     let load = Load::start(&lab, &mut random, &habits);
-    for ahead_ms in quipu_testkit::sample([3_500, 8_000, -3_500, -8_000], 2) {
+    for ahead_ms in quipu_testkit::sample([3_500, 8_000, -3_500, -8_000], 4) {
         let leader = lab.wait_for_leader(&looker);
         let wrong = (leader + 1) % 5;
         lab.clocks.as_ref().unwrap().set(wrong, ahead_ms);

@@ -46,6 +46,14 @@ impl Network {
         self.dir().join(name)
     }
 
+    /// Gives these archive peers reserved ports before `network up` draws some, so that they can be restarted.
+    pub(crate) fn reserve_peer_ports(&self, peers: &[u8]) {
+        for dir in peers.iter().map(|peer| self.path(&format!("peer{peer}"))) {
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("address"), daemon::free_address()).unwrap();
+        }
+    }
+
     /// Runs `quipu` for this network, with JSON output.
     pub(crate) fn quipu(&self, words: &[&str]) -> CommandOutput {
         said(&mut self.command(words))

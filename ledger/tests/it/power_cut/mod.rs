@@ -109,22 +109,23 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         *by_cut.entry(failure.cut.name()).or_default() += 1;
     }
     eprintln!("acknowledged too early, found by: {by_cut:?}");
-    assert!(by_cut.contains_key("synced"), "{by_cut:?}");
-    // A kill loses a started operation at so few boundaries that a sample can miss them all. Then search the others.
-    let shows_a_kill = |boundaries: &[usize]| {
-        let mut images = Images::new(&reference, &recording);
-        for boundary in boundaries {
-            images.add(*boundary, Cut::Killed);
-        }
-        let found = images.check();
-        images.judge(&found, Boundary::is_lawful);
-        !images.failures(&found, eager).is_empty()
-    };
+    // A cut loses a started operation at so few boundaries that a sample can miss them all. Then search the others.
     let all = Vec::from_iter(0..recording.boundaries.len());
-    assert!(
-        by_cut.contains_key("killed") || all.chunks(40).any(shows_a_kill),
-        "{by_cut:?}"
-    );
+    for cut in [Cut::Synced, Cut::Killed] {
+        let shows_a_loss = |boundaries: &[usize]| {
+            let mut images = Images::new(&reference, &recording);
+            for boundary in boundaries {
+                images.add(*boundary, cut);
+            }
+            let found = images.check();
+            images.judge(&found, Boundary::is_lawful);
+            !images.failures(&found, eager).is_empty()
+        };
+        assert!(
+            by_cut.contains_key(cut.name()) || all.chunks(40).any(shows_a_loss),
+            "{cut:?}"
+        );
+    }
 }
 
 /// Negative control: a batch that is written in pieces is seen in pieces.

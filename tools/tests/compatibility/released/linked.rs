@@ -86,6 +86,7 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
 /// Sets `east` up with the released programs alone.
 fn use_every_feature(east: &Network, west: &Network) {
     let run = |line: &str| released(east, line).expect(0).json();
+    east.reserve_peer_ports(&[1, 2, 3]);
     run("network up --engine paxos --archive-peers 3 --detach");
     assert!(east.status().iter().all(|node| node["engine"] == "paxos"));
     assert_runs(east, "peer1", Version::Released);

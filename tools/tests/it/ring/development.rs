@@ -10,17 +10,9 @@ use serde_json::Value;
 use super::consortium::{column, segment_files, wait_for_status};
 use super::forgery::damage_frame;
 use crate::load;
-use crate::run::daemon::{daemon, free_address};
+use crate::run::daemon::daemon;
 use crate::run::network::Network;
 use crate::run::text;
-
-/// Gives these peers reserved ports before `network up` draws some, so that they can be restarted.
-fn reserve_ports(network: &Network, peers: &[u8]) {
-    for dir in peers.iter().map(|peer| network.path(&format!("peer{peer}"))) {
-        fs::create_dir(&dir).unwrap();
-        fs::write(dir.join("address"), free_address()).unwrap();
-    }
-}
 
 /// Waits until `peers` peers hold three sound copies of all blocks up to `last`.
 #[track_caller]
@@ -56,7 +48,7 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let last = network.run("tx put parcel sent").expect(0).json();
     let last: u64 = text(&last["height"]).parse().unwrap();
 
-    reserve_ports(&network, &[1, 2, 3]);
+    network.reserve_peer_ports(&[1, 2, 3]);
     let up = network.run("network up --archive-peers 3 --detach").expect(0).json();
     let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
     let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
@@ -106,7 +98,7 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     assert_eq!(suspects, [address(1), address(2)].into());
 
     // New peers take over their share, and a leaving one hands over all that it has.
-    reserve_ports(&network, &[4, 5]);
+    network.reserve_peer_ports(&[4, 5]);
     network.run("network up --archive-peers 5 --detach").expect(0);
     wait_for_copies(&network, 5, last);
     wait_until("no surplus copy is left", || {
@@ -160,7 +152,7 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
 
     // The node must not write to the ring itself, or the writer would notice the fork before the peer.
     let config = fs::read_to_string(network.path("node1/node.toml")).unwrap();
-    reserve_ports(&network, &[1]);
+    network.reserve_peer_ports(&[1]);
     let up = network.run("network up --archive-peers 1 --detach").expect(0).json();
     network.down();
     fs::write(network.path("node1/node.toml"), config).unwrap();
