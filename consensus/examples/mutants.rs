@@ -78,18 +78,19 @@ fn is_named(mutant: &Mutant, part: &str) -> bool {
 }
 
 /// Writes the seed and the invariant that were found into the table of the mutant.
-fn record(mutant: &Mutant, seed: u64, invariant: &str) {
+fn record(mutant: &Mutant, seed: u64, invariant: &str) -> std::io::Result<()> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/mutant");
     let place = format!("    {}, {:?}", mutant.name, mutant.network);
     let recorded = format!("{place} {}, \"{}\", ", mutant.seed, mutant.invariant);
     let found = format!("{place} {seed}, \"{invariant}\", ");
-    for entry in fs::read_dir(folder).expect("the tables are there") {
-        let path = entry.expect("the tables are there").path();
-        let table = fs::read_to_string(&path).expect("a table is text");
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        let table = fs::read_to_string(&path)?;
         if table.contains(&recorded) {
-            fs::write(path, table.replace(&recorded, &found)).expect("a table can be written");
+            fs::write(path, table.replace(&recorded, &found))?;
         }
     }
+    Ok(())
 }
 
 /// The first seed that kills a mutant, and the violation that it causes.
@@ -165,8 +166,10 @@ fn report(mutant: &Mutant, killed: Killed, wanted: &Wanted, scenarios: &BTreeMap
     let found = killed.as_ref().map(|(seed, violation)| (*seed, violation.invariant));
     let recorded = found.unwrap_or((0, SCENARIO_ONLY)) == (mutant.seed, mutant.invariant);
     // A mutant that has lost its seed needs a longer search or a decision, so its record stays as it is.
-    if let Some((seed, invariant)) = found.filter(|_| wanted.record && !recorded) {
-        record(mutant, seed, invariant);
+    if let Some((seed, invariant)) = found.filter(|_| wanted.record && !recorded)
+        && let Err(error) = record(mutant, seed, invariant)
+    {
+        eprintln!("error: cannot update the tables in consensus/tests/it/mutant: {error}");
     }
     let (seed, invariant, detail) = match killed {
         Some((seed, violation)) => (seed.to_string(), violation.invariant, violation.detail),
