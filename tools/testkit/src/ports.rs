@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::{env, io};
 
@@ -21,7 +21,8 @@ const PORTS: Range<u16> = 5_000..20_000;
 #[must_use]
 pub fn reserve_address() -> SocketAddr {
     static LOCKS: Mutex<Vec<File>> = Mutex::new(Vec::new());
-    let dir = lock_dir();
+    // One directory for each user, who may be unable to write to another's.
+    let dir = env::temp_dir().join(format!("quipu-test-ports-{}", env::var("USER").unwrap_or_default()));
     // A random start avoids the ports that a killed test's servers may still be closing.
     let skipped = usize::try_from(RandomState::new().hash_one(()) >> 32).unwrap_or(0);
     let ports = PORTS.cycle().skip(skipped.checked_rem(PORTS.len()).unwrap_or(0));
@@ -48,9 +49,4 @@ pub fn reserve_first(dir: &Path, ports: impl IntoIterator<Item = u16>) -> io::Re
         }
     }
     Err(io::ErrorKind::AddrInUse.into())
-}
-
-/// One directory for each user, who may be unable to write to another's.
-fn lock_dir() -> PathBuf {
-    env::temp_dir().join(format!("quipu-test-ports-{}", env::var("USER").unwrap_or_default()))
 }

@@ -4,10 +4,11 @@
 //! The test fails if a query has no data although the network has traffic, or if an alert fires on a healthy network.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quipu_testkit::Process;
 use serde_json::Value;
 
 use crate::check::Outcome;
@@ -57,17 +58,6 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         check_live_network(root, &tools, &quipu, folder)
     })?;
     Ok(Outcome::Passed)
-}
-
-/// A child process that is killed when this is dropped.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 fn check_live_network(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -> anyhow::Result<()> {
@@ -123,7 +113,7 @@ fn start_prometheus(
     folder: &Path,
     targets: &[String],
     address: &str,
-) -> anyhow::Result<Server> {
+) -> anyhow::Result<Process> {
     let config = serde_json::json!({
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": [root.join(ALERTS)],
@@ -142,7 +132,7 @@ fn start_prometheus(
         .arg(format!("--web.listen-address={address}"))
         .args(["--log.level=error"])
         .current_dir(folder);
-    let server = Server(server.spawn().context("cannot start prometheus")?);
+    let server = Process::adopt(server.spawn().context("cannot start prometheus")?);
     let started = Instant::now();
     while evaluate(tools, &format!("http://{address}"), "vector(1)").is_err() {
         ensure!(started.elapsed() < QUERY_TIMEOUT, "prometheus did not start in time");
