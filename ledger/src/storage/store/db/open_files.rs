@@ -18,6 +18,9 @@ pub(crate) fn limit(options: &mut Options, requested: i32) {
     // RocksDB reads -1 as "no limit".
     let files = if requested < 0 { budget } else { requested.min(budget) };
     options.set_max_open_files(files);
+    // With a limit, RocksDB loads at most 16 tables when it opens a database. By default it would start 15 threads in
+    // each column family for that, even in an empty one.
+    options.set_max_file_opening_threads(1);
     // Each shard rounds its capacity up, so the default of 64 shards would overshoot a small limit.
     if files < 1024 {
         options.set_table_cache_num_shard_bits(2);
