@@ -16,14 +16,20 @@ pub trait WithExamples {
 impl WithExamples for Command {
     fn with_examples(self, file: &str) -> Self {
         let name = self.get_name().to_owned();
-        add_examples(self, &name, file)
+        // Every start of a program runs this, so it reads the file only once.
+        let sections = file
+            .split("\n[")
+            .skip(1)
+            .filter_map(|section| section.split_once("]\n"));
+        add_examples(self, &name, &Vec::from_iter(sections))
     }
 }
 
-fn add_examples(mut command: Command, name: &str, file: &str) -> Command {
-    if let Some(examples) = section(file, name) {
+/// `sections` has each command's full name, such as `quipu-node config check`, and its examples.
+fn add_examples(mut command: Command, name: &str, sections: &[(&str, &str)]) -> Command {
+    if let Some((_, examples)) = sections.iter().find(|(heading, _)| *heading == name) {
         let header = command.get_styles().get_header();
-        let examples = examples.replace('\n', "\n  ").replace("\n  \n", "\n\n");
+        let examples = examples.trim_end().replace('\n', "\n  ").replace("\n  \n", "\n\n");
         let examples = format!("{header}Examples:{header:#}\n  {examples}");
         let append = |notes: &StyledStr| format!("{notes}\n\n{examples}");
         if let Some(long) = command.get_after_long_help().map(append) {
@@ -34,12 +40,6 @@ fn add_examples(mut command: Command, name: &str, file: &str) -> Command {
     }
     command.mut_subcommands(|subcommand| {
         let name = format!("{name} {}", subcommand.get_name());
-        add_examples(subcommand, &name, file)
+        add_examples(subcommand, &name, sections)
     })
-}
-
-/// The examples of the command with this full name, such as `quipu-node config check`.
-fn section<'f>(file: &'f str, name: &str) -> Option<&'f str> {
-    let (_, rest) = file.split_once(&format!("\n[{name}]\n"))?;
-    rest.split("\n[").next().map(str::trim_end)
 }
