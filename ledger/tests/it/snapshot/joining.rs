@@ -270,7 +270,7 @@ fn a_store_whose_place_was_taken_is_not_gone_on_with() {
     // A kill came between the exchange and the removal of the old store, whose last blocks may exist nowhere else.
     let arrival = newcomer.dir.path().join("arrival");
     std::fs::create_dir(&arrival).unwrap();
-    assert!(copy_all(&other.data(), &arrival.join("store")));
+    std::fs::rename(other.data(), arrival.join("store")).unwrap();
     let own = newcomer.store();
     assert_eq!(newcomer.arrival(&own).tip(), own.tip());
 }

@@ -8,7 +8,6 @@ mod joining;
 use crate::fixture;
 mod pruning;
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -137,10 +136,8 @@ impl Newcomer {
 
     /// What a killed process leaves, and the next one finds: its files as they are while it runs.
     fn killed(&self, arrival: SnapshotDownload, own: &Store) -> SnapshotDownload {
-        let (dir, left) = (self.dir.path().join("arrival"), self.dir.path().join("left"));
-        while !copy_all(&dir, &left) {
-            std::fs::remove_dir_all(&left).unwrap();
-        }
+        let dir = self.dir.path().join("arrival");
+        let left = raw::copy_of(&dir).keep();
         drop(arrival);
         std::fs::remove_dir_all(&dir).unwrap();
         std::fs::rename(left, dir).unwrap();
@@ -187,21 +184,6 @@ impl Newcomer {
         self.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
         self.store()
     }
-}
-
-/// Copies a folder; `false` where a file went or came meanwhile, as the database tidies up by itself.
-fn copy_all(from: &Path, to: &Path) -> bool {
-    let names = || -> BTreeSet<_> {
-        let entries = std::fs::read_dir(from).unwrap();
-        entries.map(|entry| entry.unwrap().file_name()).collect()
-    };
-    std::fs::create_dir(to).unwrap();
-    let before = names();
-    let copied = before.iter().all(|name| match from.join(name) {
-        folder if folder.is_dir() => copy_all(&folder, &to.join(name)),
-        file => std::fs::copy(file, to.join(name)).is_ok(),
-    });
-    copied && names() == before
 }
 
 /// Hands over what is wanted.

@@ -60,8 +60,9 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
     let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let blocks = aged::chain(quipu_testkit::by_tier(80, 400), 5_000);
     let store = aged::write(dir.path(), &blocks[..4], 1, &eager());
-    let mut blobs = listing(dir.path());
-    blobs.retain(|(name, _)| name.to_string_lossy().ends_with(".blob"));
+    // Only the names: the open store deletes tables and logs meanwhile.
+    let mut blobs = Vec::from_iter(fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()));
+    blobs.retain(|path| path.extension().is_some_and(|extension| extension == "blob"));
     // The scrubber's view, whose tables are about to be compacted away.
     let tables = store.tables(scratch.path()).unwrap();
     aged::extend(&store, &blocks[4..], 1);
@@ -71,7 +72,7 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
         Ok(OnDisk::Sound(_))
     ));
     assert_eq!(all_blocks(&store).unwrap(), blocks);
-    assert!(blobs.len() >= 2 && blobs.iter().all(|(name, _)| dir.path().join(name).exists()));
+    assert!(blobs.len() >= 2 && blobs.iter().all(|path| path.exists()));
     drop((tables, store));
     assert_eq!(verify(dir.path(), &blocks).unwrap().findings, []);
 }

@@ -14,6 +14,7 @@ use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
 use super::{append, create, open};
 use crate::fixture::put;
+use crate::fixture::raw::copy_of;
 use crate::model::{self, BlockPlan, TransactionPlan};
 
 fn chain() -> (quipu_ledger::membership::Membership, Vec<Block>) {
@@ -42,14 +43,6 @@ fn listing(dir: &Path) -> BTreeMap<String, (u64, SystemTime, Vec<u8>)> {
             (name, (about.len(), about.modified().unwrap(), content))
         })
         .collect()
-}
-
-/// A copy of the directory of an open store: what kill -9 would leave.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
 }
 
 fn raw(dir: &Path) -> rocksdb::DB {
@@ -132,8 +125,7 @@ fn reading_only_leaves_no_trace() {
         if clean {
             store.flush().unwrap();
         }
-        let image = tempfile::tempdir().unwrap();
-        copy(dir.path(), image.path());
+        let image = copy_of(dir.path());
         for entry in fs::read_dir(image.path()).unwrap() {
             fs::set_permissions(entry.unwrap().path(), fs::Permissions::from_mode(0o444)).unwrap();
         }

@@ -65,7 +65,9 @@ fn hold_loop(pid: u32) -> Option<Process> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
         .unwrap()
         .map(Result::unwrap);
-    let named = |task: &std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).unwrap() == "replica\n";
+    // Another thread may have exited since it was listed.
+    let named =
+        |task: &std::fs::DirEntry| std::fs::read(task.path().join("comm")).is_ok_and(|name| name == b"replica\n");
     let thread = { tasks }.find(named).expect("the loop has a thread").file_name();
     let mut strace = Command::new("strace");
     strace.args([
