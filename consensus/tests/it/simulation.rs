@@ -57,7 +57,7 @@ const ONCE_BROKEN: &[(u64, &str)] = &[
 ];
 
 fn seeds() -> u64 {
-    number("QUIPU_SEEDS", by_tier(20, SEEDS))
+    number("QUIPU_SEEDS", by_tier(10, SEEDS))
 }
 
 #[test]

@@ -99,6 +99,9 @@ impl SignatureCache {
 
 #[cfg(test)]
 mod tests {
+    use quipu_crypto::hash::{Context, Hash};
+    use quipu_crypto::id::TransactionId;
+
     use super::*;
     use crate::validation::signature_pool::tests::{forged, signed};
 
@@ -116,10 +119,13 @@ mod tests {
     #[test]
     fn a_verdict_outlives_one_generation_and_not_two() {
         let (memory, first) = (SignatureCache::default(), signed(0));
-        let others: Vec<_> = (1..=CACHED_TRANSACTIONS).map(signed).collect();
+        // Signing and verifying a whole generation would take seconds.
+        let id = |number: usize| TransactionId(Hash::of(Context::Bucket, &[&number.to_le_bytes()]));
+        let others = (1..CACHED_TRANSACTIONS).map(|number| (id(number), *first.signature()));
         drop(memory.verify_all(vec![first.clone()]));
         for is_known in [true, false] {
-            drop(memory.verify_all(others.clone()));
+            memory.generations.lock().young.extend(others.clone());
+            drop(memory.verify_all(vec![signed(1)]));
             assert_eq!(memory.known(&[&first]), [is_known]);
         }
     }

@@ -154,7 +154,7 @@ fn kill_the_leader(runner: &Runner) -> anyhow::Result<String> {
     runner.heading("The leader is killed during an import, and nothing is lost");
     // A fast machine may finish the import before the kill. If so, try again with a larger file.
     let mut written = 3_usize;
-    for times in [40_usize, 160, 640] {
+    for times in [10_usize, 40, 160, 640] {
         let file = runner.write_repeated(&[PACKAGES, UPDATES], times)?;
         println!("(both files, {times} times over, to keep the network busy for a while)");
         let before = runner.height()?;

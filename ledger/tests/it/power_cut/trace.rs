@@ -21,7 +21,7 @@ const CALLS: &str = "open,openat,openat2,creat,close,dup,dup2,dup3,fcntl,write,p
 /// A command that runs `program` and writes what it does into `trace`.
 pub fn traced(program: &Path, trace: &Path) -> Command {
     let mut command = Command::new("strace");
-    command.args(["-f", "-qq", "-xx", "-a1", "-s", "100000000", "-e"]);
+    command.args(["-f", "--seccomp-bpf", "-qq", "-xx", "-a1", "-s", "100000000", "-e"]);
     command.arg(format!("trace={CALLS}")).arg("-o").arg(trace).arg(program);
     command
 }

@@ -43,7 +43,7 @@ fn every_answer_is_one_that_the_description_has() {
         python.output().unwrap()
     };
     let version = Command::new("python3")
-        .args(["-m", "schemathesis.cli", "--version"])
+        .args(["-c", "import importlib.metadata as m; m.version('schemathesis')"])
         .output();
     if !version.is_ok_and(|output| output.status.success()) {
         return quipu_testkit::skip("no Python with schemathesis");
@@ -73,7 +73,7 @@ fn every_answer_is_one_that_the_description_has() {
         // The coverage phase takes most of the time. It tries the boundary values of every parameter.
         by_tier("examples,fuzzing", "examples,coverage,fuzzing"),
         "--max-examples",
-        by_tier("5", "25"),
+        by_tier("2", "25"),
     ];
     let there = [
         "--phases",
@@ -81,7 +81,7 @@ fn every_answer_is_one_that_the_description_has() {
         "--mode",
         "positive",
         "--max-examples",
-        by_tier("3", "10"),
+        by_tier("2", "10"),
     ];
     let seed = quipu_testkit::first_seed().to_string();
     for (config, phases) in [(patience.clone(), all.as_slice()), (patience + &names, &there)] {

@@ -79,7 +79,7 @@ async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTree
                 },
             );
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(by_tier(100, 10))).await;
     }
     acknowledged
 }

@@ -13,6 +13,10 @@ pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
         let Ok(text) = String::from_utf8(std::fs::read(root.join(&file))?) else {
             continue;
         };
+        // Searching a whole file is much faster than searching each of its lines.
+        if !has_machine_path(&text) {
+            continue;
+        }
         for (number, _) in (1..).zip(text.lines()).filter(|(_, line)| has_machine_path(line)) {
             problems.push(format!(
                 "{file}:{number}: this path exists only on one machine; use a relative path or a temporary folder"
