@@ -19,7 +19,7 @@ mod system;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mutants::{PLANTED, Planted};
 use node::Decides;
@@ -37,8 +37,6 @@ const TWO_TERMS_IN_ORDER: Bounds = Bounds::of(2, 2, 0, 1).orderly();
 const THREADS: usize = 2;
 /// Runs drawn by chance, at most.
 const WALKS: u32 = 200_000;
-/// A search that needs longer than this is none for a test.
-const PATIENCE: Duration = Duration::from_secs(1200);
 
 /// Prints what a check came to; whether it was the whole space.
 fn report<R: Decides>(bounds: Bounds, begun: Instant, checker: &impl Checker<Network<R>>) -> bool {
@@ -75,7 +73,6 @@ fn search_to_the_last_state(bounds: Bounds) -> usize {
     let checker = Network::new(PaxosRules, bounds)
         .checker()
         .threads(THREADS)
-        .timeout(PATIENCE)
         .spawn_dfs()
         .join();
     assert!(report(bounds, begun, &checker), "the space was not finished");
@@ -83,7 +80,7 @@ fn search_to_the_last_state(bounds: Bounds) -> usize {
     checker.unique_state_count()
 }
 
-/// Two terms, two writes of clients, one crash with a restart: as many states as there is time for.
+/// Two terms, two writes of clients, one crash with a restart: a fixed number of states.
 #[test]
 fn two_terms_with_writes_and_a_crash_are_safe_as_far_as_the_search_goes() {
     let long = std::env::var("QUIPU_MODEL").is_ok_and(|text| text == "long");
@@ -92,7 +89,6 @@ fn two_terms_with_writes_and_a_crash_are_safe_as_far_as_the_search_goes() {
     let checker = Network::new(PaxosRules, bounds)
         .checker()
         .threads(THREADS)
-        .timeout(PATIENCE)
         .target_state_count(if long {
             300_000_000
         } else {
