@@ -4,7 +4,6 @@
 //! would otherwise build them again, including RocksDB.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -117,10 +116,8 @@ fn rustdoc_json(cargo: &mut Command, folder: &Path) -> anyhow::Result<Vec<PathBu
     if folder.exists() {
         fs::remove_dir_all(folder)?;
     }
-    fs::create_dir_all(folder)?;
     let rustdoc = folder.join("rustdoc");
-    fs::write(&rustdoc, RUSTDOC)?;
-    fs::set_permissions(&rustdoc, fs::Permissions::from_mode(0o755))?;
+    setup::write_script(&rustdoc, RUSTDOC)?;
     cargo.args(["--release", "--workspace", "--lib", "--no-deps", "--target-dir"]);
     command::run(
         cargo

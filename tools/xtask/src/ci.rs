@@ -1,6 +1,6 @@
 //! `cargo xtask test`: the checks of both tiers, in order.
 //!
-//! A failure of the formatter or the build ends the run. After them every check runs, whatever fails.
+//! A failure of the build ends the run. Otherwise every check runs, whatever fails.
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod background;
@@ -16,6 +16,7 @@ use count::Count;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
+use crate::setup::quick_rustc::{self, Compiler};
 use crate::{
     api, bench, command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark,
 };
@@ -25,6 +26,8 @@ struct Suite<'a> {
     root: &'a Path,
     environment: setup::Environment,
     target: PathBuf,
+    /// The rustc wrapper that compiles and lints our crates in the quick tier.
+    quick_rustc: PathBuf,
     full: bool,
     started: Instant,
     count: Count,
@@ -33,11 +36,20 @@ struct Suite<'a> {
 /// Runs the quick tier, or the full one.
 pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     let mut suite = Suite::new(root, full)?;
-    timed("format", || command::run(&mut suite.cargo("fmt --all --check"))).context("run `cargo fmt --all`")?;
-    suite.build("--bin quipu --bin quipu-node")?;
-    // The next checks leave a core idle, because they use one thread or wait for nodes.
-    let background = suite.start_background_jobs();
+    // The other checks leave a core idle, because they use one thread or wait for nodes. So cargo runs beside them.
+    println!(
+        "\nBuilding in the background. The first run in a target folder compiles RocksDB and the other dependencies."
+    );
+    let mut programs = suite.compile("build", "--timings --bin quipu --bin quipu-node");
+    // The quick tier needs the examples later, and they occupy the other cores while the programs wait for one crate.
+    programs.args((!full).then_some("--examples"));
+    let mut programs = programs.spawn().context("cannot start cargo")?;
     suite.static_checks();
+    timed("build of the programs", || {
+        ensure!(programs.wait()?.success(), "see cargo's errors above");
+        Ok(())
+    })?;
+    let background = suite.start_background_jobs();
     suite.end_to_end()?;
     suite.report(background)?;
     suite.run_tests("tests", suite.test_runner(None))?;
@@ -62,7 +74,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
 /// `cargo xtask soak`.
 pub(crate) fn soak(root: &Path, minutes: u64) -> anyhow::Result<()> {
     let mut suite = Suite::new(root, false)?;
-    suite.build("--bins --tests")?;
+    timed("build", || command::run(&mut suite.compile("build", "--bins --tests")))?;
     suite.soak(minutes)?;
     suite.finish()
 }
@@ -88,10 +100,12 @@ impl<'a> Suite<'a> {
         environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
         environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
         environment.extend(soak::seed_variables(quipu_testkit::first_seed()));
+        let target = setup::target_directory(root)?;
         Ok(Self {
             root,
             environment,
-            target: setup::target_directory(root)?,
+            quick_rustc: quick_rustc::install(&target.join("quick"), Compiler::Clippy)?,
+            target,
             full,
             started,
             count: Count::default(),
@@ -127,9 +141,8 @@ impl<'a> Suite<'a> {
     fn compile(&self, command: &str, options: &str) -> Command {
         let mut cargo = self.cargo(&format!("{command} --release --workspace"));
         if !self.full {
-            cargo
-                .args(["--config", ".config/quick-tier.toml", "--target-dir"])
-                .arg(self.output_folder());
+            cargo.env("RUSTC_WORKSPACE_WRAPPER", &self.quick_rustc);
+            cargo.arg("--target-dir").arg(self.output_folder());
             // Compiled dependencies stay in the usual folder, which both tiers share.
             cargo.env("CARGO_BUILD_BUILD_DIR", &self.target);
         }
@@ -144,6 +157,10 @@ impl<'a> Suite<'a> {
     }
 
     fn static_checks(&mut self) {
+        self.check("format", |suite| {
+            command::run(&mut suite.cargo("fmt --all --check")).context("run `cargo fmt --all`")?;
+            Ok(Outcome::Passed)
+        });
         self.check("Python lints and types", |suite| {
             lint::python(suite.root, &suite.environment)
         });
@@ -161,11 +178,6 @@ impl<'a> Suite<'a> {
         deny.args(["--locked", "check", "licenses", "bans", "sources"]);
         command::run(deny.current_dir(self.root)).context("see deny.toml")?;
         Ok(Outcome::Passed)
-    }
-
-    fn build(&self, targets: &str) -> anyhow::Result<()> {
-        println!("\nThe first run in a target folder compiles RocksDB and the other dependencies now.");
-        timed("build", || command::run(&mut self.compile("build --timings", targets)))
     }
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
@@ -240,7 +252,10 @@ impl<'a> Suite<'a> {
     fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
         let root = self.root;
         let programs = self.output_folder().join("release");
-        self.check("Debian package", |_| package::check(root, &programs));
+        self.check("Debian package", |_| {
+            setup::prepare(root, Purpose::Package, false)?;
+            package::check(root, &programs)
+        });
         self.check("install from a git URL", |suite| {
             install_test::check(root, &suite.environment)
         });

@@ -7,9 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context as _;
-
 use crate::check::Outcome;
+use crate::setup::quick_rustc::{self, Compiler};
 use crate::{command, setup};
 
 /// A commit whose programs, clients and data must keep working.
@@ -50,9 +49,7 @@ impl Release {
         };
         let mut cargo = cargo(root, environment, "build", &folder)?;
         cargo.args(["--release", "--bin", "quipu", "--bin", "quipu-node"]);
-        // Optimising our crates would take longer than all tests of the release.
-        cargo.args(["--config", ".config/quick-tier.toml", "--target-dir"]);
-        command::run(cargo.arg(&folder))?;
+        command::run(cargo.arg("--target-dir").arg(&folder))?;
         let source = folder.join("source");
         setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
         Ok(Some([
@@ -95,12 +92,9 @@ pub(crate) fn cargo(
     folder: &Path,
 ) -> anyhow::Result<Command> {
     // Cargo gives a workspace's crates the same file names in every checkout, and tells by their times whether they are
-    // up to date. It would take the release's crates for today's, and the reverse. The path of a workspace wrapper is
-    // part of those names, so each release gets a wrapper of its own that does nothing.
-    let wrapper = folder.join("env");
-    if !wrapper.is_symlink() {
-        std::os::unix::fs::symlink("/usr/bin/env", &wrapper).context("cannot create the release's rustc wrapper")?;
-    }
+    // up to date. It would take the release's crates for today's, and the reverse. So each release gets its own
+    // copy of the wrapper, which also saves optimising its crates.
+    let wrapper = quick_rustc::install(folder, Compiler::Rustc)?;
     // Cargo takes the compiler's flags from the folder in which it runs.
     let mut cargo = command::cargo(root, environment);
     cargo.args([subcommand, "--locked", "--manifest-path"]);

@@ -8,10 +8,12 @@ pub(crate) mod javascript;
 mod libclang;
 mod needs;
 mod python;
+pub(crate) mod quick_rustc;
 pub(crate) mod spark;
 mod unity;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -47,7 +49,7 @@ impl Purpose {
         let lists: &[&[Need]] = match self {
             Self::Build => &[needs::BUILD],
             Self::Package => &[needs::BUILD, needs::PACKAGE],
-            Self::Tests => &[needs::BUILD, needs::PACKAGE, needs::TESTS],
+            Self::Tests => &[needs::BUILD, needs::TESTS],
             Self::Spark => &[needs::SPARK],
             Self::Etcd => &[needs::ETCD],
             Self::Semver => &[needs::SEMVER],
@@ -176,6 +178,18 @@ pub(crate) fn target_directory(root: &Path) -> anyhow::Result<PathBuf> {
     Ok(metadata.target_directory.into_std_path_buf())
 }
 
+/// Writes an executable script and creates its folder. An up-to-date script is left alone, because it may be running.
+pub(crate) fn write_script(path: &Path, script: &str) -> anyhow::Result<()> {
+    if std::fs::read_to_string(path).is_ok_and(|present| present == script) {
+        return Ok(());
+    }
+    path.parent()
+        .map_or(Ok(()), std::fs::create_dir_all)
+        .and_then(|()| std::fs::write(path, script))
+        .and_then(|()| std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
 /// Announces and installs what it can. A failure is no error here: the caller reports what is still missing.
 fn install(missing: &[&Need], target: &Path) {
     let with_apt = can_use_apt();
@@ -276,9 +290,15 @@ mod tests {
 
     #[test]
     fn every_need_says_why_and_what_to_do() {
-        for need in [Purpose::Tests, Purpose::Spark, Purpose::Etcd, Purpose::Semver]
-            .into_iter()
-            .flat_map(Purpose::needs)
+        for need in [
+            Purpose::Tests,
+            Purpose::Package,
+            Purpose::Spark,
+            Purpose::Etcd,
+            Purpose::Semver,
+        ]
+        .into_iter()
+        .flat_map(Purpose::needs)
         {
             assert!(!need.why.is_empty() && !need.advice.is_empty(), "{}", need.name);
         }

@@ -20,25 +20,32 @@ pub(super) struct Finished {
 }
 
 impl Suite<'_> {
-    /// Starts to build the tests, and then to run clippy, rustdoc and the examples in the API documentation.
+    /// Starts to build the tests, to lint them, and to run the examples in the API documentation.
     pub(super) fn start_background_jobs(&self) -> JoinHandle<Vec<Finished>> {
-        let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
-        let mut doc = self.cargo("doc --no-deps --workspace --release --document-private-items");
-        doc.env("RUSTDOCFLAGS", "-D warnings");
-        // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
-        let client = self.cargo("check --package quipu-client --examples --release");
+        let mut jobs = if self.full {
+            let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
+            let mut doc = self.cargo("doc --no-deps --workspace --release --document-private-items");
+            doc.env("RUSTDOCFLAGS", "-D warnings");
+            // A build of the workspace turns on features, such as the ledger's `store`, that applications do not have.
+            let client = self.cargo("check --package quipu-client --examples --release");
+            vec![
+                ("build of the tests", self.compile("build", "--tests --timings")),
+                ("Rust lints", clippy),
+                ("API documentation", doc),
+                ("quipu-client on its own", client),
+            ]
+        } else {
+            // Clippy is the quick tier's compiler, so examples and benchmarks are built to lint them.
+            let build = self.compile("build", "--all-targets --keep-going --timings");
+            vec![("build of the tests, with the Rust lints", build)]
+        };
         let examples = self.compile("test", "--doc --no-fail-fast");
-        let jobs = [
-            ("build of the tests", self.compile("build", "--tests --timings")),
-            ("Rust lints", clippy),
-            ("API documentation", doc),
-            ("quipu-client on its own", client),
-            ("examples in the API documentation", examples),
-        ];
+        // First, because it uses only one core.
+        jobs.insert(0, ("examples in the API documentation", examples));
         thread::spawn(move || {
             // On Linux this affects only this thread and what it starts. If it fails, the jobs merely take more CPU.
             let _ = rustix::process::nice(19);
-            Vec::from(jobs.map(|(name, mut cargo)| {
+            Vec::from_iter(jobs.into_iter().map(|(name, mut cargo)| {
                 let started = Instant::now();
                 Finished {
                     name,

@@ -4,7 +4,6 @@
 //! that the command leaves running would block the reader.
 
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -91,13 +90,10 @@ impl Shell {
 fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let look = root.join("tools/tests/explorer/look.js");
     let script = format!(
-        "#!/bin/sh\nexec node '{}' \"$(command -v chromium)\" \"$1\"\n",
+        "#!/bin/sh\nexec node '{}' \"$(command -v chromium-headless-shell || command -v chromium)\" \"$1\"\n",
         look.display()
     );
-    let program = folder.join("xdg-open");
-    std::fs::write(&program, script)?;
-    std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755))?;
-    Ok(())
+    setup::write_script(&folder.join("xdg-open"), &script)
 }
 
 impl Drop for Shell {

@@ -4,23 +4,14 @@
 //! reuses what was built this way. Naming the wrapper in `CXX` would recompile RocksDB at every switch. To build
 //! without the wrapper, set `CXX=g++`.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-
-use anyhow::Context as _;
 
 const SCRIPT: &str = include_str!("unity.sh");
 
 /// Writes the wrapper into the target folder, and returns the folder to put first on the `PATH`.
 pub(super) fn install(target: &Path) -> anyhow::Result<PathBuf> {
     let folder = target.join("unity");
-    let wrapper = folder.join("c++");
-    if std::fs::read_to_string(&wrapper).ok().as_deref() != Some(SCRIPT) {
-        std::fs::create_dir_all(&folder)
-            .and_then(|()| std::fs::write(&wrapper, SCRIPT))
-            .and_then(|()| std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)))
-            .with_context(|| format!("cannot write {}", wrapper.display()))?;
-    }
+    super::write_script(&folder.join("c++"), SCRIPT)?;
     Ok(folder)
 }
 

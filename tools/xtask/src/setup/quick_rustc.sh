@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# Compiles one of our own crates for the quick test tier. Cargo calls it with rustc and rustc's arguments.
+#
+# LLVM's usual optimisation takes longer than the tests gain from it, and without any, nodes and simulators are slow.
+# Most of the gain comes from a few cheap passes, which inline small functions and keep variables in registers.
+#
+# This needs bash, because dash would drop variables such as CARGO_BIN_EXE_quipu-node.
+set -eu
+
+passes='-Ccodegen-units=1 -Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
+none=-Copt-level=0
+light="-Copt-level=0 $passes"
+# Level 1 adds a proper register allocator, for twice the speed and twice the compile time.
+medium="-Copt-level=1 -Cno-prepopulate-passes -Cllvm-args=-fast-isel $passes"
+
+case " $* " in
+    *" --crate-type lib "*) kind=library ;;
+    *"/tests/it/main.rs "*) kind=tests ;;
+    *) kind=other ;;
+esac
+case ${CARGO_PKG_NAME-}:$kind in
+    :*) exec "$@" ;; # Cargo asks for the compiler's version or settings.
+    quipu-crypto:library) options= ;;
+    quipu-ledger:library | quipu-consensus:library | quipu-consensus:tests | quipu-chord:tests) options=$medium ;;
+    quipu-tools:* | *:other) options=$none ;;
+    *) options=$light ;;
+esac
+# Level 0 would turn debug assertions on.
+set -- "$@" $options -Cdebug-assertions=off
+
+# Clippy is rustc with more lints. A run of its own would parse and type-check every crate a second time.
+case $0 in *.clippy) exec clippy-driver "$@" -Dwarnings ;; esac
+exec "$@"
