@@ -22,7 +22,7 @@ use quipu_consensus::engine::EngineKind;
 use quipu_consensus::simulator::any_engine_host::EngineChoice;
 use quipu_consensus::simulator::coverage::CoverageMark;
 use quipu_consensus::simulator::run::RunOptions;
-use quipu_testkit::{by_tier, first_seed, number, sample};
+use quipu_testkit::{by_tier, first_seed, number};
 use runner::{Totals, has_topologies, run_seeds};
 
 /// Raft seeds of the full tier. With at least this many, every fault must have struck.
@@ -115,7 +115,7 @@ const ONCE_BROKEN: [u64; 11] = [
 
 #[test]
 fn seeds_that_once_broke_an_invariant_hold() {
-    for seed in sample(ONCE_BROKEN, 3) {
+    for seed in ONCE_BROKEN {
         assert_eq!(simulate(RAFT, seed, false).report.run.violation, None, "seed {seed}");
     }
 }
