@@ -45,7 +45,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     programs.args((!full).then_some("--examples"));
     let mut programs = programs.spawn().context("cannot start cargo")?;
     suite.static_checks();
-    timed("build of the programs", || {
+    timed("rest of the programs' build", || {
         ensure!(programs.wait()?.success(), "see cargo's errors above");
         Ok(())
     })?;
@@ -182,13 +182,15 @@ impl<'a> Suite<'a> {
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
     fn test_runner(&self, ignored: Option<&str>) -> Command {
-        let nextest = command::output_of("cargo", ["nextest", "--version"]).is_some();
+        let nextest = setup::nextest().is_some();
         let mut runner = self.compile(
             if nextest { "nextest run" } else { "test" },
             "--tests --no-fail-fast --",
         );
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));
+        // These runs leave the two slots of the group `idle` free, which must not go to tests with real nodes.
+        runner.envs(ignored.map(|_| ("NEXTEST_TEST_THREADS", "8")));
         runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
         runner
     }

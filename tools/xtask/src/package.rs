@@ -39,7 +39,8 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Resu
 /// Builds the package, with the manual pages and completions that the programs generate.
 fn build(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let target = setup::target_directory(root)?;
-    let cargo_deb = setup::downloads::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
+    let cargo_deb =
+        setup::downloads::cargo_deb(&target).context("cargo-deb is missing: run `cargo install --locked cargo-deb`")?;
     let parts = target.join("release/package");
     if parts.exists() {
         std::fs::remove_dir_all(&parts)?;

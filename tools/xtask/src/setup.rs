@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use needs::Need;
+pub(crate) use needs::nextest;
 use parking_lot::Mutex;
 
 use crate::command;

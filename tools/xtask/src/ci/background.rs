@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use super::Suite;
 use crate::check::Outcome;
 use crate::command;
+use crate::setup::quick_rustc;
 
 /// A command that has run.
 pub(super) struct Finished {
@@ -61,12 +62,17 @@ impl Suite<'_> {
     pub(super) fn report(&mut self, jobs: JoinHandle<Vec<Finished>>) -> anyhow::Result<()> {
         println!("\nWaiting for the build of the tests and for the Rust lints.");
         for job in jobs.join().ok().context("the thread of the background jobs panicked")? {
-            self.check(job.name, |_| {
+            self.check(job.name, |suite| {
                 let (output, command_line) = (job.output?, job.command_line);
                 let text = [output.stderr, output.stdout].concat();
-                println!("$ {command_line}\n{}", String::from_utf8_lossy(&text));
+                let text = String::from_utf8_lossy(&text);
+                println!("$ {command_line}\n{text}");
                 println!("   took {} s in the background", job.took.as_secs());
                 ensure!(output.status.success(), "`{command_line}` failed; see above");
+                ensure!(
+                    suite.full || !quick_rustc::has_warnings(&text),
+                    "rustc or clippy has warnings; see above"
+                );
                 Ok(Outcome::Passed)
             });
         }

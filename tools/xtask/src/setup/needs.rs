@@ -140,9 +140,9 @@ pub(super) const TESTS: &[Need] = &[
     },
     Need {
         name: "cargo-nextest",
-        why: "runs tests in parallel; without it they run one at a time",
+        why: "runs tests in parallel; without a recent version they run one at a time",
         advice: "cargo install --locked cargo-nextest",
-        find: |_| version("cargo", &["nextest", "--version"]),
+        find: |_| nextest(),
         package: None,
         install: None,
         optional: true,
@@ -261,6 +261,11 @@ const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Opt
         install: None,
         optional: true,
     }
+}
+
+/// The version of nextest, if it is as new as `.config/nextest.toml` requires.
+pub(crate) fn nextest() -> Option<String> {
+    version("cargo", &["nextest", "show-config", "version"])
 }
 
 /// The first line that a program prints.

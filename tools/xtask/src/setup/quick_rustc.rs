@@ -12,7 +12,7 @@ const SCRIPT: &str = include_str!("quick_rustc.sh");
 #[derive(Clone, Copy)]
 pub(crate) enum Compiler {
     Rustc,
-    /// Also runs clippy's lints, and treats every warning as an error.
+    /// Also runs clippy's lints. They only warn, so that the tests still run; see [`has_warnings`].
     Clippy,
 }
 
@@ -29,6 +29,14 @@ pub(crate) fn install(folder: &Path, compiler: Compiler) -> anyhow::Result<PathB
     Ok(wrapper)
 }
 
+/// Whether cargo's output reports a warning of the compiler. Cargo repeats those of crates that are already built.
+pub(crate) fn has_warnings(output: &str) -> bool {
+    // For example: warning: `quipu-node` (lib) generated 1 warning
+    output
+        .lines()
+        .any(|line| line.contains("warning") && line.contains(") generated "))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -38,22 +46,22 @@ mod tests {
 
     /// The quick tier has no other run of clippy.
     #[test]
-    fn a_clippy_warning_fails_the_build_only_with_clippy() {
+    fn a_clippy_warning_is_found_in_a_new_build_and_in_a_cached_one() {
         let dir = tempfile::tempdir().unwrap();
         let manifest = "package.name = 'a'\nlib.path = 'a.rs'\nlints.clippy.unwrap_used = 'warn'\n[workspace]";
         fs::write(dir.path().join("Cargo.toml"), manifest).unwrap();
         fs::write(dir.path().join("a.rs"), "pub fn f(x: Option<u8>) -> u8 { x.unwrap() }").unwrap();
-        for (compiler, fails) in [(Compiler::Rustc, false), (Compiler::Clippy, true)] {
+        for (compiler, warns) in [
+            (Compiler::Rustc, false),
+            (Compiler::Clippy, true),
+            (Compiler::Clippy, true),
+        ] {
             let mut cargo = command::cargo(dir.path(), &[]);
             cargo.args(["build", "--release", "--target-dir", "target"]);
             cargo.env("RUSTC_WORKSPACE_WRAPPER", install(dir.path(), compiler).unwrap());
             let output = cargo.env_remove("CARGO_BUILD_BUILD_DIR").output().unwrap();
             let errors = String::from_utf8_lossy(&output.stderr);
-            assert_eq!(
-                [!output.status.success(), errors.contains("unwrap_used")],
-                [fails; 2],
-                "{errors}"
-            );
+            assert!(output.status.success() && has_warnings(&errors) == warns, "{errors}");
         }
     }
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Compiles one of our own crates for the quick test tier. Cargo calls it with rustc and rustc's arguments.
+# Compiles one of our own crates for the quick test tier, or of a release for the upgrade tests. Cargo calls it with
+# rustc and rustc's arguments.
 #
 # LLVM's usual optimisation takes longer than the tests gain from it, and without any, nodes and simulators are slow.
 # Most of the gain comes from a few cheap passes, which inline small functions and keep variables in registers.
@@ -7,7 +8,9 @@
 # This needs bash, because dash would drop variables such as CARGO_BIN_EXE_quipu-node.
 set -eu
 
-passes='-Ccodegen-units=1 -Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
+passes='-Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
+# Inlining works within a codegen unit. An incremental build keeps its many units, so that it can reuse them.
+case "$*" in *" incremental="*) ;; *) passes="$passes -Ccodegen-units=1" ;; esac
 none=-Copt-level=0
 light="-Copt-level=0 $passes"
 # Level 1 adds a proper register allocator, for twice the speed and twice the compile time.
@@ -20,7 +23,7 @@ case " $* " in
 esac
 case ${CARGO_PKG_NAME-}:$kind in
     :*) exec "$@" ;; # Cargo asks for the compiler's version or settings.
-    quipu-crypto:library) options= ;;
+    quipu-crypto:library) options= ;; # Small, and hot in nearly every test.
     quipu-ledger:library | quipu-consensus:library | quipu-consensus:tests | quipu-chord:tests) options=$medium ;;
     quipu-tools:* | *:other) options=$none ;;
     *) options=$light ;;
@@ -29,5 +32,5 @@ esac
 set -- "$@" $options -Cdebug-assertions=off
 
 # Clippy is rustc with more lints. A run of its own would parse and type-check every crate a second time.
-case $0 in *.clippy) exec clippy-driver "$@" -Dwarnings ;; esac
+case $0 in *.clippy) exec clippy-driver "$@" --cap-lints=warn ;; esac
 exec "$@"
