@@ -149,7 +149,9 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     network.write_beyond(beyond.plus(4));
     network.processes.stop_and_skip_replay_window();
     (0..3).for_each(|node| network.restart(node, &sections));
-    network.write_and_wait("all have pruned", || (0..3).all(|node| network.pruned(node) > beyond));
+    network.write_and_wait("all have pruned", || {
+        (0..3).all(|node| network.processes.deleted_below(node) > beyond)
+    });
     // These blocks become prunable only when the archive is gone.
     network.write_beyond(beyond.plus(24));
     (0..3).for_each(|node| assert_serves_old_reads(&network, node, &written));
@@ -190,7 +192,7 @@ fn nodes_that_have_all_pruned_serve_the_whole_chain_and_take_in_a_new_node() {
     assert!(network.processes.logged(0).contains("mount or restore the archive"));
 
     fs::rename(&away, &place).unwrap();
-    network.write_and_wait("pruning has resumed", || network.pruned(0) > pruned);
+    network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
     assert_serves_old_reads(&network, 0, &written);
 }
 
@@ -231,13 +233,15 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     let logged = network.processes.logged(0).matches("pruning is delayed").count() as u64;
     assert!((1..failed_checks()).contains(&logged), "not every failure is logged");
     fs::remove_file(place.join(FIRST_SEGMENT)).unwrap();
-    network.write_and_wait("it has pruned", || network.pruned(0) > last);
+    network.write_and_wait("it has pruned", || network.processes.deleted_below(0) > last);
 
     // The founder no longer supplies the old blocks.
     network.restart(0, "");
     let new = network.join(&(archive_in(&place) + PRUNING));
     network.wait_for_backfill(new);
-    network.write_and_wait("the new node has pruned", || network.pruned(new) > last);
+    network.write_and_wait("the new node has pruned", || {
+        network.processes.deleted_below(new) > last
+    });
     assert_serves_old_reads(&network, new, &written);
 
     // The node has the archive open when it vanishes.
@@ -276,7 +280,7 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     network.processes.stop_and_skip_replay_window();
     network.restart(0, &sections);
     network.write_and_wait("it has pruned", || {
-        network.pruned(0) > written[1].version.height.max(Height(8))
+        network.processes.deleted_below(0) > written[1].version.height.max(Height(8))
     });
     // These blocks become prunable only when the server is frozen.
     network.write_beyond(Height(48));
@@ -299,7 +303,7 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     assert_eq!(network.pruned(0), pruned);
 
     server.resume();
-    network.write_and_wait("pruning has resumed", || network.pruned(0) > pruned);
+    network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
     wait_until("reads have resumed", || {
         web::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
             .as_array()
@@ -308,7 +312,9 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     assert_serves_old_reads(&network, 0, &written);
     assert!(!network.processes.logged(0).contains(secret));
 
-    network.write_and_wait("many versions are pruned", || network.pruned(0) > Height(40));
+    network.write_and_wait("many versions are pruned", || {
+        network.processes.deleted_below(0) > Height(40)
+    });
     let slow = sections.replace(&server.endpoint(), &slow_link::start(server.port()));
     network.restart(0, &slow.replace(PRUNING, "read_timeout_ms = 60000"));
     for (path, list) in [

@@ -353,6 +353,15 @@ impl Processes {
         self.logged(node).split_off(self.nodes[node].log_start)
     }
 
+    /// The height below which a node has finished pruning. The metric `quipu_pruned_height` rises before the blocks are
+    /// deleted, and until then the node still reads them from its own store.
+    pub(crate) fn deleted_below(&self, node: usize) -> Height {
+        let log = self.logged(node);
+        let line = log.lines().rev().find(|line| line.contains("pruned the transactions"));
+        let from = line.and_then(|line| line.rsplit_once("from=")?.1.trim().parse().ok());
+        Height(from.unwrap_or_default())
+    }
+
     /// Asserts that no node has logged misbehaviour of a peer, with or without evidence.
     pub(crate) fn assert_no_peer_is_blamed(&self) {
         let blames = ["peer sent", "honest node", "execution result differs"];

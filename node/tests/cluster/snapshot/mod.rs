@@ -263,7 +263,7 @@ fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     (0..2).for_each(|node| network.launch(node));
     runtime.block_on(grow(&network, &client, &slots[..2], 1));
     network.wait_until("the others have pruned", || {
-        (0..2).all(|node| pruned(&network, node) > missed.plus(5))
+        (0..2).all(|node| network.deleted_below(node) > missed.plus(5))
     });
     // A leader may still have the blocks in memory.
     network.stop_all();
@@ -284,14 +284,6 @@ fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     assert!(network.logged(2).contains("cannot catch up by replication"));
     network.stop_all();
     copies::verify(&network);
-}
-
-/// The first block of which this node still has the transactions, as it told last.
-fn pruned(network: &Processes, node: usize) -> Height {
-    let log = network.logged(node);
-    let told = log.lines().rev().find(|line| line.contains("pruned the transactions"));
-    let from = told.and_then(|line| line.rsplit_once("from=")?.1.trim().parse().ok());
-    Height(from.unwrap_or_default())
 }
 
 /// The first node is in the hands of a deceiver: a new one asks it first. Gives what the new one has logged.
