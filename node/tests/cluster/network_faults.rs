@@ -164,7 +164,9 @@ fn writes_resume_soon_after_the_leader_was_killed() {
         lab.kill(leader);
         load.wait_for_writes(&lab, 100);
         lab.launch(leader);
-        lab.wait_for_status(&looker, leader, "aware of a leader", |status| status.leader.is_some());
+        lab.wait_for_status(&looker, leader, "following or leading", |status| {
+            matches!(status.role.as_str(), "follower" | "leader") && status.leader.is_some()
+        });
     }
     let history = load.finish(&lab);
     lab.finish(&looker);

@@ -411,6 +411,7 @@ fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
     }
     runtime.block_on(deceiver.end());
     network.stop_all();
+    (1..3).for_each(|node| assert!(!network.logged(node).contains("; restarting ")));
 }
 
 mod full_tier {
