@@ -19,9 +19,10 @@ mod wait;
 use std::env;
 use std::fs::OpenOptions;
 use std::io::Write as _;
+use std::path::PathBuf;
 
 pub use ports::{reserve_address, reserve_first};
-pub use process::{Process, print_logs_on_failure};
+pub use process::{Process, deleted_below, print_logs_on_failure};
 pub use relay::Relay;
 pub use s3::S3Server;
 pub use spark::SparkCluster;
@@ -64,6 +65,18 @@ pub fn number(name: &str, default: u64) -> u64 {
 /// Returns the seed with which a seeded test begins. It is 1, except in `cargo xtask soak`.
 pub fn first_seed() -> u64 {
     number(FIRST_SEED, 1)
+}
+
+/// Finds a program on the `PATH`.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH")?;
+    let mut files = env::split_paths(&path).map(|folder| folder.join(name));
+    files.find(|file| file.is_file())
+}
+
+/// Finds a browser. The headless shell needs about a third less CPU time than Chromium.
+pub fn chromium() -> Option<PathBuf> {
+    find_program("chromium-headless-shell").or_else(|| find_program("chromium"))
 }
 
 /// Whether every check must run: true if the environment variable `CI` is set.

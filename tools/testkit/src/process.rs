@@ -214,6 +214,14 @@ pub fn print_logs_on_failure(dir: &Path) {
     }
 }
 
+/// The height below which a node has finished pruning, according to its log. The metric `quipu_pruned_height` rises
+/// before the blocks are deleted, and until then the node still reads them from its own store.
+pub fn deleted_below(log: &str) -> u64 {
+    let line = log.lines().rfind(|line| line.contains("pruned the transactions"));
+    let height = line.and_then(|line| line.rsplit_once("from=")?.1.trim().parse().ok());
+    height.unwrap_or_default()
+}
+
 fn print_tail(path: &Path, log: &str) {
     let skipped = log.lines().count().saturating_sub(PRINTED_LINES);
     let tail = Vec::from_iter(log.lines().skip(skipped)).join("\n");

@@ -6,16 +6,19 @@
 use std::path::Path;
 
 use crate::run::network::Network;
-use crate::run::web::{Web, chromium, compile_client, node_js_is_there};
+use crate::run::web::{Web, compile_client, node_js_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
 const TESTS: &str = "tests/explorer";
 
 #[test]
 fn a_browser_finds_and_proves_what_is_in_the_ledger() {
-    let Some(chromium) = chromium().filter(|_| node_js_is_there(TYPESCRIPT) && node_js_is_there(TESTS)) else {
-        return;
+    let Some(chromium) = quipu_testkit::chromium() else {
+        return quipu_testkit::skip("no chromium");
     };
+    if !node_js_is_there(TYPESCRIPT) || !node_js_is_there(TESTS) {
+        return;
+    }
     let shards = Network::none();
     let web = std::thread::scope(|scope| {
         let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];

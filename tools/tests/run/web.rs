@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use super::network::{Network, listed};
@@ -100,24 +100,8 @@ pub(crate) fn node_js_is_there(folder: &str) -> bool {
     let mut node = Command::new("node");
     node.args(["-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)"]);
     let is_new = node.output().is_ok_and(|output| output.status.success());
-    let is_there = is_new && program("npm").is_some() && packages.is_dir();
+    let is_there = is_new && quipu_testkit::find_program("npm").is_some() && packages.is_dir();
     is_there || missing("Node.js of 20 or later with the packages of its lock files")
-}
-
-/// The path of a browser, if one is installed. The headless shell needs about a third less CPU time than Chromium.
-pub(crate) fn chromium() -> Option<PathBuf> {
-    let found = ["chromium-headless-shell", "chromium"].into_iter().find_map(program);
-    found.or_else(|| {
-        missing("chromium");
-        None
-    })
-}
-
-fn program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path)
-        .map(|folder| folder.join(name))
-        .find(|file| file.is_file())
 }
 
 /// Counts the test as skipped, or fails it under CI. Always false.

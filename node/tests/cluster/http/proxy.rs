@@ -170,12 +170,7 @@ fn one_client_behind_a_trusted_proxy_cannot_take_all_connections() {
 #[test]
 fn a_browser_logs_in_to_the_explorer_and_sees_new_transactions() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/tests/explorer");
-    let path = std::env::var_os("PATH").unwrap();
-    let chromium = ["chromium-headless-shell", "chromium"]
-        .into_iter()
-        .flat_map(|name| std::env::split_paths(&path).map(move |dir| dir.join(name)))
-        .find(|file| file.is_file());
-    let Some(chromium) = chromium.filter(|_| tests.join("node_modules").is_dir()) else {
+    let Some(chromium) = quipu_testkit::chromium().filter(|_| tests.join("node_modules").is_dir()) else {
         return quipu_testkit::skip("no chromium, or no npm packages in tools/tests/explorer");
     };
     let served = documented_node(|_| {});

@@ -353,13 +353,9 @@ impl Processes {
         self.logged(node).split_off(self.nodes[node].log_start)
     }
 
-    /// The height below which a node has finished pruning. The metric `quipu_pruned_height` rises before the blocks are
-    /// deleted, and until then the node still reads them from its own store.
+    /// The height below which a node has finished pruning.
     pub(crate) fn deleted_below(&self, node: usize) -> Height {
-        let log = self.logged(node);
-        let line = log.lines().rev().find(|line| line.contains("pruned the transactions"));
-        let from = line.and_then(|line| line.rsplit_once("from=")?.1.trim().parse().ok());
-        Height(from.unwrap_or_default())
+        Height(quipu_testkit::deleted_below(&self.logged(node)))
     }
 
     /// Asserts that no node has logged misbehaviour of a peer, with or without evidence.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use quipu_testkit::wait_until;
+use quipu_testkit::{deleted_below, wait_until};
 use serde_json::json;
 
 use super::consortium::{Consortium, ROOMY, column, metric};
@@ -76,7 +76,8 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     wait_until("every node has pruned the old blocks", || {
         consortium.put("time");
         std::thread::sleep(std::time::Duration::from_secs(1));
-        nodes.iter().all(|node| metric(node, "quipu_pruned_height") > last_old)
+        let logs = ORGANISATIONS.map(|node| consortium.network.running[node].log());
+        logs.iter().all(|log| deleted_below(log) > last_old)
     });
     consortium.wait_for_status("bank-0", |status| status["ok"] == true);
     wait_until("the segments are spread", || is_spread(&consortium));

@@ -89,10 +89,9 @@ impl Shell {
 /// Writes an `xdg-open` that opens its argument in headless Chromium.
 fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let look = root.join("tools/tests/explorer/look.js");
-    let script = format!(
-        "#!/bin/sh\nexec node '{}' \"$(command -v chromium-headless-shell || command -v chromium)\" \"$1\"\n",
-        look.display()
-    );
+    let browser = quipu_testkit::chromium().unwrap_or_else(|| "chromium".into());
+    let (look, browser) = (look.display(), browser.display());
+    let script = format!("#!/bin/sh\nexec node '{look}' '{browser}' \"$1\"\n");
     setup::write_script(&folder.join("xdg-open"), &script)
 }
 
