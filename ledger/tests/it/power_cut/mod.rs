@@ -87,6 +87,10 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
             images.add(boundary, cut);
         }
     }
+    // The negative control below needs cuts that lose an operation, and a sample might have none.
+    let first_start = recording.boundaries.iter().position(|at| at.started == 1).unwrap();
+    images.add(first_start, Cut::Killed);
+    images.add(first_start, Cut::Synced);
     let found = images.check();
     eprintln!("{}", recording.figures());
     eprintln!("the third life begins after operation {torn}");
@@ -109,22 +113,8 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         *by_cut.entry(failure.cut.name()).or_default() += 1;
     }
     eprintln!("acknowledged too early, found by: {by_cut:?}");
-    // A cut loses a started operation at so few boundaries that a sample can miss them all. Then search the others.
-    let all = Vec::from_iter(0..recording.boundaries.len());
     for cut in [Cut::Synced, Cut::Killed] {
-        let shows_a_loss = |boundaries: &[usize]| {
-            let mut images = Images::new(&reference, &recording);
-            for boundary in boundaries {
-                images.add(*boundary, cut);
-            }
-            let found = images.check();
-            images.judge(&found, Boundary::is_lawful);
-            !images.failures(&found, eager).is_empty()
-        };
-        assert!(
-            by_cut.contains_key(cut.name()) || all.chunks(40).any(shows_a_loss),
-            "{cut:?}"
-        );
+        assert!(by_cut.contains_key(cut.name()), "{cut:?}");
     }
 }
 

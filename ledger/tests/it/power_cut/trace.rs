@@ -28,7 +28,7 @@ pub fn traced(program: &Path, trace: &Path) -> Command {
 
 /// Something that the reader of a trace wants to know.
 pub enum Event {
-    /// The directory may look different after a power cut than before.
+    /// The directory may look different after a power cut than before, or an operation has begun.
     Boundary(Moment),
     /// The process wrote this line to the file of marks.
     Mark(String),
@@ -283,6 +283,10 @@ impl<'d> Follower<'d> {
             Descriptor::Marks => {
                 let line = String::from_utf8(bytes()?).map_err(|_| "a mark that is no text")?;
                 self.events.push(Event::Mark(line.trim_end().to_owned()));
+                // The power can also fail when an operation has begun, but has written nothing yet.
+                if line.starts_with("begin ") {
+                    self.boundary();
+                }
             }
             Descriptor::File { file, position } => {
                 let (file, bytes) = (*file, bytes()?);
