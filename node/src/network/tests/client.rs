@@ -63,6 +63,17 @@ fn client(nodes: &[&Node]) -> Client {
     Client::new(endpoints, &key(MEMBER), ClientSettings::default()).unwrap()
 }
 
+/// A client whose timeouts outlast [`LONG`], so that a call fails if it waits for one of them.
+fn patient_client(endpoints: Vec<Endpoint>) -> Client {
+    let settings = ClientSettings {
+        connect_timeout: Duration::from_secs(60),
+        request_timeout: Duration::from_secs(60),
+        idle_timeout: Duration::from_secs(60),
+        ..ClientSettings::default()
+    };
+    Client::new(endpoints, &key(MEMBER), settings).unwrap()
+}
+
 fn numbered(number: u64) -> RequestBody {
     RequestBody::Await { after: Height(number) }
 }
@@ -137,12 +148,7 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_long() {
     let (one, two) = (patient_node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
-    let settings = ClientSettings {
-        request_timeout: Duration::from_secs(60),
-        idle_timeout: Duration::from_secs(60),
-        ..ClientSettings::default()
-    };
-    let client = Client::new(vec![endpoint(&one), endpoint(&two)], &key(MEMBER), settings).unwrap();
+    let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     client.call(RequestBody::Status, LONG).await.unwrap();
     one.kill().await;
     client.call(RequestBody::Status, LONG).await.unwrap();
@@ -180,10 +186,8 @@ async fn a_node_that_swallows_packets_is_left() {
         address: hole.local_addr().unwrap().to_string(),
         key: key(1).public(),
     };
-    let client = Client::new(vec![dead, endpoint(&two)], &key(MEMBER), ClientSettings::default()).unwrap();
-    let begun = Instant::now();
+    let client = patient_client(vec![dead, endpoint(&two)]);
     client.call(RequestBody::Status, LONG).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(2), "took {:?}", begun.elapsed());
     let error = client
         .call_node(Slot(1), RequestBody::Status, Duration::from_millis(1500))
         .await
@@ -473,13 +477,11 @@ async fn what_never_left_is_not_unresolved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_node_that_is_away_costs_a_fresh_client_a_moment() {
+async fn a_fresh_client_does_not_wait_for_a_first_node_that_is_away() {
     let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
-    let client = client(&[&one, &two]);
+    let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     one.kill().await;
-    let begun = Instant::now();
     client.call(RequestBody::Status, LONG).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_millis(600), "{:?}", begun.elapsed());
     client.close().await;
 }
 
