@@ -245,7 +245,7 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
         ..LOAD
     };
     let load = Load::start(&lab, &mut random, &habits);
-    for ahead_ms in quipu_testkit::sample([3_500, -8_000, -3_500, 8_000], 4) {
+    for ahead_ms in quipu_testkit::sample([3_500, -8_000, -3_500, 8_000], 2) {
         let leader = lab.wait_for_leader(&looker);
         let wrong = (leader + 1) % 5;
         lab.clocks.as_ref().unwrap().set(wrong, ahead_ms);

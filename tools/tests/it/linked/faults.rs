@@ -66,8 +66,7 @@ fn swap_under_kills(rounds: &[(Option<&str>, &str, u64)]) {
 
 #[test]
 fn a_swap_survives_the_loss_of_its_client_and_of_a_leader() {
-    let rounds = [(Some("prepared"), "bonds", 0), (Some("decided"), "cash", 0)];
-    swap_under_kills(&rounds[..quipu_testkit::by_tier(1, 2)]);
+    swap_under_kills(&[(Some("prepared"), "bonds", 0), (Some("decided"), "cash", 0)]);
 }
 
 #[test]
