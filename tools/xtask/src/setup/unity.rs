@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn every_listed_file_is_compiled_exactly_once_and_others_pass_through() {
+    fn every_used_file_is_compiled_exactly_once_and_others_pass_through() {
         let dir = tempfile::Builder::new().prefix("with space").tempdir().unwrap();
         let folder = install(dir.path()).unwrap();
         // Twice, as when the user has exported it too: the wrapper must not call itself endlessly.
@@ -48,11 +48,13 @@ mod tests {
             shell.args(["-ec", script]).env("PATH", &path).current_dir(dir.path());
             assert!(shell.status().unwrap().success(), "{script}");
         };
-        run("mkdir rocksdb; main='int main() { return 0'
+        run("mkdir -p rocksdb/db/db_impl; main='int main() { return 0'
+             echo 'typedef int Shared;' >rocksdb/db/db_impl/db_impl.h
              for n in $(seq 23); do
-                 echo \"int f$n() { return $n; }\" >rocksdb/$n.cc; echo $n.cc >>rocksdb_lib_sources.txt
+                 echo \"Shared f$n() { return $n; }\" >rocksdb/$n.cc; echo $n.cc >>rocksdb_lib_sources.txt
                  echo \"int f$n();\" >>main.cc; main=\"$main + f$n()\"
              done
+             echo utilities/backup/missing.cc >>rocksdb_lib_sources.txt
              echo \"$main - 276; }\" >>main.cc
              for n in $(seq 23); do c++ -I rocksdb -o \"$PWD/$n.o\" -c rocksdb/$n.cc; done
              c++ -o main.o -c main.cc; c++ -o main *.o; ./main");
