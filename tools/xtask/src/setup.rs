@@ -115,10 +115,17 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         path.extend(servers.filter_map(|program| program.parent().map(Path::to_owned)));
     }
     environment.push(path_with(&path));
+    environment.extend(huge_pages());
     if purpose == Purpose::Tests && !check {
         javascript::compile_client(root, &environment);
     }
     Ok(environment)
+}
+
+/// Asks rustc's allocator, jemalloc, for huge pages if the kernel offers them. That spares the compiler page faults.
+fn huge_pages() -> Option<(String, String)> {
+    let offered = Path::new("/sys/kernel/mm/transparent_hugepage/enabled").exists();
+    (offered && std::env::var_os("MALLOC_CONF").is_none()).then(|| ("MALLOC_CONF".into(), "thp:always".into()))
 }
 
 /// Returns the folder with both programs: `built` if it is given, or else the target folder, after building them.

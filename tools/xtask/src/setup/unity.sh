@@ -43,6 +43,8 @@ fi
 
 # The compiler's heap uses huge pages, if the kernel offers them.
 export GLIBC_TUNABLES="${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}"
+# GCC collects no garbage until its heap reaches 1 GiB. Clang ignores the option.
+set -- --param=ggc-min-heapsize=1048576 "$@"
 # The first group precompiles the header. A group that starts before that has finished does without it.
 header=$(dirname "$object")/precompiled.h
 if [ "$first" -eq 1 ]; then
